@@ -62,10 +62,10 @@ from mesh.extensions.gateway.backends.base import Reply
 from mesh.extensions.tasks.api.handle import OnRead
 from mesh.extensions.tasks.api.handle import Result
 from mesh.extensions.tasks.api.handle import T as T_
-from mesh.extensions.tasks.execution.context import P
-from mesh.extensions.tasks.execution.context import T as T__
-from mesh.extensions.tasks.execution.step_options import P as P_
-from mesh.extensions.tasks.execution.step_options import T as T___
+from mesh.extensions.tasks.execution.context import ChildOptions
+from mesh.extensions.tasks.execution.context import T as T___
+from mesh.extensions.tasks.execution.step_options import P
+from mesh.extensions.tasks.execution.step_options import T as T__
 from mesh.extensions.tasks.journal.entries import Priority
 from mesh.extensions.tasks.journal.head import State
 from mesh.extensions.tasks.journal.status import Status
@@ -99,6 +99,7 @@ from typing import Literal
 from typing import Protocol
 from typing import Self
 from typing import TypeVar
+from typing import Unpack
 from typing import overload
 from uuid import UUID
 
@@ -1500,8 +1501,6 @@ class BlockingLostEvent:
     def wait(self, timeout: float | timedelta | None = None) -> bool: ...
 
 class BlockingTaskContext:
-    @property
-    def restored(self) -> Any: ...
     @overload
     def step(
         self, name: str, function: Callable[P, Awaitable[T__]], /, *arguments: P.args, **named: P.kwargs
@@ -1514,6 +1513,8 @@ class BlockingTaskContext:
     ) -> T__: ...
     @overload
     def once(self, name: str, function: Callable[P, T__], /, *arguments: P.args, **named: P.kwargs) -> T__: ...
+    @property
+    def restored(self) -> Any: ...
     def options(
         self,
         *,
@@ -1526,41 +1527,23 @@ class BlockingTaskContext:
     @overload
     def submit(
         self,
-        task: Callable[..., Awaitable[T__]],
+        task: Callable[..., Awaitable[T___]],
         /,
         arguments: Any = None,
         *,
-        name: str | None = None,
-        detached: bool = False,
-        delay: float | timedelta | None = None,
-        at: datetime | None = None,
-        agent: str | None = None,
-        namespace: str | None = None,
-        priority: Priority | None = None,
-        ttl: float | timedelta | None = None,
-        version: str | int | None = None,
-        about: Any = None,
         returns: None = None,
-    ) -> BlockingTaskHandle[T__]: ...
+        **options: Unpack[ChildOptions],
+    ) -> BlockingTaskHandle[T___]: ...
     @overload
     def submit(
         self,
-        task: Callable[..., T__],
+        task: Callable[..., T___],
         /,
         arguments: Any = None,
         *,
-        name: str | None = None,
-        detached: bool = False,
-        delay: float | timedelta | None = None,
-        at: datetime | None = None,
-        agent: str | None = None,
-        namespace: str | None = None,
-        priority: Priority | None = None,
-        ttl: float | timedelta | None = None,
-        version: str | int | None = None,
-        about: Any = None,
         returns: None = None,
-    ) -> BlockingTaskHandle[T__]: ...
+        **options: Unpack[ChildOptions],
+    ) -> BlockingTaskHandle[T___]: ...
     @overload
     def submit(
         self,
@@ -1568,18 +1551,9 @@ class BlockingTaskContext:
         /,
         arguments: Any = None,
         *,
-        name: str | None = None,
-        detached: bool = False,
-        delay: float | timedelta | None = None,
-        at: datetime | None = None,
-        agent: str | None = None,
-        namespace: str | None = None,
-        priority: Priority | None = None,
-        ttl: float | timedelta | None = None,
-        version: str | int | None = None,
-        about: Any = None,
-        returns: type[T__],
-    ) -> BlockingTaskHandle[T__]: ...
+        returns: type[T___],
+        **options: Unpack[ChildOptions],
+    ) -> BlockingTaskHandle[T___]: ...
     @overload
     def submit(
         self,
@@ -1587,17 +1561,8 @@ class BlockingTaskContext:
         /,
         arguments: Any = None,
         *,
-        name: str | None = None,
-        detached: bool = False,
-        delay: float | timedelta | None = None,
-        at: datetime | None = None,
-        agent: str | None = None,
-        namespace: str | None = None,
-        priority: Priority | None = None,
-        ttl: float | timedelta | None = None,
-        version: str | int | None = None,
-        about: Any = None,
         returns: Any = None,
+        **options: Unpack[ChildOptions],
     ) -> BlockingTaskHandle[Any]: ...
     def now(self, name: str | None = None) -> datetime: ...
     def uuid(self, name: str | None = None) -> UUID: ...
@@ -1610,21 +1575,21 @@ class BlockingTaskContext:
         self,
         question: str,
         data: Any,
-        returns: type[T__],
+        returns: type[T___],
         timeout: float | timedelta | None = None,
         *,
         name: str | None = None,
-    ) -> T__: ...
+    ) -> T___: ...
     @overload
     def ask(
         self,
         question: str,
         data: Any = None,
         *,
-        returns: type[T__],
+        returns: type[T___],
         timeout: float | timedelta | None = None,
         name: str | None = None,
-    ) -> T__: ...
+    ) -> T___: ...
     @overload
     def ask(
         self,
@@ -1636,7 +1601,7 @@ class BlockingTaskContext:
         name: str | None = None,
     ) -> Any: ...
     @overload
-    def receive(self, name: str, timeout: float | timedelta | None = None, *, returns: type[T__]) -> T__: ...
+    def receive(self, name: str, timeout: float | timedelta | None = None, *, returns: type[T___]) -> T___: ...
     @overload
     def receive(self, name: str, timeout: float | timedelta | None = None, returns: Any = None) -> Any: ...
     def progress(self, fraction: float, text: str | None = None) -> None: ...
@@ -1655,13 +1620,13 @@ class BlockingTaskContext:
 class BlockingStepOptions:
     @overload
     def step(
-        self, name: str, function: Callable[P_, Awaitable[T___]], /, *arguments: P_.args, **named: P_.kwargs
-    ) -> T___: ...
+        self, name: str, function: Callable[P, Awaitable[T__]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__: ...
     @overload
-    def step(self, name: str, function: Callable[P_, T___], /, *arguments: P_.args, **named: P_.kwargs) -> T___: ...
+    def step(self, name: str, function: Callable[P, T__], /, *arguments: P.args, **named: P.kwargs) -> T__: ...
     @overload
     def once(
-        self, name: str, function: Callable[P_, Awaitable[T___]], /, *arguments: P_.args, **named: P_.kwargs
-    ) -> T___: ...
+        self, name: str, function: Callable[P, Awaitable[T__]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__: ...
     @overload
-    def once(self, name: str, function: Callable[P_, T___], /, *arguments: P_.args, **named: P_.kwargs) -> T___: ...
+    def once(self, name: str, function: Callable[P, T__], /, *arguments: P.args, **named: P.kwargs) -> T__: ...

@@ -85,7 +85,9 @@ def named_by(member: object, *, only: str | None = None) -> Iterator[type]:
     elif (function := function_of(member)) is not None:
         for variant in (function, *typing.get_overloads(function)):
             for name, annotation in variant.__annotations__.items():
-                if name != "self" and only in (None, name):
+                # The class in ``Unpack[…]`` only lists the keywords of an overload, which the function itself shows.
+                is_keyword_list = variant is not function and str(annotation).startswith("Unpack[")
+                if name != "self" and only in (None, name) and not is_keyword_list:
                     yield from classes_in(annotation, variant.__module__)
 
 

@@ -62,12 +62,11 @@ CORES = (
     *(f"mesh/extensions/tasks/journal/{each}.py" for each in ("entries", "status", "wire", "errors", "failures")),
     *(f"mesh/extensions/tasks/journal/{each}.py"
       for each in ("timeline", "child_records", "head", "call_records", "rewind")),
-    "mesh/extensions/tasks/journal/inbox.py", "mesh/extensions/tasks/journal/child_questions.py",
+    "mesh/extensions/tasks/journal/inbox.py",
     "mesh/extensions/tasks/journal/http_responses.py",
-    "mesh/extensions/tasks/execution/signal_names.py", "mesh/extensions/tasks/execution/child_retry.py",
-    "mesh/extensions/tasks/execution/detour.py", "mesh/extensions/tasks/journal/failed_blocks.py",
-    "mesh/extensions/tasks/execution/sample_sites.py",
-    "mesh/extensions/tasks/scheduling/candidates.py", "mesh/extensions/tasks/scheduling/node_failures.py",
+    "mesh/extensions/tasks/execution/names.py", "mesh/extensions/tasks/execution/child_retry.py",
+
+    "mesh/extensions/tasks/scheduling/node_failures.py",
     "mesh/extensions/tasks/scheduling/decisions.py", "mesh/extensions/tasks/scheduling/queue.py",
     "mesh/extensions/tasks/execution/replay.py",
     "mesh/extensions/tasks/execution/pace.py", "mesh/extensions/tasks/execution/position.py",

@@ -19,10 +19,10 @@ from mesh.extensions.blobs.wire import COPIES, Append, Epoch, Header, Line, Read
 from mesh.extensions.tasks.journal.entries import (
     EMPTY_NAME,
     Answered,
-    AnyEntry,
     Asked,
     Command,
     Ended,
+    JournalEntry,
     Large,
     OnceStarted,
     Requested,
@@ -94,7 +94,7 @@ def read_notes(copies: Iterable[Header]) -> dict[str, Any]:
     return {name: msgspec.msgpack.decode(body) for _, body, name in sorted(notes, reverse=True)}
 
 
-def read_journal(id: str, lines: Sequence[Line], notes: Mapping[str, Any]) -> tuple[list[AnyEntry], Status]:
+def read_journal(id: str, lines: Sequence[Line], notes: Mapping[str, Any]) -> tuple[list[JournalEntry], Status]:
     """The entries of a task, followed by the commands that still count, and the status that they give."""
     entries = [entry for entry in map(read_entry, lines) if entry is not None]
     status = Status(id)
@@ -117,7 +117,7 @@ def read_journal(id: str, lines: Sequence[Line], notes: Mapping[str, Any]) -> tu
     return entries, status
 
 
-def read_entry(line: Line) -> AnyEntry | None:
+def read_entry(line: Line) -> JournalEntry | None:
     """A line of the record, as an entry of today."""
     entry = decode(line.body)
     if isinstance(entry, Started):

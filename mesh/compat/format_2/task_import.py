@@ -32,7 +32,7 @@ from mesh.extensions.records.wire import CREATED, Place
 from mesh.extensions.storage.batcher import Batcher
 from mesh.extensions.storage.errors import KeepersUnreachable
 from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import AnyEntry, Ended, encode
+from mesh.extensions.tasks.journal.entries import Ended, JournalEntry, encode
 from mesh.extensions.tasks.journal.head import decode_head
 from mesh.extensions.tasks.journal.interface import prepare
 from mesh.extensions.tasks.journal.status import Status
@@ -237,7 +237,7 @@ class TaskImport:
     def _next_epoch(self, sources: dict[NodeId, Header]) -> tuple[int, str]:
         return max(copy.epoch[0] for copy in sources.values()) + 1, str(self._context.id)
 
-    async def _create(self, entries: list[AnyEntry], copy: Header, *, is_unique: bool) -> None:
+    async def _create(self, entries: list[JournalEntry], copy: Header, *, is_unique: bool) -> None:
         keep_ms = max(KEEP_MIN_MS, copy.until_ms - self._context.now_ms())
         if copy.closed_ms and isinstance(entries[-1], Ended):
             entries[-1] = replace(entries[-1], keep_ms=keep_ms)  # for its coordinator, should this node crash

@@ -20,7 +20,7 @@ from mesh.extensions.records.errors import NoQuorum, NotWritten
 from mesh.extensions.tasks.api.handle import PATIENCE_S, TaskHandle
 from mesh.extensions.tasks.client_requests import List, Load, Note, Now, PlanTask, Read, Steer, Submit, View
 from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import AnyEntry, Command, decode, encode, large_of
+from mesh.extensions.tasks.journal.entries import Command, JournalEntry, decode, encode, large_of
 from mesh.extensions.tasks.journal.interface import Source
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.journal.submission import Plan, Submission, prepare
@@ -65,7 +65,7 @@ class RemoteSource:
         self._is_stale = False
         await self._ask("poll")
 
-    async def page(self) -> builtins.list[AnyEntry | None] | None:
+    async def page(self) -> builtins.list[JournalEntry | None] | None:
         entries, self._first = self._first, None
         while entries is None:
             if self._starts_again:

@@ -11,6 +11,7 @@ from typing import Any, Literal
 
 import msgspec
 from msgspec import Raw
+from msgspec.structs import astuple
 
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream
 from mesh.core.node import CoreNode
@@ -106,10 +107,6 @@ class Reader:
         )
 
 
-def _plain(view: View) -> Any:
-    return msgspec.structs.astuple(view)
-
-
 class TaskRequest(ControlRequest, frozen=True):
     """The base class of the requests about one task."""
 
@@ -173,7 +170,7 @@ class Submit(ControlRequest, frozen=True, tag="client-submit"):
         task = await engine.create(self.submission, is_first=self.is_first, unread=self.is_first)
         reader = Reader(engine, task.id, new_source(task))
         view = await reader.page(0)
-        return task.id, task.copies, _plain(view)
+        return task.id, task.copies, astuple(view)
 
 
 class Read(TaskRequest, frozen=True, tag="client-read"):
@@ -186,15 +183,15 @@ class Read(TaskRequest, frozen=True, tag="client-read"):
         reader = await Reader.of(node, self.id, self.reader)
         if reader.name != self.reader:
             # The client must first learn that it starts again, or it would apply the first entries twice.
-            return _plain(reader.view())
+            return astuple(reader.view())
         if self.what == "page":
-            return _plain(await reader.page(self.pages))
+            return astuple(await reader.page(self.pages))
         if self.what == "poll":
             await reader.source.poll()
         elif reader.pages == self.pages and not reader.source.is_behind:
             # Only a client that has read everything may wait. Another could wait for an end that is there already.
             await reader.source.wait(for_end=self.what == "wait-for-end")
-        return _plain(reader.view())
+        return astuple(reader.view())
 
 
 class Load(TaskRequest, ControlStream, frozen=True, tag="client-load"):

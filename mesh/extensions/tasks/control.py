@@ -37,6 +37,7 @@ from mesh.trust.policy import Need
 from mesh.trust.statements import Access
 
 TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
+By: TypeAlias = Annotated[str, Meta(max_length=256)]
 
 TREE_MAX = 200  # descendants that are read for one answer
 OWNER_S = 2.0  # how long an owner may take to report its running steps
@@ -67,6 +68,15 @@ class TaskChange(ControlRequest, frozen=True):
 
     async def answer(self, node: CoreNode) -> Any:
         return await self.apply(TasksExtension.of(node).engine, node)
+
+
+class OneTaskChange(TaskChange, frozen=True):
+    """A change of the task ``id``."""
+
+    id: TaskId
+
+    async def need(self, node: CoreNode) -> Need:
+        return await task_need(node, self.id, "write")
 
 
 class TaskSubmit(TaskChange, frozen=True, tag="task-submit"):
@@ -172,16 +182,12 @@ class TaskShow(ControlQuery, frozen=True, tag="task-show"):
         }
 
 
-class TaskCommand(TaskChange, frozen=True, tag="task-wish"):
+class TaskCommand(OneTaskChange, frozen=True, tag="task-wish"):
     """Pause, resume, cancel or retry a task."""
 
-    id: TaskId
     want: Literal["pause", "resume", "cancel", "retry"]
-    by: Annotated[str, Meta(max_length=256)] = ""
+    by: By = ""
     force: bool = False  # of a cancel
-
-    async def need(self, node: CoreNode) -> Need:
-        return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await find_task(tasks, self.id)
@@ -203,7 +209,7 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
 
     ids: Annotated[tuple[TaskId, ...], Meta(max_length=BATCH_MAX)]
     want: Literal["pause", "resume", "cancel", "retry", "accept"]
-    by: Annotated[str, Meta(max_length=256)] = ""
+    by: By = ""
     force: bool = False  # of a cancel
     from_step: str | None = None  # of a retry
 
@@ -247,16 +253,12 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
         return await asyncio.gather(*map(outcome_of, self.ids))
 
 
-class TaskAnswer(TaskChange, frozen=True, tag="task-answer"):
+class TaskAnswer(OneTaskChange, frozen=True, tag="task-answer"):
     """Answer a question of a task."""
 
-    id: TaskId
     value: Any
     question: str | None = None
-    by: Annotated[str, Meta(max_length=256)] = ""
-
-    async def need(self, node: CoreNode) -> Need:
-        return await task_need(node, self.id, "write")
+    by: By = ""
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await find_task(tasks, self.id)
@@ -265,18 +267,14 @@ class TaskAnswer(TaskChange, frozen=True, tag="task-answer"):
         return {**task_fields(node, task), "answered": question}
 
 
-class TaskSignal(TaskChange, frozen=True, tag="task-signal"):
+class TaskSignal(OneTaskChange, frozen=True, tag="task-signal"):
     """Send a signal to a task."""
 
-    id: TaskId
     name: str
     value: Any = None
     key: str | None = None
-    by: Annotated[str, Meta(max_length=256)] = ""
+    by: By = ""
     readings: Annotated[tuple[Any, ...], Meta(max_length=64)] = ()  # see ``Signaled``
-
-    async def need(self, node: CoreNode) -> Need:
-        return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await find_task(tasks, self.id)
@@ -284,17 +282,13 @@ class TaskSignal(TaskChange, frozen=True, tag="task-signal"):
         return task_fields(node, task)
 
 
-class TaskResolve(TaskChange, frozen=True, tag="task-resolve"):
+class TaskResolve(OneTaskChange, frozen=True, tag="task-resolve"):
     """Settle a ``once`` of a failed task: it continues with ``result``, or runs the step again."""
 
-    id: TaskId
     step: str
     result: Any = None
     run_again: bool = False
-    by: Annotated[str, Meta(max_length=256)] = ""
-
-    async def need(self, node: CoreNode) -> Need:
-        return await task_need(node, self.id, "write")
+    by: By = ""
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await find_task(tasks, self.id)
@@ -302,14 +296,10 @@ class TaskResolve(TaskChange, frozen=True, tag="task-resolve"):
         return task_fields(node, task)
 
 
-class TaskAccept(TaskChange, frozen=True, tag="task-accept"):
+class TaskAccept(OneTaskChange, frozen=True, tag="task-accept"):
     """Let a held task continue with the code that its nodes have."""
 
-    id: TaskId
-    by: Annotated[str, Meta(max_length=256)] = ""
-
-    async def need(self, node: CoreNode) -> Need:
-        return await task_need(node, self.id, "write")
+    by: By = ""
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await find_task(tasks, self.id)
@@ -317,15 +307,11 @@ class TaskAccept(TaskChange, frozen=True, tag="task-accept"):
         return task_fields(node, task)
 
 
-class TaskRetryFrom(TaskChange, frozen=True, tag="task-retry-from"):
+class TaskRetryFrom(OneTaskChange, frozen=True, tag="task-retry-from"):
     """Retry a failed task from one of its steps."""
 
-    id: TaskId
     step: str
-    by: Annotated[str, Meta(max_length=256)] = ""
-
-    async def need(self, node: CoreNode) -> Need:
-        return await task_need(node, self.id, "write")
+    by: By = ""
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await find_task(tasks, self.id)

@@ -21,10 +21,10 @@ from mesh.extensions.tasks.api.handle import TaskHandle
 from mesh.extensions.tasks.execution.children import cancel_children
 from mesh.extensions.tasks.execution.worker import Worker
 from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.audit_entries import caller_fields
 from mesh.extensions.tasks.journal.entries import Ended, Submitted
 from mesh.extensions.tasks.journal.errors import KeyTaken
 from mesh.extensions.tasks.journal.interface import Source
+from mesh.extensions.tasks.journal.logs import caller_fields
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.journal.submission import Plan, Submission, prepare
 from mesh.extensions.tasks.journal.wire import id_of

@@ -13,7 +13,7 @@ ID_CHARS = 6
 def tap(timeline: Timeline) -> None:
     """An entry is recorded before it is durable, so a step that a crash repeats appears twice."""
 
-    def add(name: str, id: str, entry: entries.Entry | None) -> None:
+    def add(name: str, id: str, entry: entries.JournalEntry | None) -> None:
         if text := _describe(entry):
             timeline.add("task", f"{name} …{id[-ID_CHARS:]}: {text}")
 
@@ -24,7 +24,7 @@ def tap(timeline: Timeline) -> None:
     timeline.before(Journal, "_queue", on_write)
 
 
-def _describe(entry: entries.Entry | None) -> str:
+def _describe(entry: entries.JournalEntry | None) -> str:
     """Return "" for entries that only serve the replay."""
     match entry:
         case entries.Submitted():

@@ -192,7 +192,7 @@ def _print_task(out: Output, task: dict[str, Any]) -> None:
 def _cells(row: dict[str, Any]) -> dict[str, Any]:
     """A row of a table. Its time is local: short on a terminal, and one word for programs."""
     from mesh.cli.output.values import to_json
-    from mesh.extensions.tasks.cli.task_history import duration
+    from mesh.extensions.tasks.cli.task_details import duration
 
     is_terminal = sys.stdout.isatty()
     try:

@@ -405,7 +405,10 @@ class TaskHandle(Generic[Result]):
         if not isinstance(after, int | float):
             raise TypeError(f"`after` is the number of an event, not {after!r:.80}; convert text with `int(…)`")
         pending: list[TaskEvent] = []
-        history = self._new_history(pending)
+        source = self._history.source
+        # The history of the handle keeps no events, so this one reads from the beginning.
+        history = History(self._tasks.store, self.id, source and source.again(), pending)
+        history.is_firm = self._history.is_firm
         retry = _OutageRetry()
         last_seq = after
         has_more = True
@@ -414,10 +417,15 @@ class TaskHandle(Generic[Result]):
             with self._errors(), retry:
                 if not has_more and not pending:
                     await without_slot(history.wait())
+                status_before = history.status
                 has_more = await history.advance()
                 source = history.source
                 status = history.status
                 assert source is not None
+                if history.is_firm and status is not status_before:
+                    # A gateway computes what it shows from the events, so it needs all those of the new history.
+                    last_seq = 0
+                    pending.clear()
                 is_at_end = not has_more and status.is_over
                 has_yielded = last_seq > after
                 if is_at_end and has_yielded and pending and pending[-1].seq <= last_seq:
@@ -425,7 +433,7 @@ class TaskHandle(Generic[Result]):
                     # would be skipped as a repeat.
                     pending[-1] = replace(pending[-1], seq=last_seq + 1)
                 events = await _take_events(pending, last_seq, source)
-                if status.seq > self.known.seq:
+                if status.seq > self.known.seq or history.is_firm:
                     # A caller that reacts to an event must not find an older status on the handle.
                     await self._history.follow(source)
             for event in events:
@@ -435,12 +443,6 @@ class TaskHandle(Generic[Result]):
                         self.known.read_questions = [event.text]
                     yield event
             await retry.pause()
-
-    def _new_history(self, events: list[TaskEvent]) -> History:
-        """Return a history that reads from the beginning into ``events``. That of the handle keeps no events."""
-        source = self._history.source
-        unread = None if source is None else source.again()
-        return History(self._tasks.store, self.id, unread, events)
 
     # -- commands ----------------------------------------------------------------------------------------------------
 

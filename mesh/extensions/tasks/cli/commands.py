@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from contextlib import redirect_stdout, suppress
+from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -16,6 +18,7 @@ from mesh.cli.output.printer import Output, complain
 from mesh.extensions.agents.cli.files import read_input, value_parameters
 
 if TYPE_CHECKING:
+    from mesh.extensions.agents.cli.arguments import Reading
     from mesh.extensions.tasks.cli.task_list import Filters
 
 ENDS = {"completed": 0, "failed": 1, "canceled": 1, "rejected": 1}  # exit codes of a watcher
@@ -62,6 +65,34 @@ lists id, outcome (done, skipped or failed) and text, and the exit code is 1 if 
 """
 
 
+class Target(NamedTuple):
+    """The node that a command asks, and where it prints the answer."""
+
+    data: Path | None
+    mesh: str | None
+    out: Output
+
+    def connect(self) -> Any:
+        return client_of(self.data, self.mesh)
+
+    def ask(self, do: str, /, **fields: Any) -> Any:
+        with self.connect() as client:
+            return _ask(client, do, **fields)
+
+    def arguments(self) -> list[str]:
+        """Return the options with which a suggested command reaches the same node."""
+        options = (("--data", self.data), ("--mesh", self.mesh))
+        return [word for name, value in options if value for word in (name, str(value))] + join_arguments()
+
+
+def _target_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(function)
+    def run(data: Path | None, mesh: str | None, as_json: bool, **others: Any) -> Any:
+        return function(target=Target(data, mesh, Output(json=as_json)), **others)
+
+    return node_options(run)
+
+
 def _filter_options(function: F) -> F:
     for option in reversed(_FILTERS):
         function = option(function)
@@ -95,21 +126,14 @@ def _is_for_many(ids: tuple[str, ...], selection: dict[str, Any]) -> bool:
 
 
 def _command_many(
-    want: str,
-    ids: tuple[str, ...],
-    selection: dict[str, Any],
-    by: str,
-    data: Path | None,
-    mesh: str | None,
-    as_json: bool,
-    **fields: Any,
+    want: str, ids: tuple[str, ...], selection: dict[str, Any], by: str, target: Target, **fields: Any
 ) -> int:
     from mesh.extensions.tasks.cli import task_batch
 
     filters = _filters(**{name: value for name, value in selection.items() if name != "is_all"})
-    with client_of(data, mesh) as client:
+    with target.connect() as client:
         chosen = [*dict.fromkeys(ids)] or task_batch.select(client, want, filters)
-        return task_batch.send(client, Output(json=as_json), want, chosen, by=by, **fields)
+        return task_batch.send(client, target.out, want, chosen, by=by, **fields)
 
 
 def _ask(client: Any, do: str, /, **fields: Any) -> Any:
@@ -131,11 +155,10 @@ def _ask(client: Any, do: str, /, **fields: Any) -> Any:
 @click.option("--agent", default=None, help="Only agents with this name.")
 @click.option("--namespace", default="default", show_default=True, help="Of which agents.")
 @click.option("--watch", "is_watched", is_flag=True, help="Show what happens, until it ends.")
-@node_options
+@_target_options
 def submit(
     name: str, words: tuple[str, ...], files: tuple[str, ...], key: str | None, priority: str, ttl: float | None,
-    start: tuple[str, ...], version: str | None, agent: str | None, namespace: str, is_watched: bool, data: Path | None,
-    mesh: str | None, as_json: bool,
+    start: tuple[str, ...], version: str | None, agent: str | None, namespace: str, is_watched: bool, target: Target,
 ) -> int:  # fmt: skip
     """Have the task NAME done by an agent that offers it, and print its id.
 
@@ -154,8 +177,8 @@ def submit(
 
     if len(start) > 1:
         raise click.UsageError("a task has one start time: give --at or --delay, and only once")
-    out, given, later = Output(json=as_json), read_input(words, files), read_start(*start) if start else {}
-    with client_of(data, mesh) as client:
+    out, given, later = target.out, read_input(words, files), read_start(*start) if start else {}
+    with target.connect() as client:
         offers = Offers.ask(client, "tasks", namespace)
         chosen = offers.of_agent(agent)
         expected = (chosen if chosen.has(name) else offers).expected(name, version)
@@ -175,7 +198,7 @@ def submit(
                 f"the types of its fields are not known, so the arguments are {to_json(arguments.value):.200}",
                 f"if that is wrong, give them as JSON, and cancel this one: gossamer task cancel {found['id']}",
             )
-        if found.get("copies") == 1 and not as_json:
+        if found.get("copies") == 1 and not target.out.json:
             complain("only one member has this task on disk", "it is copied when other members are reached")
         return _watch(client, out, found["id"], 0) if is_watched else 0
 
@@ -187,24 +210,24 @@ def submit(
     "--limit", metavar="N", type=click.IntRange(min=0, max=10**9), default=None,
     help="Only the newest N; 0 for all. Without it a terminal gets 50, and a pipe or --json all.",
 )  # fmt: skip
-@node_options
-def list_(is_open: bool, limit: int | None, data: Path | None, mesh: str | None, as_json: bool, **given: Any) -> None:
+@_target_options
+def list_(is_open: bool, limit: int | None, target: Target, **given: Any) -> None:
     """List tasks of all nodes, the newest first, and why they wait."""
     from mesh.extensions.tasks.cli import task_list
 
-    if limit is None and not as_json and sys.stdout.isatty():
+    if limit is None and not target.out.json and sys.stdout.isatty():
         limit = task_list.TERMINAL_ROWS
     filters = _filters(is_open=is_open, limit=limit or None, **given)
     if is_open and (ended := [each for each in filters.states if each in ENDS]):
         raise click.UsageError(f"a {ended[0]} task has ended, so it is never open: leave out --open or that --state")
-    with client_of(data, mesh) as client:
-        task_list.print_tasks(client, Output(json=as_json), filters)
+    with target.connect() as client:
+        task_list.print_tasks(client, target.out, filters)
 
 
 @task.command()
 @_id
-@node_options
-def show(id: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+@_target_options
+def show(id: str, target: Target) -> None:
     """Show all that is known of a task.
 
     This is why it waits, the running step with its stack, its result or its last traceback, its timeline, and the tree
@@ -218,34 +241,26 @@ def show(id: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """
     from mesh.extensions.tasks.cli.task_details import print_details
 
-    out = Output(json=as_json)
-    with client_of(data, mesh) as client:
-        found = _ask(client, "task-show", id=id, history=True)
-    if as_json:
+    out = target.out
+    found = target.ask("task-show", id=id, history=True)
+    if target.out.json:
         out.value(found)
     else:
-        print_details(out, found, _node_arguments(data, mesh))
-
-
-def _node_arguments(data: Path | None, mesh: str | None) -> list[str]:
-    """The options with which a suggested command reaches the same node."""
-    return [
-        word for name, each in (("--data", data), ("--mesh", mesh)) if each for word in (name, str(each))
-    ] + join_arguments()
+        print_details(out, found, target.arguments())
 
 
 @task.command()
 @_id
 @click.option("--after", type=click.IntRange(min=0), default=0, help="Only events after this number.")
-@node_options
-def watch(id: str, after: int, data: Path | None, mesh: str | None, as_json: bool) -> int:
+@_target_options
+def watch(id: str, after: int, target: Target) -> int:
     """Show what happens to a task, from its first event until it ends. Exit 0 if it completed, else 1.
 
     It prints results and questions whole, up to 256 MiB. Each JSON object has the keys id, seq, state, progress, text,
     epoch, node, value, is_parts and provisional.
     """
-    with client_of(data, mesh) as client:
-        return _watch(client, Output(json=as_json), id, after)
+    with target.connect() as client:
+        return _watch(client, target.out, id, after)
 
 
 def _watch(client: Any, out: Output, id: str, after: int) -> int:
@@ -267,10 +282,9 @@ def _watch(client: Any, out: Output, id: str, after: int) -> int:
 @value_parameters
 @click.option("--question", metavar="NAME", default=None, help="Which one, if several are open; by default the first.")
 @_by
-@node_options
+@_target_options
 def answer(
-    id: str, words: tuple[str, ...], files: tuple[str, ...], question: str | None, by: str, data: Path | None,
-    mesh: str | None, as_json: bool,
+    id: str, words: tuple[str, ...], files: tuple[str, ...], question: str | None, by: str, target: Target,
 ) -> None:  # fmt: skip
     """Answer what a task asks: gossamer task answer ID true. The first answer counts.
 
@@ -288,7 +302,7 @@ def answer(
     if not words and not files:
         raise click.UsageError("Missing argument 'VALUE'.")
     given = read_input(words, files)
-    with client_of(data, mesh) as client:
+    with target.connect() as client:
         shown = _ask(client, "task-show", id=id)
         questions = open_questions(shown)
         asked = next((each for each in questions if question in (None, each["name"], each.get("text"))), {})
@@ -305,7 +319,7 @@ def answer(
     text = "answered"
     if found.get("questions"):
         text += f" {found['answered']!r}; still open: {', '.join(repr(each['name']) for each in found['questions'])}"
-    Output(json=as_json).value(found, escape(text))
+    target.out.value(found, escape(text))
 
 
 @task.command()
@@ -314,17 +328,9 @@ def answer(
 @value_parameters
 @click.option("--key", default=None, help="Sent again with the same name and key, it counts once.")
 @_by
-@node_options
+@_target_options
 def signal(
-    id: str,
-    name: str,
-    words: tuple[str, ...],
-    files: tuple[str, ...],
-    key: str | None,
-    by: str,
-    data: Path | None,
-    mesh: str | None,
-    as_json: bool,
+    id: str, name: str, words: tuple[str, ...], files: tuple[str, ...], key: str | None, by: str, target: Target
 ) -> None:
     """Send a signal to a task: gossamer task signal ID shipped A17.
 
@@ -334,7 +340,7 @@ def signal(
     from mesh.extensions.agents.cli.schemas import Expected
 
     given = read_input(words, files) if words or files else None
-    with client_of(data, mesh) as client:
+    with target.connect() as client:
         shown = _ask(client, "task-show", id=id)
         awaited = shown.get("awaited_signals", {})
         reading = (
@@ -346,7 +352,7 @@ def signal(
         )
     for warning in reading.warnings:
         complain(*warning)
-    Output(json=as_json).value(found, "sent" if name in awaited else "sent; the task does not wait for it yet")
+    target.out.value(found, "sent" if name in awaited else "sent; the task does not wait for it yet")
 
 
 @task.command()
@@ -357,7 +363,7 @@ def signal(
 @click.option("--accept", is_flag=True, help="Continue a held task with its recorded results. This needs no STEP.")
 @_selection_options
 @_by
-@node_options
+@_target_options
 def resolve(
     id: str | None,
     step: str | None,
@@ -365,9 +371,7 @@ def resolve(
     run_again: bool,
     accept: bool,
     by: str,
-    data: Path | None,
-    mesh: str | None,
-    as_json: bool,
+    target: Target,
     **selection: Any,
 ) -> int:
     """Settle an uncertain `once` of a failed task, or continue a held task.
@@ -379,17 +383,15 @@ def resolve(
     of ID it takes filters or --all, and then asks before it continues the held tasks that match.
     """
     from mesh.extensions.agents.cli.arguments import Reading
-    from mesh.extensions.tasks.cli.results import read_result
 
     is_for_many = _is_for_many(() if id is None else (id,), selection)
     if accept:
         if result is not None or run_again:
             raise click.UsageError("--accept continues a held task, and takes neither --result nor --run-again")
         if is_for_many:
-            return _command_many("accept", (), selection, by, data, mesh, as_json)
-        with client_of(data, mesh) as client:
-            found = _ask(client, "task-accept", id=id, by=by)
-        Output(json=as_json).value(found, "the task continues with the code that its nodes have")
+            return _command_many("accept", (), selection, by, target)
+        found = target.ask("task-accept", id=id, by=by)
+        target.out.value(found, "the task continues with the code that its nodes have")
         return 0
     if is_for_many:
         raise click.UsageError("only --accept applies to many tasks: give ID and STEP")
@@ -397,7 +399,7 @@ def resolve(
         raise click.UsageError("Missing argument 'STEP'. Only --accept needs none.")
     if (result is not None) == run_again:
         raise click.UsageError("give either --result VALUE or --run-again")
-    with client_of(data, mesh) as client:
+    with target.connect() as client:
         reading = Reading(None)
         if result is not None:
             schemas = _ask(client, "task-show", id=id).get("result_schemas", {})
@@ -405,7 +407,7 @@ def resolve(
         found = _ask(client, "task-resolve", id=id, step=step, result=reading.value, run_again=run_again, by=by)
     for warning in reading.warnings:
         complain(*warning)
-    Output(json=as_json).value(found, "the step runs again" if run_again else "the task continues with this result")
+    target.out.value(found, "the step runs again" if run_again else "the task continues with this result")
     return 0
 
 
@@ -417,34 +419,26 @@ def resolve(
 @click.option("--from-step", metavar="STEP", default=None, help="Also run this step again, and those after it.")
 @_selection_options
 @_by
-@node_options
-def retry(
-    ids: tuple[str, ...],
-    from_step: str | None,
-    by: str,
-    data: Path | None,
-    mesh: str | None,
-    as_json: bool,
-    **selection: Any,
-) -> int:
+@_target_options
+def retry(ids: tuple[str, ...], from_step: str | None, by: str, target: Target, **selection: Any) -> int:
     if _is_for_many(ids, selection):
-        return _command_many("retry", ids, selection, by, data, mesh, as_json, from_step=from_step)
+        return _command_many("retry", ids, selection, by, target, from_step=from_step)
     (id,) = ids
-    with client_of(data, mesh) as client:
+    with target.connect() as client:
         if from_step is None:
             found = _ask(client, "task-wish", id=id, want="retry", by=by)
         else:
             found = _ask(client, "task-retry-from", id=id, step=from_step, by=by)
     if warning := found.pop("warning", ""):
         complain(warning)
-    Output(json=as_json).value(found, "it is sent again")
+    target.out.value(found, "it is sent again")
     return 0
 
 
 @task.command()
 @click.argument("file", type=click.Path(path_type=Path))
-@node_options
-def check(file: Path, data: Path | None, mesh: str | None, as_json: bool) -> int:
+@_target_options
+def check(file: Path, target: Target) -> int:
     """Replay the open tasks against the code in FILE, before you deploy it.
 
     It runs no step and writes nothing. Code outside of steps does run, in this process.
@@ -463,9 +457,9 @@ def check(file: Path, data: Path | None, mesh: str | None, as_json: bool) -> int
     # What the application prints must not get into the report.
     with redirect_stdout(sys.stderr):
         agents = agents_in(file)
-        with own_client(data, mesh) as client:
+        with own_client(target.data, target.mesh) as client:
             report = asyncio.run(task_check.check_open_tasks(client, agents))
-    return task_check.print_report(Output(json=as_json), report)
+    return task_check.print_report(target.out, report)
 
 
 def _add_command(name: str, text: str, done: str, *flags: click.Option) -> None:
@@ -473,16 +467,13 @@ def _add_command(name: str, text: str, done: str, *flags: click.Option) -> None:
     @_ids
     @_selection_options
     @_by
-    @node_options
-    def send(
-        ids: tuple[str, ...], by: str, data: Path | None, mesh: str | None, as_json: bool, **selection: Any
-    ) -> int:
+    @_target_options
+    def send(ids: tuple[str, ...], by: str, target: Target, **selection: Any) -> int:
         fields = {"force": True} if selection.pop("force", False) else {}
         if _is_for_many(ids, selection):
-            return _command_many(name, ids, selection, by, data, mesh, as_json, **fields)
-        with client_of(data, mesh) as client:
-            found = _ask(client, "task-wish", id=ids[0], want=name, by=by, **fields)
-        Output(json=as_json).value(found, done)
+            return _command_many(name, ids, selection, by, target, **fields)
+        found = target.ask("task-wish", id=ids[0], want=name, by=by, **fields)
+        target.out.value(found, done)
         return 0
 
 
@@ -490,3 +481,17 @@ _add_command("pause", "Let a task stop at its next step, and stay so.", "it paus
 _add_command("resume", "Let a paused task go on.", "it goes on")
 _FORCE = click.Option(["--force"], is_flag=True, help="Skip its clean-up, or end one that is under way.")
 _add_command("cancel", "End a task where it stands.", "it is canceled", _FORCE)
+
+
+def read_result(text: str, schema: Any, step: str) -> Reading:
+    """Read the result of ``step``, whose ``schema`` may be None. Raises ``Misused`` and ``ValueUnreadable``."""
+    from mesh.control.errors import Misused
+    from mesh.extensions.agents.cli.arguments import read_option
+    from mesh.extensions.tasks.journal.values import ValueUnfit, check_answer
+
+    reading = read_option(text, "--result", schema)
+    try:
+        check_answer(schema, reading.value, remedy="give a value of the type that the step returns")
+    except ValueUnfit as wrong:
+        raise Misused(f"this is no result of the step {step!r}: {wrong}", "nothing was sent") from None
+    return reading

@@ -34,26 +34,24 @@ from msgspec import Raw
 from mesh.core import function_threads as threads
 from mesh.extensions.agents.fingerprints import Fingerprint
 from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
-from mesh.extensions.tasks.execution.call_order import CallOrder
-from mesh.extensions.tasks.execution.detour import Detour
+from mesh.extensions.tasks.execution.call_order import CallOrder, Ticket, Turnstile
 from mesh.extensions.tasks.execution.forgotten import ForgottenCalls
 from mesh.extensions.tasks.execution.name_reuse import NameReuse
-from mesh.extensions.tasks.execution.new_calls import admit_call
+from mesh.extensions.tasks.execution.names import Names
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.pace import SAME_MS
 from mesh.extensions.tasks.execution.position import ReplayPosition
-from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Errors, Interruption, Names, Operation
-from mesh.extensions.tasks.execution.replay_check import ReplayCheck
+from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Errors, Interruption, Operation
+from mesh.extensions.tasks.execution.replay_check import ReplayCheck, admit_call
 from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope
 from mesh.extensions.tasks.execution.time_limits import TimeLimits
-from mesh.extensions.tasks.execution.turnstile import Ticket, Turnstile
 from mesh.extensions.tasks.journal import failures
 from mesh.extensions.tasks.journal.entries import (
     TIMER,
-    AnyEntry,
     BackingOff,
     Busy,
     Cleared,
+    JournalEntry,
     Overdue,
     StateChanged,
     large_of,
@@ -134,7 +132,7 @@ class Attempt:
         self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
         self._is_last = status.tries >= retries  # no attempt follows if this one takes too long
         self._context = copy_context()
-        self._main: asyncio.Task[Any] | None = None
+        self.main: asyncio.Task[Any] | None = None  # has called the function
         self._over: asyncio.Future[None] = self._loop.create_future()
         self._end_timer: asyncio.TimerHandle | None = None  # limits a clean-up, a replay, or the wait for a ``once``
 
@@ -148,7 +146,7 @@ class Attempt:
         self.receivers: dict[str, str] = {}  # the open calls of ``receive`` in their order, each with its signal
         self.backoffs = 0  # steps that pause before their next try, or as a ``once`` until there is a majority
         self._decisions = 0  # open writes that only a majority can finish
-        self._branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
+        self.branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
         self._cancel_write: asyncio.Future[int] | None = None  # the write of the last ``Cancelled``
 
         # The order of their outcomes.
@@ -181,8 +179,7 @@ class Attempt:
         # Replay.
         known_code = status.call_records.identify(*code)
         self.replay_check = ReplayCheck(self.journal, known_code)
-        self._detour = Detour(status, known_code)
-        self.position = ReplayPosition(status)
+        self.position = ReplayPosition(status, known_code)
         self.is_replaying = bool(status.outcomes) or status.checkpoint is not None  # until new work begins
         self.unreached = status.frontier  # the last recorded operation; "" once the function has called it again
         self.is_standing = False  # a branch of a replay for the clean-up has come to new work
@@ -212,23 +209,19 @@ class Attempt:
         return self.journal.status
 
     @property
-    def open_operations(self) -> list[Operation]:
-        return list(self._branches)
-
-    @property
     def only_waits(self) -> bool:
         """Whether all of the function is in waits that the journal shows."""
         if self.why is not None or self.is_closed or not self.activity.is_suspended or self.has_own_work:
             return False
         # Outside of a call it may be waiting for anything, such as a socket.
-        is_in_call = self.is_plain or self._main in self._branches.values()
-        has_other_waits = self.activity.waiting != len(self._branches)
-        return is_in_call and not has_other_waits and all(call.name in self.status.waits for call in self._branches)
+        is_in_call = self.is_plain or self.main in self.branches.values()
+        has_other_waits = self.activity.waiting != len(self.branches)
+        return is_in_call and not has_other_waits and all(call.name in self.status.waits for call in self.branches)
 
     @property
     def has_own_work(self) -> bool:
         """Whether the function has a timer of asyncio, or has started a branch that is in no call of the context."""
-        in_calls = set(self._branches.values())
+        in_calls = set(self.branches.values())
         scopes = [order.scope for order in self._open_orders()]
         return any(scope.next_timer() < inf or scope.branches.keys() - in_calls for scope in scopes)
 
@@ -241,7 +234,7 @@ class Attempt:
         """
         self.is_plain = not threads.is_async(function)
         main = start_later(self._call(function, named), "attempt of a task", context=self._context)
-        self._main = main
+        self.main = main
         main.add_done_callback(self._end)
         self.limits.resume()
         self._extend_replay()
@@ -256,14 +249,14 @@ class Attempt:
             while self._is_cleaning():
                 await self.own.wait(lambda: not self._is_cleaning())
             self._close()
-            if self._branches:
+            if self.branches:
                 await self._end_branches()
         finally:
             self._close()
             if self.leases is not None:
                 self.leases.close()
             self._order.scope.close()
-            for task in (main, *self._branches.values()):
+            for task in (main, *self.branches.values()):
                 task.cancel()
             if not main.done():
                 # A function that ignores its cancel still computes, so it counts towards ``max_concurrency``.
@@ -290,22 +283,11 @@ class Attempt:
         if order is not None and self.errors.is_own_timeout(error):
             order.clear_timeout(failures.chain(error))
 
-    @property
-    def main(self) -> asyncio.Task[Any] | None:
-        """The asyncio task that has called the function."""
-        return self._main
-
-    @property
-    def branches(self) -> Mapping[Operation, asyncio.Task[Any]]:
-        """The open operations, each with the asyncio task that has called it."""
-        return self._branches
-
     async def call(
         self, name: str, function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]
     ) -> Any:
         """Call the function of the step ``name``, or that of the task if ``name`` is empty."""
         thread_ends: list[asyncio.Future[None]] = []
-        on_awaitable = None if name else self._on_awaitable
         stopwatch = self.scheduler.stopwatch
 
         def on_thread(ended: asyncio.Future[None]) -> None:
@@ -314,17 +296,16 @@ class Attempt:
                 stopwatch.in_threads[name] = None
                 ended.add_done_callback(lambda _: stopwatch.in_threads.pop(name, None))
 
+        def on_awaitable() -> None:
+            self.is_plain = False  # it is async after all, as under a plain decorator
+
         try:
-            work = threads.call(function, arguments, named, on_thread, on_awaitable)
+            work = threads.call(function, arguments, named, on_thread, None if name else on_awaitable)
             return await stopwatch.timed(name, work)
         finally:
             if thread_ends and not thread_ends[0].done():
                 # A cancel does not stop a thread, so it counts towards ``max_concurrency`` until it returns.
                 self.own.hold_slot(name, thread_ends[0])
-
-    def _on_awaitable(self) -> None:
-        """Note that the function is async after all, as under a plain decorator."""
-        self.is_plain = False
 
     def _end(self, main: asyncio.Task[Any] | None = None) -> None:
         if main is not None and not main.cancelled():
@@ -335,7 +316,7 @@ class Attempt:
 
     def _is_cleaning(self) -> bool:
         has_time = self.why in WITH_CLEANUP and not self.is_out_of_time
-        return has_time and any(operation.is_cleanup and operation.name for operation in self._branches)
+        return has_time and any(operation.is_cleanup and operation.name for operation in self.branches)
 
     @property
     def _may_clean_up(self) -> bool:
@@ -348,14 +329,14 @@ class Attempt:
         if not self._may_clean_up or self.is_closed:
             return
         status = self.status
-        calls = (operation.name for operation in self._branches if operation.is_cleanup)
+        calls = (operation.name for operation in self.branches if operation.is_cleanup)
         if self.backoffs or any(name not in status.questions and name not in status.inbox.waits for name in calls):
             self.limits.pause()
         elif not self.is_out_of_time:
             self.limits.resume()
 
     def _lacks_majority_to_clean_up(self) -> bool:
-        is_waiting = any(operation.is_cleanup and operation.waits for operation in self._branches)
+        is_waiting = any(operation.is_cleanup and operation.waits for operation in self.branches)
         return is_waiting and (self.journal.lacks_majority() or bool(self.status.key_obstacle))
 
     def _on_time_over(self, was_cut_off: bool = False) -> None:
@@ -382,23 +363,23 @@ class Attempt:
     async def _end_branches(self) -> None:
         """Cancel the operations that are still open after the function has ended."""
         # A ``once`` that is cut short is uncertain, so it gets time to finish.
-        spared = {task for operation, task in self._branches.items() if operation.is_in_once and self.why is None}
+        spared = {task for operation, task in self.branches.items() if operation.is_in_once and self.why is None}
         # Nested operations share a branch, which is cancelled once. Unlike a set, a dict has a reproducible order.
-        for task in dict.fromkeys(self._branches.values()):
+        for task in dict.fromkeys(self.branches.values()):
             if task not in spared:
                 task.cancel()
         await self.own.wait(lambda: not self._has_once(), CLEANUP_S if spared else 0.0)
-        for task in dict.fromkeys(self._branches.values()):
+        for task in dict.fromkeys(self.branches.values()):
             if task in spared:
                 task.cancel()
-        await self.own.wait(lambda: not self._branches, UNWIND_S)
+        await self.own.wait(lambda: not self.branches, UNWIND_S)
 
     def _has_once(self) -> bool:
-        return any(operation.is_once for operation in self._branches)
+        return any(operation.is_once for operation in self.branches)
 
     def has_once_below(self, step: Operation) -> bool:
         """Return whether a ``once`` is running that ``step`` has called."""
-        return any(operation.is_once and operation.is_below(step) for operation in self._branches)
+        return any(operation.is_once and operation.is_below(step) for operation in self.branches)
 
     async def end_calls(self, step: Operation, error: Exception) -> None:
         """End the calls that a failed try of ``step`` has left open, so that the next try does not run beside them.
@@ -407,7 +388,7 @@ class Attempt:
         """
 
         def open_calls() -> list[Operation]:
-            return [operation for operation in self._branches if operation.is_below(step)]
+            return [operation for operation in self.branches if operation.is_below(step)]
 
         while step.children and open_calls():
             await self.own.wait(lambda: not self.has_once_below(step))
@@ -417,7 +398,7 @@ class Attempt:
             abandoned = open_calls()
             for operation in abandoned:
                 operation.is_abandoned = True
-            for task in dict.fromkeys(self._branches[operation] for operation in abandoned):
+            for task in dict.fromkeys(self.branches[operation] for operation in abandoned):
                 task.cancel()
             await self.own.wait(lambda: not open_calls(), UNWIND_S)
         # If the cancels that ended the try stayed on record, the next try would wait for them instead of running.
@@ -428,7 +409,7 @@ class Attempt:
 
     def interrupt(self, why: Interruption) -> None:
         """Raise ``CancelledError`` in the function, and limit the time that it has left."""
-        if self.is_closed or self._main is None:
+        if self.is_closed or self.main is None:
             return
         # A second cancel would end the clean-up. Only a change of owner may do that, since the next one continues it.
         if self.why is not None and why in WITH_CLEANUP:
@@ -444,9 +425,9 @@ class Attempt:
         if self.is_plain:
             # A thread can be interrupted only in its calls of the context. If it is in none, only a canceled task
             # waits for the next one.
-            if not self._branches and why != "canceled":
+            if not self.branches and why != "canceled":
                 seconds = 0.0
-            for operation, task in self._branches.items():
+            for operation, task in self.branches.items():
                 if operation.parent is None:
                     task.cancel()
         else:
@@ -464,17 +445,17 @@ class Attempt:
         self.own.notify()
 
     def _note_cut_handlers(self) -> None:
-        for operation in self._branches:
+        for operation in self.branches:
             is_wait = operation.name.startswith(TIMER) or operation.name in self.status.questions
             if operation.handles_error and operation.parent is None and operation.name and not is_wait:
                 self.cut_calls.add(operation.name)
                 self.cut_handler = operation.name
 
     def _cancel_main(self) -> None:
-        assert self._main is not None
+        assert self.main is not None
         # A branch copies the context when it begins, so only branches that begin from now on see this.
         self._context.run(BEGAN_AFTER.set, self)
-        self._main.cancel()
+        self.main.cancel()
 
     def _on_timeout(self, error: TookTooLong) -> None:
         if self.why is not None:
@@ -487,7 +468,7 @@ class Attempt:
         self.interrupt("timeout")
 
     def _newest_running_step(self) -> str:
-        for operation in reversed(self._branches):
+        for operation in reversed(self.branches):
             if not operation.waits and not operation.name.startswith(TIMER):
                 return operation.name
         return ""
@@ -520,7 +501,7 @@ class Attempt:
             return False
         if order.since_outcome_ms() < SAME_MS:
             return False
-        return any(operation.was_paused and operation.order is order for operation in self._branches)
+        return any(operation.was_paused and operation.order is order for operation in self.branches)
 
     def _replay_soon(self) -> None:
         """End the attempt as soon as no ``once`` runs, which would become uncertain.
@@ -573,7 +554,7 @@ class Attempt:
             self._end_timer.cancel()
         if self.is_standing:
             seconds = STANDING_S
-        elif self.unreached or any(operation.is_detour for operation in self._branches):
+        elif self.unreached or any(operation.is_detour for operation in self.branches):
             seconds = self._canceled_at + CATCH_UP_S - self._loop.time()
         else:
             seconds = REPLAY_S
@@ -586,7 +567,7 @@ class Attempt:
             return
         is_replaying = any(
             operation.name in self.status.outcomes or operation.is_held_back or operation.is_detour
-            for operation in self._branches
+            for operation in self.branches
             if not self._is_withheld(operation)
         )
         has_time = self._loop.time() < self._canceled_at + CATCH_UP_S
@@ -607,7 +588,7 @@ class Attempt:
         if not self.status.is_withheld(name):
             return name == self._stop_at
         is_spared = operation.is_in_once or (self.status.is_spared(name) and not self._is_second)
-        return not (is_spared or operation.is_detour or self._detour.leads_past(name))
+        return not (is_spared or operation.is_detour or self.position.leads_past(name))
 
     @property
     def needs_second(self) -> bool:
@@ -648,7 +629,7 @@ class Attempt:
 
     def _spares_once(self) -> bool:
         """Return whether a cancel waits for a ``once``. Without its result, the clean-up could not undo its effect."""
-        return self.why is None and any(call.has_run_once and not self._is_withheld(call) for call in self._branches)
+        return self.why is None and any(call.has_run_once and not self._is_withheld(call) for call in self.branches)
 
     def _skip_cleanup(self) -> None:
         if not self._is_skipping and self.why in (None, *WITH_CLEANUP):
@@ -720,7 +701,7 @@ class Attempt:
             return True
         # A branch that a ``finally`` block starts, as with ``gather``, handles no exception itself.
         is_new_branch = BEGAN_AFTER.get() is self and asyncio._get_running_loop() is not None
-        return is_new_branch and asyncio.current_task() is not self._main
+        return is_new_branch and asyncio.current_task() is not self.main
 
     def operation(
         self, name: str, *, is_cleanup: bool, handles_error: bool = False
@@ -731,7 +712,7 @@ class Attempt:
         assert task is not None
         self._check(operation)
         self.errors.begin(operation)
-        self._branches[operation] = task
+        self.branches[operation] = task
         if is_cleanup and name:
             self.cleanups.append(name)
         elif self.spared and operation.parent is None and name and not name.startswith(TIMER):
@@ -739,7 +720,6 @@ class Attempt:
         if name and operation.parent is None and self.why is None and not handles_error:
             self.before_error = name
         self.activity.change(operation, is_open=True)
-        self._detour.on_call(name)
         self.position.on_call(name)
         self._time_cleanup()
         if name == self.unreached:
@@ -759,7 +739,7 @@ class Attempt:
         self._leave_turnstile(operation)
         if self.leases is not None and operation.name:
             self.leases.on_outcome(operation)
-        del self._branches[operation]
+        del self.branches[operation]
         self.activity.change(operation, is_open=False)
         if operation.has_run_once:
             self._extend_replay()
@@ -783,7 +763,7 @@ class Attempt:
 
     def _open_orders(self) -> list[CallOrder]:
         """Return the call order of the task's function, and that of each step with an open call."""
-        orders = [operation.order for operation in self._branches if operation.order is not None]
+        orders = [operation.order for operation in self.branches if operation.order is not None]
         return list(dict.fromkeys([self._order, *orders]))
 
     async def check(self, operation: Operation) -> None:
@@ -949,11 +929,10 @@ class Attempt:
     # -- the journal -------------------------------------------------------------------------------------------------
 
     async def write(
-        self, operation: Operation, entry: AnyEntry | None, *, decision: bool = False, with_grace: bool = False
+        self, operation: Operation, entry: JournalEntry | None, *, decision: bool = False, with_grace: bool = False
     ) -> int:
         """Write an entry, and return its number of copies. See ``Journal.write``."""
-        self.own.flush_reports()
-        write = self.journal.write(entry, decision=decision, with_grace=with_grace)
+        write = self.own.write(entry, decision=decision, with_grace=with_grace)
         self._decisions += decision
         try:
             copies = await self.written(operation, write)
@@ -1012,7 +991,7 @@ class Attempt:
         is_new = is_repeated or operation.name not in self.status.outcomes
         if is_new:
             if self._canceled_at is not None and self.why is None and self.status.call_records.last_waits:
-                operation.is_detour = self._detour.admit(operation.name, operation.passable_as)
+                operation.is_detour = self.position.admit_detour(operation.name, operation.passable_as)
                 self._extend_replay()
             await self.safe_point(operation)
             await admit_call(self, operation)
@@ -1042,7 +1021,7 @@ class Attempt:
     async def deliver(self, operation: Operation, outcome: Outcome) -> None:
         """Return when the function may see ``outcome``.
 
-        It has to follow the same calls (``call_order``), timers (``pace``) and outcomes (``turnstile``) in every run.
+        It has to follow the same calls (``CallOrder``), timers (``Pace``) and outcomes (``Turnstile``) in every run.
         """
         order = operation.order
         assert order is not None
@@ -1151,9 +1130,8 @@ class Attempt:
             self.cut_short = operation.name
         self.errors.add(operation, error, "cancel")
         if operation.name not in self.status.cancelled:
-            self.own.flush_reports()
             # The cancel need not wait for this write, since ``safe_point`` does before any work follows from it.
-            self._cancel_write = self.journal.write(order.cancel(operation, self.own.wall_ms()))
+            self._cancel_write = self.own.write(order.cancel(operation, self.own.wall_ms()))
             # The entry may put a signal back, for which another branch waits.
             self._cancel_write.add_done_callback(lambda _: self.own.notify())
             self.errors.unused_cancels.add(operation.name)

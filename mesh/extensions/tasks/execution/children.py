@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from random import Random
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -31,25 +31,29 @@ from mesh.extensions.agents.results import as_type
 from mesh.extensions.records.log import is_majority
 from mesh.extensions.records.wire import Config
 from mesh.extensions.storage.errors import KeepersUnreachable
-from mesh.extensions.tasks.api.handle import TaskHandle, cancel_for_parent
+from mesh.extensions.tasks.api.handle import TaskAccess, TaskHandle, cancel_for_parent
 from mesh.extensions.tasks.execution.attempt import Attempt
 from mesh.extensions.tasks.execution.child_retry import canceler_name, obstacle_to, renewal_of
-from mesh.extensions.tasks.execution.engine_access import EngineAccess
 from mesh.extensions.tasks.execution.operations import filled_in, outcome_of, require_kind
 from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.execution.question_relay import relay_questions
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.child_records import Child
+from mesh.extensions.tasks.journal.child_records import Child, name_in_parent
 from mesh.extensions.tasks.journal.entries import (
+    NOTHING,
     TIMER,
+    Asked,
     Awaited,
+    ChildAnswered,
+    ChildAsked,
     ChildCreated,
     ChildEnded,
     ChildGivenUp,
+    ChildHeld,
     ChildStarted,
     Ended,
     Joined,
+    QuestionId,
 )
 from mesh.extensions.tasks.journal.errors import (
     NO_RETRY,
@@ -60,11 +64,16 @@ from mesh.extensions.tasks.journal.errors import (
     TasksFull,
     UnknownTask,
 )
+from mesh.extensions.tasks.journal.interface import Source
 from mesh.extensions.tasks.journal.status import Outcome, Status
 from mesh.extensions.tasks.journal.submission import Submission
 from mesh.transport.backoff import Backoff
 from mesh.transport.tasks import start_later
 from mesh.transport.upkeep import Upkeep
+
+if TYPE_CHECKING:
+    from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
+    from mesh.extensions.tasks.store.store import TaskStore
 
 AGAIN_S = 0.5  # the first pause while keepers are unreachable, or too many tasks are pending
 AGAIN_MAX_S = 8.0
@@ -75,6 +84,23 @@ ERROR_CHARS_MAX = 500  # of a child's error, where an explanation is added to it
 T = TypeVar("T")
 
 log = escaping_logger("gossamer.tasks")
+
+
+class EngineAccess(TaskAccess, Protocol):
+    """The members of ``Engine`` that this folder uses. They are documented there."""
+
+    @property
+    def store(self) -> TaskStore: ...
+    @property
+    def metrics(self) -> TaskMetrics: ...
+    def serves(self, namespace: str) -> bool: ...
+    def admit(self, submission: Submission, id: str) -> None: ...
+    async def create(
+        self, submission: Submission, *, is_first: bool, is_admitted: bool, keepers: tuple[bytes, ...]
+    ) -> TaskHandle: ...
+    def task(self, id: str) -> TaskHandle: ...
+    async def cancel_children(self, parent: Status, end: Ended) -> None: ...
+    def are_cut_off(self, keepers: tuple[bytes, ...]) -> bool: ...
 
 
 class Children:
@@ -281,9 +307,7 @@ class Children:
         child = self._status.child_records[name]
         if child.is_given_up or self._is_closed:
             return
-        self._own.flush_reports()
-        written = self._own.journal.write(ChildGivenUp(name))
-        await asyncio.wait((written,))
+        await asyncio.wait((self._own.write(ChildGivenUp(name)),))
         if child.is_created and child.end is None:
             # If it was stale, nothing watches it yet, and a wait for its end would never return.
             self._watch(name, self.engine.task(child.started.id))
@@ -322,8 +346,7 @@ class Children:
         if end.state == "unknown" and await _until_reachable(partial(self._is_lost, name), self._rng):
             self._lost.add(name)
         else:
-            self._own.flush_reports()
-            await self._own.journal.write(end)
+            await self._own.write(end)
         del self._watching[handle.id]
         self._own.notify()
 
@@ -367,7 +390,7 @@ class Children:
         """Return the end of a child, or None if the next owner has to read it."""
         id = handle.id
         is_shown = not self.started(name).is_detached or name in self._awaited
-        relay = partial(relay_questions, self._own, name) if is_shown else None
+        relay = partial(_relay_questions, self._own, name) if is_shown else None
         try:
             # A provisional end could still be replaced, while its copy in the parent would stay.
             stored = await _until_reachable(lambda: handle.stored_result(is_firm=True, on_read=relay), self._rng)
@@ -412,22 +435,19 @@ class Children:
             await attempt.write(operation, Joined(operation.name, name))
             return await outcome_of(attempt, operation)
 
-        try:
-            outcome = await attempt.outcome(operation, perform)
-            while (end := recorded_end()) is None:
-                await attempt.wait(operation, recorded_end)
-            value = None
-            if end.state == "completed":
-                try:
-                    value = await _result(attempt, operation, end, returns)
-                except (UnexpectedResult, values.ValueUnfit) as unfit:
-                    # If this were raised, the function could take another branch than it did with the earlier code.
-                    cause = unfit.__cause__ or unfit
-                    attempt.unfit = f"the result of the child {name!r} does not fit the code here: {cause}"
-                    await attempt.stop_here("moved")
-            await attempt.deliver(operation, outcome)
-        finally:
-            attempt.names.wake(operation.name)
+        outcome = await attempt.outcome(operation, perform)
+        while (end := recorded_end()) is None:
+            await attempt.wait(operation, recorded_end)
+        value = None
+        if end.state == "completed":
+            try:
+                value = await _result(attempt, operation, end, returns)
+            except (UnexpectedResult, values.ValueUnfit) as unfit:
+                # If this were raised, the function could take another branch than it did with the earlier code.
+                cause = unfit.__cause__ or unfit
+                attempt.unfit = f"the result of the child {name!r} does not fit the code here: {cause}"
+                await attempt.stop_here("moved")
+        await attempt.deliver(operation, outcome)
         if end.state == "completed":
             return value
         error = _error_of(self._status.child_records[name], end)
@@ -534,3 +554,38 @@ async def _result(attempt: Attempt, operation: Operation, end: ChildEnded, retur
     # A default factory would give another value in each replay, so its values are recorded.
     entry_name = f"{TIMER}{end.id}/{type_name(returns):.100}"
     return await filled_in(attempt, operation, entry_name, end.stored, build)
+
+
+async def _relay_questions(own: Ownership, name: str, child: Status, source: Source) -> None:
+    """Make the task of ``own`` show what its child ``name`` asks now. ``source`` reads the journal of that child."""
+    shown = own.journal.status.child_questions.open_of(name)
+    asking = {name_in_parent(name, asked.name): asked for asked in child.asking}
+    entries: list[ChildAsked | ChildAnswered] = []
+    for key, question in shown.items():
+        if key in asking and _id_of(asking[key], child) == question.origin.question:
+            del asking[key]
+            continue
+        answer = child.answer_to(key.removeprefix(name_in_parent(name, "")))
+        if answer is None:
+            entries.append(ChildAnswered(key))
+        else:
+            entries.append(ChildAnswered(key, answer.stored, answer.by, answer.is_parts))
+    for key, asked in asking.items():
+        copy = replace(asked, name=key, text=asked.text or asked.name, stored=NOTHING)
+        entries.append(ChildAsked(name, _id_of(asked, child), copy, asked.stored))
+    for entry in entries:
+        # A reference to a large value is valid only in the record of the child.
+        stored = Raw(await source.load(entry.stored))
+        await own.write(replace(entry, stored=stored))
+    await _relay_hold(own, name, child)
+
+
+async def _relay_hold(own: Ownership, name: str, child: Status) -> None:
+    """A held task waits for a person too, who may only look at the root."""
+    held = child.id if child.call_records.hold else child.child_records.first_held
+    if held != own.journal.status.child_records.held.get(name, ""):
+        await own.write(ChildHeld(name, held))
+
+
+def _id_of(asked: Asked, child: Status) -> QuestionId:
+    return child.origin_of(asked.name) or QuestionId(child.id, asked.name, child.refused_answers.get(asked.name, 0))

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, ParamSpec, TypeVar, cast, overload
+from typing import Any, TypedDict, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -23,13 +23,14 @@ from mesh.extensions.tasks.execution.attempt import STEP, Attempt
 from mesh.extensions.tasks.execution.call_digests import child_call, once_call, question_call
 from mesh.extensions.tasks.execution.child_handle import ChildHandle
 from mesh.extensions.tasks.execution.children import Children
+from mesh.extensions.tasks.execution.forgotten import Answer
 from mesh.extensions.tasks.execution.name_reuse import digest_of
+from mesh.extensions.tasks.execution.names import site_of
 from mesh.extensions.tasks.execution.operations import Step
 from mesh.extensions.tasks.execution.progress import ProgressReports
 from mesh.extensions.tasks.execution.replay import Operation
-from mesh.extensions.tasks.execution.sample_sites import site_of
 from mesh.extensions.tasks.execution.signals import Receive
-from mesh.extensions.tasks.execution.step_options import DEFAULT, Policy, StepOptions, policy_of
+from mesh.extensions.tasks.execution.step_options import Policy, StepOptions, Steps, policy_of
 from mesh.extensions.tasks.journal import submission, values
 from mesh.extensions.tasks.journal.entries import (
     EMPTY_NAME,
@@ -41,7 +42,7 @@ from mesh.extensions.tasks.journal.entries import (
     Priority,
     StepTry,
 )
-from mesh.extensions.tasks.journal.errors import NotAwaited, TooFewCopies, UnfitValue
+from mesh.extensions.tasks.journal.errors import TooFewCopies, UnfitValue
 from mesh.extensions.tasks.journal.interface import BACKLOG_BYTES_MAX
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.journal.submission import Submission, encoded
@@ -50,14 +51,28 @@ from mesh.trust.principal import Principal
 
 STEPS_WARNED = 10_000  # a task with this number of operations gets the advice to use checkpoints
 
-P = ParamSpec("P")
 T = TypeVar("T")
 Pending = Coroutine[Any, Any, Any]
 
 log = escaping_logger("gossamer.tasks")
 
 
-class TaskContext(BaseTaskContext):
+class ChildOptions(TypedDict, total=False):
+    """The keywords that all overloads of ``TaskContext.submit`` share."""
+
+    name: str | None
+    detached: bool
+    delay: float | timedelta | None
+    at: datetime | None
+    agent: str | None
+    namespace: str | None
+    priority: Priority | None
+    ttl: float | timedelta | None
+    version: str | int | None
+    about: Any
+
+
+class TaskContext(BaseTaskContext, Steps):
     """Gives a running task its steps, timers, questions and children.
 
     Annotate a parameter with this class to receive it. In a plain ``def``, the methods block and need no ``await``;
@@ -100,46 +115,6 @@ class TaskContext(BaseTaskContext):
 
     # -- recorded ----------------------------------------------------------------------------------------------------
 
-    @overload
-    def step(
-        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
-    ) -> Coroutine[Any, Any, T]: ...
-
-    @overload
-    def step(
-        self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
-    ) -> Coroutine[Any, Any, T]: ...
-
-    def step(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
-        """Call ``function(*arguments, **named)``, record its result and return it. A finished step does not run again.
-
-        A step that raises is tried again as often as the task's ``retries``, unless it raises ``Fatal``; see
-        ``options``. Then its error is recorded. A step that is interrupted runs again. A plain function runs in a
-        thread.
-
-        The result has the type of the function's return annotation, or consists of plain values if there is none,
-        or if it does not fit. Raises ``UnfitValue`` if the result cannot be recorded.
-        """
-        return self._step(name, function, arguments, named, DEFAULT, is_once=False)
-
-    @overload
-    def once(
-        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
-    ) -> Coroutine[Any, Any, T]: ...
-
-    @overload
-    def once(
-        self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
-    ) -> Coroutine[Any, Any, T]: ...
-
-    def once(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
-        """Like ``step``, but the function runs at most once and is never retried.
-
-        It starts only after a majority of the task's keepers has recorded the start. If it was interrupted, this call
-        raises ``Uncertain`` from then on.
-        """
-        return self._step(name, function, arguments, named, DEFAULT, is_once=True)
-
     def options(
         self,
         *,
@@ -174,17 +149,8 @@ class TaskContext(BaseTaskContext):
         /,
         arguments: Any = None,
         *,
-        name: str | None = None,
-        detached: bool = False,
-        delay: float | timedelta | None = None,
-        at: datetime | None = None,
-        agent: str | None = None,
-        namespace: str | None = None,
-        priority: Priority | None = None,
-        ttl: float | timedelta | None = None,
-        version: str | int | None = None,
-        about: Any = None,
         returns: None = None,
+        **options: Unpack[ChildOptions],
     ) -> Coroutine[Any, Any, TaskHandle[T]]: ...
 
     @overload
@@ -194,17 +160,8 @@ class TaskContext(BaseTaskContext):
         /,
         arguments: Any = None,
         *,
-        name: str | None = None,
-        detached: bool = False,
-        delay: float | timedelta | None = None,
-        at: datetime | None = None,
-        agent: str | None = None,
-        namespace: str | None = None,
-        priority: Priority | None = None,
-        ttl: float | timedelta | None = None,
-        version: str | int | None = None,
-        about: Any = None,
         returns: None = None,
+        **options: Unpack[ChildOptions],
     ) -> Coroutine[Any, Any, TaskHandle[T]]: ...
 
     @overload
@@ -214,17 +171,8 @@ class TaskContext(BaseTaskContext):
         /,
         arguments: Any = None,
         *,
-        name: str | None = None,
-        detached: bool = False,
-        delay: float | timedelta | None = None,
-        at: datetime | None = None,
-        agent: str | None = None,
-        namespace: str | None = None,
-        priority: Priority | None = None,
-        ttl: float | timedelta | None = None,
-        version: str | int | None = None,
-        about: Any = None,
         returns: type[T],
+        **options: Unpack[ChildOptions],
     ) -> Coroutine[Any, Any, TaskHandle[T]]: ...
 
     @overload
@@ -234,17 +182,8 @@ class TaskContext(BaseTaskContext):
         /,
         arguments: Any = None,
         *,
-        name: str | None = None,
-        detached: bool = False,
-        delay: float | timedelta | None = None,
-        at: datetime | None = None,
-        agent: str | None = None,
-        namespace: str | None = None,
-        priority: Priority | None = None,
-        ttl: float | timedelta | None = None,
-        version: str | int | None = None,
-        about: Any = None,
         returns: Any = None,
+        **options: Unpack[ChildOptions],
     ) -> Coroutine[Any, Any, TaskHandle[Any]]: ...
 
     def submit(
@@ -409,7 +348,7 @@ class TaskContext(BaseTaskContext):
             return self._patches[name]
 
         result = self._operate(_unnamed, decide)
-        return result if attempt.is_plain else _Answer(result, "patched")
+        return result if attempt.is_plain else Answer(result, "patched")
 
     def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> Coroutine[Any, Any, int]:
         """Save ``value`` as the point from which a long loop continues. ``restored`` has the last saved value.
@@ -519,7 +458,7 @@ class TaskContext(BaseTaskContext):
             return operations.ask(self._attempt, operation, question, data, returns, seconds)
 
         answer = self._operate(name or question, work, data, question_call(question, data))
-        return answer if self._attempt.is_plain else _Answer(answer, "ask")
+        return answer if self._attempt.is_plain else Answer(answer, "ask")
 
     @overload
     def receive(
@@ -546,14 +485,11 @@ class TaskContext(BaseTaskContext):
         submission.check_signal_name(name)
         seconds = None if timeout is None else durations.seconds("a timeout", timeout)
 
-        async def work(operation: Operation) -> Any:
-            try:
-                return await Receive(attempt, operation, name, seconds, returns).result()
-            finally:
-                attempt.names.wake(operation.name)
+        def work(operation: Operation) -> Pending:
+            return Receive(attempt, operation, name, seconds, returns).result()
 
         value = self._operate(lambda: attempt.names.signal(name, STEP.get()), work)
-        return value if attempt.is_plain else _Answer(value, "receive")
+        return value if attempt.is_plain else Answer(value, "receive")
 
     # -- for watchers ------------------------------------------------------------------------------------------------
 
@@ -714,30 +650,8 @@ class TaskContext(BaseTaskContext):
                 if key not in attempt.status.begun:
                     attempt.names.fail(key)
                 raise
-
-
-class _Answer(Coroutine[Any, Any, Any]):
-    """The coroutine of a question. A plain coroutine would count as a yes in ``if ctx.ask(…)`` without ``await``."""
-
-    def __init__(self, pending: Pending, method: str) -> None:
-        self._method = method
-        self._pending = pending
-
-    def __bool__(self) -> bool:
-        self.close()
-        raise NotAwaited(f"`ctx.{self._method}` was called")
-
-    def __await__(self) -> Generator[Any, None, Any]:
-        return self._pending.__await__()
-
-    def send(self, value: Any) -> Any:
-        return self._pending.send(value)
-
-    def throw(self, *error: Any) -> Any:
-        return self._pending.throw(*error)
-
-    def close(self) -> None:
-        self._pending.close()
+            finally:
+                attempt.names.wake(key)
 
 
 def status_of(context: TaskContext) -> Status:

@@ -7,30 +7,43 @@ If a recorded ``once``, question or child lies behind a new step, it continues a
 from __future__ import annotations
 
 import asyncio
+import inspect
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import copy_context
-from typing import Any, Literal, NamedTuple, NoReturn, cast
+from functools import wraps
+from typing import Any, Literal, NamedTuple, NoReturn, Self, TypeAlias, cast
+
+from msgspec import Raw
 
 from mesh.core.function_threads import HERE
 from mesh.extensions.agents.parameters import ArgumentsRefused
 from mesh.extensions.agents.task_function import TaskFunction, choose
+from mesh.extensions.consensus.base.errors import LockTimeout
 from mesh.extensions.tasks.execution.arguments import read_arguments
 from mesh.extensions.tasks.execution.attempt import Attempt
+from mesh.extensions.tasks.execution.children import Children
 from mesh.extensions.tasks.execution.context import TaskContext
-from mesh.extensions.tasks.execution.dry_run_fakes import DryChildren, DryJournal, DryNode, DryOwnership, Load
+from mesh.extensions.tasks.execution.operations import outcome_of, require_kind
+from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.execution.replay_check import title_of
 from mesh.extensions.tasks.execution.run import SECOND_REPLAY_S
 from mesh.extensions.tasks.journal import failures, values
-from mesh.extensions.tasks.journal.entries import TIMER
+from mesh.extensions.tasks.journal.entries import TIMER, CallDiffered, Cleared
+from mesh.extensions.tasks.journal.errors import Fatal, UnknownTask
+from mesh.extensions.tasks.journal.interface import Journal, Write
+from mesh.extensions.tasks.journal.lease_records import LockCall
 from mesh.extensions.tasks.journal.status import NO_REQUEST, Outcome, Status
+from mesh.extensions.tasks.journal.submission import Submission
 from mesh.transport.tasks import start_later
 
 POLL_S = 0.02
 IDLE_POLLS = 3  # a replay is over when all its branches have stood for this many in a row
 REPLAY_S = 30.0  # the limit of one replay
 ADDED_MAX = 32  # steps that a replay passes; a loop may have new ones without end
+Load: TypeAlias = Callable[[Raw], Awaitable[bytes]]
 
 
 class Verdict(NamedTuple):
@@ -169,7 +182,7 @@ class _DryAttempt(Attempt):
         self.interrupt("fenced")
 
     def _is_idle(self) -> bool:
-        if any(operation not in self._standing for operation in self.open_operations):
+        if any(operation not in self._standing for operation in self.branches):
             return False
         if self.unreached or self.replay_check.missing():
             return bool(self._standing) and not (self.has_own_work and self.replay_check.missing())
@@ -214,3 +227,133 @@ class _DryAttempt(Attempt):
         behind = [step for step in self._standing if step.passable_as == "step" and self.position.is_behind]
         names = ", ".join(f"{step.name!r:.80}" for step in (*self._passed, *behind))
         return Verdict("fits", names and f"it would run the step {names}, although it has passed that place")
+
+
+# -- what a task has in place of its record, its children and its node; none of them reaches the mesh ----------------
+
+
+class DryJournal(Journal):
+    """Drops what is written. The status gets only the entries that a replay reads back."""
+
+    def __init__(self, status: Status, load: Load) -> None:
+        super().__init__(status.id)
+        self.status = status
+        self._load = load
+
+    def _queue(self, write: Write) -> None:
+        if isinstance(write.entry, CallDiffered | Cleared):
+            self.status.apply(write.entry)
+        write.finish(copies=0)
+
+    async def load(self, stored: Raw) -> bytes:
+        return await self._load(stored)
+
+    def lacks_majority(self) -> bool:
+        return False
+
+    def _is_head_stale(self) -> bool:
+        return False
+
+    def flush(self) -> None: ...
+    async def open(self) -> None: ...
+    async def replace_dead_keepers(self) -> None: ...
+    async def _send_all(self) -> None: ...
+    async def _watch(self) -> None: ...
+
+
+class DryOwnership(Ownership):
+    """Always has a slot. It lacks what only new work needs."""
+
+    def __init__(self, journal: Journal) -> None:
+        absent: Any = None
+        super().__init__(journal, key=absent, slots=absent, clock=absent, wall_ms=lambda: 0, entropy=absent)
+        self.epoch, _ = journal.status.epoch
+
+    def give_slot(self) -> None: ...
+    def hold_slot(self, name: str, ended: asyncio.Future[Any]) -> None: ...
+
+
+class DryChildren(Children):
+    """Replays submissions and ends. A command for a child finds no task, which its handle ignores."""
+
+    def __init__(self, own: Ownership) -> None:
+        self.engine = cast(Any, _NoTasks())
+        self._own = own
+
+    async def submit(self, attempt: Attempt, operation: Operation, submission: Submission, *, detached: bool) -> None:
+        await require_kind(attempt, operation.name, "child")
+        outcome = await attempt.outcome(operation, lambda: outcome_of(attempt, operation))
+        await attempt.deliver(operation, outcome)
+
+    async def give_up(self, name: str) -> None: ...
+
+
+class _NoTasks:
+    @property
+    def store(self) -> Self:
+        return self
+
+    async def find(self, id: str) -> NoReturn:
+        raise UnknownTask(id)
+
+
+class DryNode:
+    """Stands for ``agent.node``. The methods of ``node_class`` can be passed to steps, and locks are replayed.
+
+    ``used`` is the name of anything else that the function has needed.
+    """
+
+    def __init__(self, status: Status, node_class: type) -> None:
+        self.used = ""
+        self._node_class = node_class
+        self._leases = [record for record in status.leases.by_call.values() if not record.step]
+        self._misses = status.leases.misses
+        self._missed = Counter[LockCall]()
+        self._blocks = Counter[str]()
+
+    def lock(self, name: str, *_: Any, **__: Any) -> _DryLock:
+        return _DryLock(lambda: self._next_token(name))
+
+    def _next_token(self, name: str) -> int:
+        lock = f"the lock {name!r}"
+        call = (lock, "", self._blocks[lock] + 1)
+        miss = self._misses.get(call)
+        if miss is not None and self._missed[call] < miss.count:
+            self._missed[call] += 1
+            raise LockTimeout(name, miss.holder, 0)
+        self._blocks[lock] += 1
+        for record in self._leases:
+            if record.lock == lock:
+                self._leases.remove(record)
+                return record.token
+        return 0
+
+    def __getattr__(self, name: str) -> Any:
+        def refuse(*_: Any, **__: Any) -> NoReturn:
+            self.used = name
+            raise Fatal(f"a check has no `agent.node.{name}`")
+
+        if name.startswith("_"):
+            raise AttributeError(name)
+        method = getattr(self._node_class, name, None)
+        # A step reads the type of its result from the method.
+        return wraps(method)(refuse) if inspect.isfunction(method) else refuse()
+
+
+class _DryLock:
+    """A lock that is always free, and its lease."""
+
+    def __init__(self, next_token: Callable[[], int]) -> None:
+        self._next_token = next_token
+        self.token = 0
+        self.lost = asyncio.Event()
+
+    def __enter__(self) -> Self:
+        self.token = self._next_token()
+        return self
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    def __exit__(self, *_: object) -> None: ...
+    async def __aexit__(self, *_: object) -> None: ...

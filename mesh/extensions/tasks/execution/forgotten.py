@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Generator
 from typing import Any
 
 from mesh.extensions.tasks.journal.errors import NotAwaited
@@ -49,3 +49,27 @@ class ForgottenCalls:
 def is_unstarted(call: Coroutine[Any, Any, Any]) -> bool:
     """Return whether ``call`` was neither begun nor closed."""
     return inspect.getcoroutinestate(call) == inspect.CORO_CREATED
+
+
+class Answer(Coroutine[Any, Any, Any]):
+    """The coroutine of a question. A plain coroutine would count as a yes in ``if ctx.ask(…)`` without ``await``."""
+
+    def __init__(self, pending: Coroutine[Any, Any, Any], method: str) -> None:
+        self._method = method
+        self._pending = pending
+
+    def __bool__(self) -> bool:
+        self.close()
+        raise NotAwaited(f"`ctx.{self._method}` was called")
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._pending.__await__()
+
+    def send(self, value: Any) -> Any:
+        return self._pending.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._pending.throw(*error)
+
+    def close(self) -> None:
+        self._pending.close()

@@ -11,14 +11,14 @@ ordinary code. When a replay comes to a recorded block, it gets the same token:
 
 A block that another error ends keeps its lock for the next attempt, but a failed task frees it. If the block has
 results and another caller has had the lock, a retry holds the task. Only a person may waive the law, or repeat a
-finished step: see ``failed_blocks``. A block without results begins anew under a new lease.
+finished step: see ``rewind``. A block without results begins anew under a new lease.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -33,12 +33,19 @@ from mesh.extensions.consensus.base.backend import Outcome
 from mesh.extensions.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
 from mesh.extensions.consensus.recipes.lease import GAP, Claim, Write
 from mesh.extensions.tasks.execution.attempt import STEP, Attempt
-from mesh.extensions.tasks.execution.lock_misses import LockMisses
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.execution.scheduler import Scope
-from mesh.extensions.tasks.journal import failed_blocks, failures
-from mesh.extensions.tasks.journal.entries import TIMER, AttemptFailed, Ended, Leased, LeaseEnded, WriteResult
-from mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE, LeaseRecord
+from mesh.extensions.tasks.journal import failures, rewind
+from mesh.extensions.tasks.journal.entries import (
+    TIMER,
+    AttemptFailed,
+    Ended,
+    Leased,
+    LeaseEnded,
+    LockMissed,
+    WriteResult,
+)
+from mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE, LeaseRecord, LockCall
 from mesh.transport.tasks import OBSERVER, start_later
 
 if TYPE_CHECKING:
@@ -212,7 +219,7 @@ class Leases:
         if not hold.stale_tokens or (hold.step is not None and hold.step.is_in_once):
             return
         attempt.add(LeaseEnded(hold.claim.token, True))
-        choices = failed_blocks.choices(attempt.status, [record.token for record in attempt.status.leases.retried])
+        choices = rewind.choices(attempt.status, [record.token for record in attempt.status.leases.retried])
         attempt.replay_check.hold_for_decision(
             f"another caller may have had the lock {hold.lock.name!r:.200} since its block was left. {choices}"
         )
@@ -437,7 +444,7 @@ class Leases:
         """Return ``verdict`` with what ``error`` means for the blocks, and settle the locks that are kept."""
         self._misses.on_failure(error)
         lost = self._lost_tokens(error)
-        if not failed_blocks.has_results(self._attempt.status, lost):
+        if not rewind.has_results(self._attempt.status, lost):
             verdict = replace(verdict, clears=(*verdict.clears, *(f"{LOST_LEASE}{token}" for token in sorted(lost))))
         elif isinstance(verdict, AttemptFailed):
             end = Ended("failed", verdict.at_ms, error=verdict.error, clears=verdict.clears)
@@ -460,8 +467,8 @@ class Leases:
             if hold in self._kept or id(hold.claim.error) in chain or (hold.step and hold.step.name in end.clears)
         }
         note = ""
-        if failed_blocks.has_results(status, tokens):
-            note = f". Once another caller has had its lock, a retry is held: {failed_blocks.choices(status, tokens)}"
+        if rewind.has_results(status, tokens):
+            note = f". Once another caller has had its lock, a retry is held: {rewind.choices(status, tokens)}"
         clears = (*end.clears, *(f"{FAILED_BLOCK}{token}" for token in sorted(tokens)))
         return replace(end, error=end.error + note, clears=clears)
 
@@ -494,3 +501,64 @@ def _branch_number() -> int:
 def _start(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Run ``work`` beside the function, so that a replay does not take its timers for those of the function."""
     return start_later(work, "lock of a task")
+
+
+class LockMisses:
+    """Replays ``LockTimeout``, so that a function which has found a lock taken stays on that path.
+
+    A *miss* is recorded only when an operation follows it, and as a count, so a loop that polls fills no journal.
+    ``step`` and ``number`` are as in ``Leased``.
+    """
+
+    def __init__(self, attempt: Attempt) -> None:
+        self._attempt = attempt
+        self._counts = Counter[tuple[LockCall, int]]()  # by call and try of its step
+        self._unrecorded: dict[LockCall, LockMissed] = {}
+
+    def replay(self, lock: Lock, step: str, number: int) -> None:
+        """Raise ``LockTimeout`` if this call has done so in an earlier run."""
+        call = (lock._id, step, number)
+        miss = self._attempt.status.leases.misses.get(call)
+        tries = self._tries(step)
+        if miss is not None and miss.tries == tries and self._counts[call, tries] < miss.count:
+            raise LockTimeout(lock.name, miss.holder, lock._timeout_s)
+
+    def add(self, lock: Lock, step: str, number: int, holder: str) -> None:
+        """Count a miss, whether it is new or replayed."""
+        call = (lock._id, step, number)
+        tries = self._tries(step)
+        self._counts[call, tries] += 1
+        count = self._counts[call, tries]
+        recorded = self._attempt.status.leases.misses.get(call)
+        if recorded is None or (recorded.tries, recorded.count) < (tries, count):
+            self._unrecorded[call] = LockMissed(*call, tries, count, lock.name, holder, self._effects())
+
+    def record_before(self, operation: Operation) -> None:
+        """Record the misses from which ``operation`` may follow."""
+        callers = {""}
+        step = operation.parent
+        while step is not None:
+            callers.add(step.name)
+            step = step.parent
+        for call, miss in list(self._unrecorded.items()):
+            if miss.step in callers:
+                self._attempt.add(self._unrecorded.pop(call))
+            elif miss.step in self._attempt.status.outcomes:
+                del self._unrecorded[call]
+
+    def on_failure(self, error: BaseException) -> None:
+        """Let the next attempt ask again, unless the function has dealt with the miss and acted on it."""
+        records = self._attempt.status.leases
+        causes = {link.name for link in failures.chain(error) if isinstance(link, LockTimeout)}
+        for call, miss in list(records.misses.items()):
+            is_unused = miss.name in causes or miss.effects == self._effects()
+            if is_unused and call not in records.by_call:
+                self._attempt.add(replace(miss, count=0))
+
+    def _tries(self, step: str) -> int:
+        failed = self._attempt.status.failed_tries.get(step)
+        return 0 if failed is None else failed.total
+
+    def _effects(self) -> int:
+        status = self._attempt.status
+        return len(status.begun) + len(status.child_records)

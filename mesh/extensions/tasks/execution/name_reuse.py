@@ -10,7 +10,8 @@ from typing import Any
 from zlib import crc32
 
 from mesh.base.loggers import escaping_logger
-from mesh.extensions.tasks.execution.replay import Names, bounded_names
+from mesh.extensions.tasks.execution.names import Names
+from mesh.extensions.tasks.execution.replay import bounded_names
 from mesh.extensions.tasks.journal.errors import NameInUse
 from mesh.extensions.tasks.journal.status import Status
 

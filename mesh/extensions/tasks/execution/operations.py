@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from math import inf
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -35,6 +35,7 @@ from mesh.extensions.tasks.journal.entries import (
     Filled,
     OnceStarted,
     Reading,
+    Receiving,
     Sampled,
     StepCompleted,
     StepFailed,
@@ -60,6 +61,8 @@ SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
 CALL_MODULES = ("mesh.shared_methods", "mesh.node", "mesh.extensions.namespaces.namespace")
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 KINDS = {StepCompleted: "step", StepFailed: "step", Answered: "question", TimedOut: "question"}
+
+Wait = TypeVar("Wait", Asked, Receiving)
 
 log = escaping_logger("gossamer.tasks")
 
@@ -205,7 +208,6 @@ class Step:
     async def _record_failed_try(self, error: Exception, pause_s: float) -> None:
         """Record a try, so that a restart resets neither the count of tries nor the pause."""
         self._log(error, f", and is tried again in {pause_s:g} s")
-        self._attempt.own.flush_reports()
         entry = TryFailed(
             name=self._name,
             error=failures.describe(error).text,
@@ -214,7 +216,7 @@ class Step:
             duration_ms=self._duration_ms,
             pause_ms=round(pause_s * 1000),
         )
-        await self._attempt.written(self._operation, self._attempt.journal.write(entry))
+        await self._attempt.written(self._operation, self._attempt.own.write(entry))
 
     async def _pause(self, seconds: float) -> None:
         await self._attempt.back_off(self._operation, lambda: False, seconds)
@@ -580,30 +582,47 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
             return value
 
 
+class Deadline:
+    """The timeout of a wait for an answer or a signal, which a restart does not extend."""
+
+    def __init__(self, attempt: Attempt, operation: Operation) -> None:
+        self._attempt = attempt
+        self._operation = operation
+        self._loop = asyncio.get_running_loop()
+        self._ends: float | None = None  # the loop time, if this attempt has begun the wait
+
+    async def begin(self, entry: Wait, timeout: float | None) -> Wait:
+        """Return ``entry`` with its times."""
+        own = self._attempt.own
+        entry = replace(entry, at_ms=own.wall_ms())
+        if timeout is None:
+            return entry
+        self._ends = self._loop.time() + timeout
+        timeout_ms = round(timeout * 1000)
+        return replace(entry, until_ms=await own.clock.now_ms() + timeout_ms, timeout_ms=timeout_ms)
+
+    async def wait(self, entry: Wait, holds: Callable[[], bool]) -> None:
+        """Return when ``holds``, or at the deadline."""
+        if self._ends is None and entry.until_ms is not None:
+            await _resume_wait(self._attempt, self._operation, holds, entry.until_ms, entry.timeout_ms)
+        else:
+            left_s = None if self._ends is None else self._ends - self._loop.time()
+            await self._attempt.wait(self._operation, holds, left_s)
+
+
 async def _wait_for_answer(attempt: Attempt, operation: Operation, question: Asked, timeout: float | None) -> Outcome:
     """Record ``question`` with its times, and return its answer or its timeout."""
     name = operation.name
-    loop = asyncio.get_running_loop()
-    ends = None
+    deadline = Deadline(attempt, operation)
     # A question that was asked before keeps its deadline, or each restart would extend it.
-    asked = attempt.status.questions.get(name)
-    if asked is None:
-        asked = replace(question, at_ms=attempt.own.wall_ms())
-        if timeout is not None:
-            ends = loop.time() + timeout
-            timeout_ms = round(timeout * 1000)
-            now_ms = await attempt.own.clock.now_ms()
-            asked = replace(asked, until_ms=now_ms + timeout_ms, timeout_ms=timeout_ms)
+    asked = attempt.status.questions.get(name) or await deadline.begin(question, timeout)
     # An old question is written again, since the status shows only what the current attempt waits for.
     await attempt.write(operation, asked)
 
     def has_outcome() -> bool:
         return name in attempt.status.outcomes
 
-    if ends is None and asked.until_ms is not None:
-        await resume_wait(attempt, operation, has_outcome, asked.until_ms, asked.timeout_ms)
-    else:
-        await attempt.wait(operation, has_outcome, None if ends is None else ends - loop.time())
+    await deadline.wait(asked, has_outcome)
     if not has_outcome():
         await attempt.write(operation, TimedOut(name, attempt.own.wall_ms()))
     # An answer may still have reached the journal before the timeout, and the first of the two counts.
@@ -630,7 +649,7 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
         if timer is not None:
             # It is written again, since the status shows only what the current attempt waits for.
             await attempt.write(operation, timer)
-            await resume_wait(attempt, operation, lambda: False, timer.until_ms, timer.duration_ms)
+            await _resume_wait(attempt, operation, lambda: False, timer.until_ms, timer.duration_ms)
         else:
             if seconds >= SLEEP_RECORDED_S:
                 duration_ms = round(seconds * 1000)
@@ -649,11 +668,7 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
         # An entry that was only queued is not in the status yet, and will follow all that are.
         return attempt.status.outcomes.get(operation.name) or Outcome(attempt.status.count + 1, TimerFired(name))
 
-    try:
-        outcome = await attempt.outcome(operation, perform, is_repeated=is_repeated)
-        await attempt.deliver(operation, outcome)
-    finally:
-        attempt.names.wake(operation.name)
+    await attempt.deliver(operation, await attempt.outcome(operation, perform, is_repeated=is_repeated))
 
 
 async def sample(
@@ -666,11 +681,8 @@ async def sample(
         await attempt.write(operation, Sampled(operation.name, await make(), site))
         return await outcome_of(attempt, operation)
 
-    try:
-        outcome = await attempt.outcome(operation, perform)
-        await attempt.deliver(operation, outcome)
-    finally:
-        attempt.names.wake(operation.name)
+    outcome = await attempt.outcome(operation, perform)
+    await attempt.deliver(operation, outcome)
     assert isinstance(outcome.entry, Sampled)
     return outcome.entry.value
 
@@ -683,14 +695,10 @@ async def command(attempt: Attempt, operation: Operation, give: Callable[[], Awa
         await attempt.write(operation, TimerFired(operation.name.removeprefix(TIMER)))
         return await outcome_of(attempt, operation)
 
-    try:
-        outcome = await attempt.outcome(operation, perform)
-        await attempt.deliver(operation, outcome)
-    finally:
-        attempt.names.wake(operation.name)
+    await attempt.deliver(operation, await attempt.outcome(operation, perform))
 
 
-async def resume_wait(
+async def _resume_wait(
     attempt: Attempt, operation: Operation, holds: Callable[[], bool], until_ms: int, duration_ms: int
 ) -> None:
     """Wait for the rest of a recorded time, or until ``holds``. ``duration_ms`` is 0 if it was not recorded."""

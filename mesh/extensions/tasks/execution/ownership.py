@@ -11,7 +11,7 @@ from msgspec import Raw
 from mesh.extensions.records.clock import SharedClock
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob
 from mesh.extensions.tasks.execution.progress import ProgressReports
-from mesh.extensions.tasks.journal.entries import AnyEntry, Queued, StepCompleted, large_of
+from mesh.extensions.tasks.journal.entries import JournalEntry, Queued, StepCompleted, large_of
 from mesh.extensions.tasks.journal.errors import Fatal
 from mesh.extensions.tasks.journal.interface import Journal
 from mesh.extensions.tasks.scheduling.slots import Slots
@@ -69,10 +69,15 @@ class Ownership:
         if self._reports is not None:
             self._reports.flush()
 
-    def add(self, entry: AnyEntry) -> None:
+    def add(self, entry: JournalEntry) -> None:
         """Write an entry soon."""
         self.flush_reports()
         self.journal.add(entry)
+
+    def write(self, entry: JournalEntry | None, **options: bool) -> asyncio.Future[int]:
+        """Write an entry now. See ``Journal.write``."""
+        self.flush_reports()
+        return self.journal.write(entry, **options)
 
     def keep_once_result(self, entry: StepCompleted) -> None:
         """Remember a result that is about to be written, in case another node has taken the task over."""

@@ -1,23 +1,44 @@
-"""How far a replay has come in the journal, and so whether the task had passed the place where its function is."""
+"""How far a replay has come in the journal, and so whether the task had passed the place where its function is.
+
+A task that only waits is not replayed at a deploy, so its cancel may be the first run of the new code. If that run
+stopped at an added step, it would not enter the ``try`` blocks around the wait, and their clean-up would be lost. So it
+makes a *detour*: it runs such steps and passes sleeps, but begins no ``once``, child or other wait.
+"""
 
 from __future__ import annotations
 
+from collections import deque
 from math import inf
+from typing import Literal, TypeAlias
 
 from mesh.extensions.tasks.journal.status import Status
 
+Passable: TypeAlias = Literal["step", "sample", "sleep"]
+
 
 class ReplayPosition:
-    """Follows one attempt. ``seen`` is the position of the outcome that its function has seen last."""
+    """Follows one attempt, whose code has the fingerprint ``code``."""
 
-    def __init__(self, status: Status) -> None:
-        self.seen = 0
+    def __init__(self, status: Status, code: bytes) -> None:
+        records = status.call_records
+        self.seen = 0  # the position of the outcome that the function has seen last
         self._recorded = status.count
         self._last = max([status.checkpoint_position, *(outcome.position for outcome in status.outcomes.values())])
         self._reached = 0.0  # the highest position of a replayed outcome
         self._reopened = status.reopened - status.outcomes.keys()
-        waits = {status.frontier, *status.call_records.last_waits} - {""}
+        waits = {status.frontier, *records.last_waits} - {""}
         self._uncalled = {name for name in waits if name not in status.outcomes and name not in status.cancelled}
+
+        # The waits at which a detour ends, and the outcomes on the way there, in their order.
+        self._goals = records.last_waits if records.waiting_code != code else frozenset()
+        self._goals_left = set(self._goals)
+        self._positions = {
+            name: outcome.position
+            for name, outcome in (status.outcomes.items() if self._goals else ())
+            if outcome.position > status.checkpoint_position and not status.is_withheld(name)
+        }
+        self._ahead = deque(sorted(self._positions.values()))
+        self._has_effects = bool(status.begun or status.child_records)
 
     @property
     def is_behind(self) -> bool:
@@ -26,6 +47,9 @@ class ReplayPosition:
 
     def on_call(self, operation: str) -> None:
         self._uncalled.discard(operation)
+        self._goals_left.discard(operation)
+        while self._ahead and self._ahead[0] <= self._positions.get(operation, 0):
+            self._ahead.popleft()
         if operation in self._reopened:
             # What is recorded behind a cleared failure has handled it, and need not come again.
             self.arrive()
@@ -40,3 +64,20 @@ class ReplayPosition:
         """Note that all that follows is new."""
         self._reached = inf
         self._uncalled.clear()
+
+    def leads_past(self, operation: str) -> bool:
+        """Return whether a detour still has to reach a wait, and ``operation`` is none of those."""
+        return bool(self._goals_left) and operation not in self._goals
+
+    def admit_detour(self, operation: str, kind: Passable | None) -> bool:
+        """Return whether the new ``operation`` may be performed although the task is canceled."""
+        if kind is None or not self.leads_past(operation):
+            return False
+        if kind != "sleep":
+            # Behind the last outcome, the deploy may have removed the wait. Only a refund is worth that risk.
+            return bool(self._ahead) or self._has_effects
+        if not self._ahead:
+            # This may be the wait itself with another duration, and the work behind it must not run.
+            return False
+        self._ahead.popleft()
+        return True

@@ -1,33 +1,25 @@
-"""The decisions of one attempt: how operations are named, when the task is suspended, and what its end means.
+"""The decisions of one attempt: when the task is suspended, and what its end means.
 
 The shell in ``attempt`` reports what the function does, and carries out what follows.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections import deque
 from collections.abc import Collection, Coroutine, Iterable
 from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 from mesh.base import error_texts
-from mesh.extensions.tasks.execution.detour import Passable
-from mesh.extensions.tasks.execution.sample_sites import RecordedSamples, SampleSite
-from mesh.extensions.tasks.execution.signal_names import SignalNames
+from mesh.extensions.tasks.execution.position import Passable
 from mesh.extensions.tasks.journal import failures
 from mesh.extensions.tasks.journal.entries import (
-    NAMED,
-    TIMER,
     AttemptFailed,
     CallDigested,
     Ended,
-    Sampled,
     StepFailed,
-    TimerStarted,
 )
-from mesh.extensions.tasks.journal.errors import Fatal, NameInUse
+from mesh.extensions.tasks.journal.errors import Fatal
 from mesh.extensions.tasks.journal.status import Status
 from mesh.transport.backoff import pause_after
 from mesh.transport.errors import CallDropped
@@ -36,10 +28,8 @@ if TYPE_CHECKING:
     from mesh.extensions.tasks.execution.call_order import CallOrder
     from mesh.extensions.tasks.execution.scheduler import Scope
 
-NAME_BYTES_MAX = 32 << 10  # a question is its own name
 NAMES_BYTES_MAX = 40 << 10  # of one list in an entry
 STEP_CHARS_MAX = 200  # of the name of the step that failed an attempt
-JITTER_MAX = 3.0  # durations that differ by less than this factor are similar
 NAME_OVERHEAD_BYTES = 5  # the longest header of a string in MessagePack
 RETRY_S = 1.0  # the pause before the second attempt, doubled for each further one
 RETRY_MAX_S = 300.0
@@ -47,9 +37,6 @@ FATAL = (Fatal, CallDropped)  # errors after which no further try follows
 POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
 POLL_MAX_S = 60.0  # the same in a long wait
 IDLE_POLLS = 5  # it gives up after this many in a row have found nothing to wait for
-JOIN = f"{TIMER}child/"  # the prefix of a wait for a child
-SAMPLE = f"{TIMER}sample/"  # the prefix of a time or an id that the next checkpoint ends
-LASTING_SAMPLE = f"{TIMER}{NAMED}{SAMPLE}"  # of one that outlasts checkpoints
 
 Interruption: TypeAlias = Literal["canceled", "timeout", "moved", "fenced"]
 """Why the engine ends an attempt. After the first two, steps in ``finally`` blocks may still run."""
@@ -77,10 +64,10 @@ class Operation:
     order: CallOrder | None = None  # of the function that has called it
     inner_order: CallOrder | None = None  # of the calls of its current try
     call: CallDigested | None = None  # its arguments, if a replay compares them
-    passable_as: Passable | None = None  # see ``detour``
+    passable_as: Passable | None = None  # see ``position``
     result_type: Any = Any  # of a step
     is_detour: bool = False  # it is performed although the task is canceled
-    awaits_branches: bool = False  # see ``new_calls``
+    awaits_branches: bool = False  # see ``admit_call``
     scope: Scope | None = None  # of its current try
     try_began: float = 0.0
     try_position: int = 0  # see ``StepTry``
@@ -177,238 +164,6 @@ class ReplayDeadline:
         self._idle_polls = 0
         waited_s = now - self.began
         return max(POLL_S, min(waited_s / 10, POLL_MAX_S, self.ends - now))
-
-
-class SleepSite(NamedTuple):
-    """Where a sleep without a name was called: in which step, and at which place in the code."""
-
-    step: str
-    place: str
-
-
-class Names:
-    """The names that one attempt has used. Operations are found by name, so each is used once.
-
-    A *wait* is a sleep without a name, or a wait for a child. It is named by a prefix and a count.
-    """
-
-    def __init__(self) -> None:
-        self._used: set[str] = set()
-        self._failed: set[str] = set()  # used names that may be called again, as a new operation
-        self._open_waits: set[str] = set()
-        self.signals = SignalNames()
-
-        # Since the last checkpoint.
-        self.slept = 0  # the number of waits
-        self.repeated: set[str] = set()  # sleeps of a failed try, which the next try sleeps again
-        self._used_waits: set[str] = set()
-        self._wait_counts: dict[str, int] = {}  # by prefix
-        self._recorded_samples: dict[str, RecordedSamples] = {}  # by prefix; read anew when its count begins
-        self._recorded_sleeps: dict[SleepSite, deque[TimerStarted]] | None = None  # built when it is first needed
-        self._finished_sleeps: list[tuple[int, str]] | None = None  # the same; with the positions of their outcomes
-
-    def __len__(self) -> int:
-        return len(self._used)
-
-    def use(self, name: str, parent: Operation | None, *, is_timer: bool = False) -> str:
-        """Return the name under which a call of ``name`` is recorded.
-
-        Raises ``TypeError`` or ``ValueError`` for an invalid name, and ``NameInUse`` for a second use.
-        """
-        if not isinstance(name, str):
-            raise TypeError(f"the name of a step is a str, not {name!r:.80}")
-        raw = name.encode(errors="replace")
-        is_valid_text = raw.decode() == name
-        if name.startswith(TIMER) or len(raw) > NAME_BYTES_MAX or not is_valid_text:
-            raise ValueError(
-                f"the name of a step, or a question without `name=`, is valid text of at most {NAME_BYTES_MAX} bytes, "
-                f"not {name!r:.80}; pass long text as data"
-            )
-        first = TIMER + NAMED + name if is_timer else name
-        operation = first
-        number = 1
-        # Under the old name, a function that retries a call itself would only get the recorded failure again.
-        while operation in self._failed:
-            number += 1
-            operation = f"{first} ({number})"
-        if operation in self._used:
-            raise NameInUse(
-                f"the step {name!r} was used already in this run: give each its own name, as in f'{name}-{{i}}'; "
-                "a question and a child take `name=`"
-            )
-        self._take(operation, parent)
-        return operation
-
-    def _take(self, operation: str, parent: Operation | None) -> None:
-        self._used.add(operation)
-        while parent is not None:
-            parent.names.append(operation)
-            parent = parent.parent
-
-    def replayed(self, step: Operation, inner: Iterable[str], status: Status) -> None:
-        """Use the names ``inner``, which ``step`` called when it ran.
-
-        A replay skips the step's function, but later calls have to be named or refused as in the first run.
-        """
-        for operation in inner:
-            self._take(operation, step)
-            # A ``once`` that failed may have had its effect, so it cannot be called again.
-            if status.has_failed(operation) and operation not in status.begun:
-                self._failed.add(operation)
-
-    def fail(self, operation: str) -> None:
-        """Note that ``operation`` has ended without a value. The next call with its name becomes "NAME (2)"."""
-        if operation in self._used:
-            self._failed.add(operation)
-
-    def release(self, step: Operation) -> None:
-        """Free the names that ``step`` has used, since its next try repeats those calls."""
-        self._used.difference_update(step.names)
-        self._failed.difference_update(step.names)
-        self.signals.repeat(step.names)
-        counted = [name for name in step.names if name.startswith((JOIN, SAMPLE, LASTING_SAMPLE))]
-        # The waits of the next try need the same names, to find their recorded cancels and order.
-        for wait in (*step.sleeps, *counted):
-            self._used_waits.discard(wait)
-            prefix = wait.rpartition("/")[0] + "/"
-            self._wait_counts.pop(prefix, None)
-        if step.sleeps:
-            self.repeated |= step.sleeps
-            self._recorded_sleeps = None
-        step.names.clear()
-        step.sleeps.clear()
-
-    def sleep(self, duration_ms: int, parent: Operation | None, place: str, status: Status, seen: int = 0) -> str:
-        """Return a name for a sleep that has none, and is called at ``place`` in the code.
-
-        It consists of the enclosing step, the duration, and the count among equal sleeps since the last checkpoint.
-        ``seen`` is the position of the outcome that the function has seen last.
-        """
-        self.slept += 1
-        # A journal that was imported from format 2 knows a sleep only by its number.
-        numbered = TIMER + str(self.slept)
-        if numbered in status.timers or numbered in status.outcomes:
-            return numbered
-        step = f"in/{parent.name if parent else ''}"
-        operation = self._next_wait(f"{TIMER}{step}/{duration_ms}/")
-        if operation not in status.timers and operation not in status.outcomes:
-            # A duration with jitter differs in each run, and the sleep would begin anew in each replay.
-            site = SleepSite(step, place)
-            if similar := self._similar_sleep(site, duration_ms, status):
-                operation = similar
-            elif finished := self._finished_sleep(site, seen, status):
-                # It is not used up, since this sleep may have been added before it.
-                return finished
-        self._open_waits.add(operation)
-        self._used_waits.add(operation)
-        while parent is not None:
-            parent.sleeps.add(operation)
-            parent = parent.parent
-        return operation
-
-    def join(self, child: str, parent: Operation | None) -> str:
-        """Return a name for a wait for ``child``. It is counted like a sleep, since a child may be awaited again."""
-        self.slept += 1
-        operation = self._next_wait(f"{JOIN}{parent.name if parent else ''}/{child}/")
-        self._open_waits.add(operation)
-        self._used_waits.add(operation)
-        self._take(operation, parent)
-        return operation
-
-    def sample(self, kind: str, parent: Operation | None, site: SampleSite, status: Status, *, is_lasting: bool) -> str:
-        """Return a name for a time or an id. Unless it ``is_lasting``, it is counted from the last checkpoint."""
-        prefix = LASTING_SAMPLE if is_lasting else SAMPLE
-        prefix += f"{kind}/{parent.name if parent else ''}/"
-        if prefix not in self._wait_counts:
-            self._read_samples(prefix, status)
-        number = self._recorded_samples[prefix].take(site)
-        operation = self._next_wait(prefix) if number is None else f"{prefix}{number}"
-        if not is_lasting:
-            self.slept += 1
-        self._open_waits.add(operation)
-        if parent is not None:
-            self._take(operation, parent)
-        return operation
-
-    def _read_samples(self, prefix: str, status: Status) -> None:
-        """Collect the recorded times or ids with ``prefix``, and count new ones from behind them."""
-        recorded = RecordedSamples()
-        count = 0
-        while (outcome := status.outcomes.get(f"{prefix}{count + 1}")) and isinstance(outcome.entry, Sampled):
-            count += 1
-            if not self._is_taken(outcome.entry.operation):
-                recorded.add(outcome.entry.site, count)
-        self._recorded_samples[prefix] = recorded
-        self._wait_counts[prefix] = count
-
-    def signal(self, name: str, parent: Operation | None, child: str = "") -> str:
-        """Return a name for a call that receives the signal ``name``, or sends it to ``child``."""
-        operation = self.signals.begin(parent.name if parent else "", child, name)
-        self._take(operation, parent)
-        return operation
-
-    def _is_taken(self, wait: str) -> bool:
-        # A wait in another branch can stay open across a checkpoint, and keeps its name.
-        return wait in self._used_waits or wait in self._open_waits
-
-    def _next_wait(self, prefix: str) -> str:
-        while True:
-            count = self._wait_counts.get(prefix, 0) + 1
-            self._wait_counts[prefix] = count
-            wait = f"{prefix}{count}"
-            if not self._is_taken(wait):
-                return wait
-
-    def _similar_sleep(self, site: SleepSite, duration_ms: int, status: Status) -> str | None:
-        """Return the next recorded sleep at ``site``, if its duration is similar."""
-        if self._recorded_sleeps is None:
-            self._recorded_sleeps = _sleeps_by_site(status)
-        timers = self._recorded_sleeps.get(site)
-        while timers and self._is_taken(TIMER + timers[0].name):
-            timers.popleft()
-        if not timers:
-            return None
-        timer = timers[0]
-        is_similar = timer.duration_ms / JITTER_MAX <= duration_ms <= timer.duration_ms * JITTER_MAX
-        return TIMER + timer.name if is_similar else None
-
-    def _finished_sleep(self, site: SleepSite, seen: int, status: Status) -> str | None:
-        """Return the next finished sleep that ran alone, if this one may be it with another duration."""
-        if self._finished_sleeps is None:
-            sleeps = (name for name in status.unnamed if name.startswith(f"{TIMER}in/") and name in status.outcomes)
-            self._finished_sleeps = sorted((status.outcomes[name].position, name) for name in sleeps)
-        overlapping = status.calls.get(site.step.removeprefix("in/"), {})
-        for _, name in self._finished_sleeps[bisect_left(self._finished_sleeps, (seen + 1, "")) :]:
-            is_in_step = name.rsplit("/", 2)[0] == TIMER + site.step
-            is_at_place = name in status.timers and status.timers[name].place == site.place
-            is_free = name not in overlapping and name not in self.repeated and not self._is_taken(name)
-            if is_in_step and is_free and (is_at_place or status.call_records.has_deploy):
-                return name
-        return None
-
-    def wake(self, operation: str) -> None:
-        """Note that a wait is over."""
-        self._open_waits.discard(operation)
-        self.signals.end(operation)
-
-    def checkpoint(self) -> None:
-        """Count waits from the beginning, as a run will that is restored from this checkpoint."""
-        self.slept = 0
-        self.repeated.clear()
-        self._used_waits.clear()
-        counts = self._wait_counts.items()
-        self._wait_counts = {prefix: count for prefix, count in counts if prefix.startswith(LASTING_SAMPLE)}
-        self._recorded_sleeps = None
-        self._finished_sleeps = None
-
-
-def _sleeps_by_site(status: Status) -> dict[SleepSite, deque[TimerStarted]]:
-    sleeps: dict[SleepSite, deque[TimerStarted]] = {}
-    for timer in status.timers.values():
-        if timer.place:
-            step = timer.name.rsplit("/", 2)[0]  # without the duration and the count
-            sleeps.setdefault(SleepSite(step, timer.place), deque()).append(timer)
-    return sleeps
 
 
 class Raised(NamedTuple):

@@ -28,17 +28,14 @@ from mesh.extensions.audit.extension import AuditExtension
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.extensions.tasks.execution.arguments import read_arguments
 from mesh.extensions.tasks.execution.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
-from mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children
+from mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
 from mesh.extensions.tasks.execution.context import TaskContext
-from mesh.extensions.tasks.execution.engine_access import EngineAccess
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.parking import Parking
 from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, bounded_names
 from mesh.extensions.tasks.execution.takeover import Quarantine, grace_left_s, is_suspect, may_be_blocked
 from mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
 from mesh.extensions.tasks.journal import failures, values
-from mesh.extensions.tasks.journal.audit_entries import audit_end
-from mesh.extensions.tasks.journal.end_log import log_end
 from mesh.extensions.tasks.journal.entries import (
     AttemptFailed,
     Defaulted,
@@ -52,6 +49,7 @@ from mesh.extensions.tasks.journal.entries import (
     large_of,
 )
 from mesh.extensions.tasks.journal.errors import Fatal, Uncertain, UnfitValue
+from mesh.extensions.tasks.journal.logs import audit_end, log_end
 from mesh.extensions.tasks.journal.spans import task_span
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.journal.submission import encoded
@@ -450,8 +448,7 @@ class Run:
     async def _back_off(self, failed: AttemptFailed) -> None:
         """Record a failed attempt, and wait until the next one is due, or the task has to end or move."""
         own = self.own
-        own.flush_reports()
-        await self._wait_for_keepers(self._journal.write(failed))
+        await self._wait_for_keepers(own.write(failed))
         self.metrics.retries += 1
         own.give_slot()
         pause_s = (failed.next_ms - failed.at_ms) / 1000

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -12,7 +11,7 @@ from msgspec.structs import replace
 
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.tasks.execution.attempt import Attempt
-from mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, filled_in, outcome_of, resume_wait
+from mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, Deadline, filled_in, outcome_of
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.journal import values
 from mesh.extensions.tasks.journal.entries import Received, Receiving, SignalDropped, Signaled, TimedOut
@@ -31,7 +30,7 @@ class Receive:
         self._name = name
         self._timeout = timeout
         self._build = partial(values.decode_result, wanted=Any if returns is None else returns, reading="strict")
-        self._ends: float | None = None  # the loop time of a deadline that this call has set
+        self._deadline = Deadline(attempt, operation)
         try:
             self._schema = None if returns is None else values.answer_schema(returns)
         except values.ValueUnfit as wrong:
@@ -143,7 +142,8 @@ class Receive:
         attempt = self._attempt
         operation = self._operation
         # A wait that has begun before keeps its deadline, or each restart would extend it.
-        wait = attempt.status.inbox.waits.get(operation.name) or await self._new_wait()
+        wait = attempt.status.inbox.waits.get(operation.name)
+        wait = wait or await self._deadline.begin(Receiving(operation.name, self._name, at_ms=0), self._timeout)
         if operation.name not in attempt.status.waits:
             await attempt.write(operation, replace(wait, returns=self._schema))
         was_queued = False
@@ -154,18 +154,5 @@ class Receive:
             was_queued = was_queued or self._next() is not None
             return was_queued
 
-        if self._ends is None and wait.until_ms is not None:
-            await resume_wait(attempt, operation, has_seen_signal, wait.until_ms, wait.timeout_ms)
-        else:
-            left_s = None if self._ends is None else self._ends - asyncio.get_running_loop().time()
-            await attempt.wait(operation, has_seen_signal, left_s)
+        await self._deadline.wait(wait, has_seen_signal)
         return was_queued
-
-    async def _new_wait(self) -> Receiving:
-        own = self._attempt.own
-        wait = Receiving(self._operation.name, self._name, own.wall_ms())
-        if self._timeout is None:
-            return wait
-        self._ends = asyncio.get_running_loop().time() + self._timeout
-        timeout_ms = round(self._timeout * 1000)
-        return replace(wait, until_ms=await own.clock.now_ms() + timeout_ms, timeout_ms=timeout_ms)

@@ -41,9 +41,6 @@ class Policy:
         return min(doubled_s, limit_s)
 
 
-DEFAULT = Policy()
-
-
 def policy_of(
     retries: int | None,
     timeout: float | timedelta | None,
@@ -64,12 +61,11 @@ def policy_of(
     return Policy(retries, timeout_s, backoff_s, (*FATAL, *classes), bool(process))
 
 
-class StepOptions:
-    """What ``ctx.options(…)`` returns. It can be used for any number of steps."""
+class Steps:
+    """Runs steps with one policy."""
 
-    def __init__(self, run: Callable[..., Coroutine[Any, Any, Any]], policy: Policy) -> None:
-        self._run = run
-        self._policy = policy
+    _step: Callable[..., Coroutine[Any, Any, Any]]
+    _policy = Policy()
 
     @overload
     def step(
@@ -82,8 +78,16 @@ class StepOptions:
     ) -> Coroutine[Any, Any, T]: ...
 
     def step(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
-        """``ctx.step`` with these options."""
-        return self._run(name, function, arguments, named, self._policy, is_once=False)
+        """Call ``function(*arguments, **named)``, record its result and return it. A finished step does not run again.
+
+        A step that raises is tried again as often as the task's ``retries``, unless it raises ``Fatal``; see
+        ``options``. Then its error is recorded. A step that is interrupted runs again. A plain function runs in a
+        thread.
+
+        The result has the type of the function's return annotation, or consists of plain values if there is none,
+        or if it does not fit. Raises ``UnfitValue`` if the result cannot be recorded.
+        """
+        return self._step(name, function, arguments, named, self._policy, is_once=False)
 
     @overload
     def once(
@@ -96,6 +100,17 @@ class StepOptions:
     ) -> Coroutine[Any, Any, T]: ...
 
     def once(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
-        """``ctx.once`` with ``process``, and this ``timeout``, after which it raises ``Uncertain``. It is never tried
-        again, so the other options have no effect."""
-        return self._run(name, function, arguments, named, self._policy, is_once=True)
+        """Like ``step``, but the function runs at most once and is never retried.
+
+        It starts only after a majority of the task's keepers has recorded the start. If it was interrupted, this call
+        raises ``Uncertain`` from then on. Of the options, only ``process`` and ``timeout`` apply to it.
+        """
+        return self._step(name, function, arguments, named, self._policy, is_once=True)
+
+
+class StepOptions(Steps):
+    """What ``ctx.options(…)`` returns. It can be used for any number of steps."""
+
+    def __init__(self, run: Callable[..., Coroutine[Any, Any, Any]], policy: Policy) -> None:
+        self._step = run
+        self._policy = policy

@@ -11,19 +11,19 @@ import msgspec
 from mesh.base.errors import MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
+from mesh.core.metrics import EMPTY, Fill
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.runner import Runner
 from mesh.extensions.agents.task_function import TaskFunction, choose
 from mesh.extensions.records.wire import Header, decode_row
 from mesh.extensions.tasks.execution.blocked_loop import log_plain_steps
-from mesh.extensions.tasks.execution.engine_access import EngineAccess
-from mesh.extensions.tasks.execution.late_results import save_late_result
+from mesh.extensions.tasks.execution.children import EngineAccess
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.run import Run
 from mesh.extensions.tasks.execution.running_steps import running_steps
 from mesh.extensions.tasks.execution.takeover import Quarantine
 from mesh.extensions.tasks.journal import failures
-from mesh.extensions.tasks.journal.entries import Ended
+from mesh.extensions.tasks.journal.entries import Ended, LateResult, StepCompleted
 from mesh.extensions.tasks.journal.interface import Journal
 from mesh.extensions.tasks.journal.wire import FREE, HELD, OFFER, RUNNING, Free, Offer, Offers, Taken, Waiting
 from mesh.extensions.tasks.scheduling.slots import Slots
@@ -39,6 +39,7 @@ JUST_DOWN_S = 1.0  # the runs have already reacted to a member that has been dow
 OFFER_S = 0.05  # an offer comes within this time (guess: a round trip through the mesh)
 SETTLE_S = 0.02  # changes of members often come together
 RELEASE_S = 2.0  # a node that stops waits this long for the next of its releases to be written
+LATE_WRITE_S = 30.0  # the node has just reached the keepers, since it has learned of the new owner from them
 
 log = escaping_logger("gossamer.tasks")
 
@@ -174,7 +175,7 @@ class Worker:
 
     async def _save_late_results(self, own: Ownership, header: Header) -> None:
         for result in own.once_results:
-            await save_late_result(self._store.journal(header, is_owner=False), result, own.epoch)
+            await _save_late_result(self._store.journal(header, is_owner=False), result, own.epoch)
 
     async def _fail(self, journal: Journal, run: Run, bug: Exception) -> None:
         """End a task with an internal error. Left to its coordinator, it would look like the death of this node."""
@@ -198,6 +199,15 @@ class Worker:
         return msgspec.to_builtins(running_steps(run.attempt))
 
     # -- slots -------------------------------------------------------------------------------------------------------
+
+    def owned(self) -> int:
+        return len(self.runs)
+
+    def running(self) -> int:
+        return sum(run.own.has_slot for run in self.runs.values())
+
+    def fullest_journal(self) -> Fill:
+        return max((run.own.journal.fill() for run in self.runs.values()), default=EMPTY)
 
     def waiting_for_slots(self) -> int:
         """Return how many tasks of this node could continue, and wait for a slot."""
@@ -326,3 +336,25 @@ class Worker:
                 run.attempt.why = "fenced"
         for work in [*self._spawned.values()]:
             work.cancel()
+
+
+async def _save_late_result(journal: Journal, result: StepCompleted, epoch: int) -> None:
+    """Save the result of a ``once`` that has returned after the owner of ``epoch`` had lost its task."""
+    entry = LateResult(
+        result.name, result.stored, epoch, result.inner, result.at_ms, result.duration_ms, result.reading
+    )
+    # A line of a minority could be replaced, and no node would repeat it.
+    journal.is_exclusive = True
+    is_saved = False
+    with suppress(MeshError, TimeoutError):
+        async with asyncio.timeout(LATE_WRITE_S):
+            is_saved = await journal.finish(entry, lambda: journal.status.lacks_result(entry))
+    status = journal.status
+    if not status.has_failed(result.name):
+        return
+    if is_saved:
+        remedy = f"if the task has failed for that, `gossamer task retry {status.id}` continues it with this result"
+    else:
+        remedy = "its result could not be recorded, and it must not run again"
+    text = "the `once` %.200r of the task %s has returned here, but another node has taken it for uncertain; %s"
+    log.warning(text, result.name, status.id, remedy)

@@ -17,6 +17,8 @@ that reopens a failed task.
 from __future__ import annotations
 
 from enum import IntEnum
+from functools import reduce
+from operator import or_
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
@@ -111,11 +113,15 @@ class QuestionId(msgspec.Struct, frozen=True, array_like=True):
     refusals: int
 
 
-class Entry(msgspec.Struct, frozen=True, array_like=True):
+class JournalEntry(msgspec.Struct, frozen=True, array_like=True):
     """Base class of all entries."""
 
 
-class Submitted(Entry, frozen=True, tag="submitted"):
+class TimedEntry(JournalEntry, frozen=True):
+    """An entry from which the timeline is computed."""
+
+
+class Submitted(JournalEntry, frozen=True, tag="submitted"):
     """The task was submitted. This is the first entry of every journal."""
 
     name: str
@@ -147,7 +153,7 @@ class Submitted(Entry, frozen=True, tag="submitted"):
         return shown(self.stored_about)
 
 
-class Started(Entry, frozen=True, tag="began"):
+class Started(TimedEntry, frozen=True, tag="began"):
     """``node`` owns the task from now on, and runs the function from its first line."""
 
     at_ms: int
@@ -160,7 +166,7 @@ class Started(Entry, frozen=True, tag="began"):
     tree: bytes = b""  # and ``Fingerprint.tree``, which format 4 lacks
 
 
-class StepCompleted(Entry, frozen=True, tag="step"):
+class StepCompleted(TimedEntry, frozen=True, tag="step"):
     """A step or a ``once`` has returned."""
 
     name: str
@@ -171,7 +177,7 @@ class StepCompleted(Entry, frozen=True, tag="step"):
     reading: Reading = "strict"
 
 
-class LateResult(Entry, frozen=True, tag="late"):
+class LateResult(JournalEntry, frozen=True, tag="late"):
     """A ``once`` has returned on the owner of ``epoch``, which had lost the task. See ``StepCompleted``."""
 
     name: str
@@ -187,7 +193,7 @@ class LateResult(Entry, frozen=True, tag="late"):
         return StepCompleted(self.name, self.stored, self.inner, self.at_ms, self.duration_ms, self.reading)
 
 
-class Filled(Entry, frozen=True, tag="filled"):
+class Filled(JournalEntry, frozen=True, tag="filled"):
     """A value from outside the task was completed with the defaults of its type.
 
     A default such as a new id or the current time would differ on replay, so the completed value is recorded.
@@ -197,13 +203,13 @@ class Filled(Entry, frozen=True, tag="filled"):
     stored: Raw
 
 
-class Defaulted(Entry, frozen=True, tag="defaulted"):
+class Defaulted(JournalEntry, frozen=True, tag="defaulted"):
     """The constant defaults of the arguments, which the task keeps if a deploy changes them. See ``arguments``."""
 
     stored: Raw
 
 
-class CallDigested(Entry, frozen=True, tag="digested"):
+class CallDigested(JournalEntry, frozen=True, tag="digested"):
     """The arguments of a ``once``, a question or a child that is about to begin. See ``replay_check``."""
 
     name: str
@@ -215,7 +221,7 @@ class CallDigested(Entry, frozen=True, tag="digested"):
     gist: bytes = b""  # a digest of the closure of a ``once`` without arguments, or of what a question is about
 
 
-class CallDiffered(Entry, frozen=True, tag="differed"):
+class CallDiffered(JournalEntry, frozen=True, tag="differed"):
     """A replay has made a recorded call with other arguments."""
 
     name: str
@@ -223,22 +229,22 @@ class CallDiffered(Entry, frozen=True, tag="differed"):
     is_doubted: bool = False  # the replay ends, so that the next one shows whether they vary between runs
 
 
-class Sampled(Entry, frozen=True, tag="sampled"):
+class Sampled(JournalEntry, frozen=True, tag="sampled"):
     """The outcome of ``ctx.now`` or ``ctx.uuid``."""
 
     operation: str
     value: str
-    site: tuple[bytes, ...] = ()  # see ``sample_sites``
+    site: tuple[bytes, ...] = ()  # see ``SampleSite``
 
 
-class Patched(Entry, frozen=True, tag="patched"):
+class Patched(JournalEntry, frozen=True, tag="patched"):
     """The result of ``ctx.patched``."""
 
     name: str
     is_patched: bool
 
 
-class StepFailed(Entry, frozen=True, tag="failed"):
+class StepFailed(TimedEntry, frozen=True, tag="failed"):
     """A step has raised at its last try, or a ``once`` has raised or is uncertain."""
 
     name: str
@@ -251,7 +257,7 @@ class StepFailed(Entry, frozen=True, tag="failed"):
     returns: Any = None  # for a ``once``, the JSON schema of a result with which it can be resolved
 
 
-class TryFailed(Entry, frozen=True, tag="try"):
+class TryFailed(TimedEntry, frozen=True, tag="try"):
     """A step has raised, and is tried again after ``pause_ms``."""
 
     name: str
@@ -262,17 +268,17 @@ class TryFailed(Entry, frozen=True, tag="try"):
     pause_ms: int
 
 
-class KeyAwaited(Entry, frozen=True, tag="key awaited"):
+class KeyAwaited(JournalEntry, frozen=True, tag="key awaited"):
     """A ``once`` or a child waits until the key of the task is settled."""
 
     obstacle: str  # as text for people
 
 
-class KeySettled(Entry, frozen=True, tag="key settled"):
+class KeySettled(JournalEntry, frozen=True, tag="key settled"):
     """This record is the task of its key. Any other one is dropped before its first ``once``."""
 
 
-class OnceStarted(Entry, frozen=True, tag="once"):
+class OnceStarted(TimedEntry, frozen=True, tag="once"):
     """A step that must not be repeated is about to run.
 
     A later owner that finds this entry without an outcome cannot know whether the step had its effect.
@@ -282,7 +288,7 @@ class OnceStarted(Entry, frozen=True, tag="once"):
     at_ms: int = 0
 
 
-class Asked(Entry, frozen=True, tag="asked"):
+class Asked(TimedEntry, frozen=True, tag="asked"):
     """The task waits for an answer."""
 
     name: str
@@ -299,7 +305,7 @@ class Asked(Entry, frozen=True, tag="asked"):
         return shown(self.stored)
 
 
-class Answered(Entry, frozen=True, tag="answered"):
+class Answered(TimedEntry, frozen=True, tag="answered"):
     """A question was answered. This counts only if it is the first outcome of that question."""
 
     name: str
@@ -309,21 +315,21 @@ class Answered(Entry, frozen=True, tag="answered"):
     is_parts: bool | None = None
 
 
-class AnswerSeen(Entry, frozen=True, tag="seen"):
+class AnswerSeen(TimedEntry, frozen=True, tag="seen"):
     """The owner has received an answer. The timeline needs this entry, since ``Answered`` has no time."""
 
     name: str
     at_ms: int
 
 
-class TimedOut(Entry, frozen=True, tag="timeout"):
+class TimedOut(TimedEntry, frozen=True, tag="timeout"):
     """The time for an answer or a signal is over."""
 
     name: str
     at_ms: int = 0
 
 
-class Signaled(Entry, frozen=True, tag="signaled"):
+class Signaled(TimedEntry, frozen=True, tag="signaled"):
     """A caller has sent a signal. It is queued until the function receives it. A second one with its id is ignored."""
 
     name: str
@@ -333,7 +339,7 @@ class Signaled(Entry, frozen=True, tag="signaled"):
     readings: tuple[bytes, ...] = ()  # what else the words of a command may mean, if ``stored`` has another type
 
 
-class Receiving(Entry, frozen=True, tag="receiving"):
+class Receiving(TimedEntry, frozen=True, tag="receiving"):
     """The function waits for a signal named ``name``. The other fields are as in ``Asked``."""
 
     operation: str
@@ -344,7 +350,7 @@ class Receiving(Entry, frozen=True, tag="receiving"):
     timeout_ms: int = 0
 
 
-class Received(Entry, frozen=True, tag="received"):
+class Received(TimedEntry, frozen=True, tag="received"):
     """The signal ``id`` is the outcome of ``operation``."""
 
     operation: str
@@ -353,7 +359,7 @@ class Received(Entry, frozen=True, tag="received"):
     at_ms: int
 
 
-class SignalDropped(Entry, frozen=True, tag="signal dropped"):
+class SignalDropped(TimedEntry, frozen=True, tag="signal dropped"):
     """The signal ``id`` does not have the type that the function receives."""
 
     id: str
@@ -362,7 +368,7 @@ class SignalDropped(Entry, frozen=True, tag="signal dropped"):
     at_ms: int
 
 
-class TimerStarted(Entry, frozen=True, tag="sleep"):
+class TimerStarted(TimedEntry, frozen=True, tag="sleep"):
     """The task sleeps for ``duration_ms``, until ``until_ms``."""
 
     name: str  # the operation, without the prefix TIMER
@@ -371,14 +377,14 @@ class TimerStarted(Entry, frozen=True, tag="sleep"):
     place: str = ""  # where the code calls an unnamed sleep; a replay finds it by this if its duration has jitter
 
 
-class TimerFired(Entry, frozen=True, tag="woke"):
+class TimerFired(TimedEntry, frozen=True, tag="woke"):
     """A sleep is over. A short one has only this entry."""
 
     name: str
     at_ms: int = 0
 
 
-class ChildStarted(Entry, frozen=True, tag="child"):
+class ChildStarted(TimedEntry, frozen=True, tag="child"):
     """A child is about to be created on ``keepers``, unless it exists.
 
     Its id is recorded before the child exists, so that a replay finds the same child and creates no second one.
@@ -397,13 +403,13 @@ class ChildStarted(Entry, frozen=True, tag="child"):
     is_lost: bool = False  # no member has it after a restore, and its parent is held for that
 
 
-class ChildCreated(Entry, frozen=True, tag="created"):
+class ChildCreated(JournalEntry, frozen=True, tag="created"):
     """A majority of its keepers has the child. This is the outcome of ``ctx.submit``."""
 
     name: str
 
 
-class ChildEnded(Entry, frozen=True, tag="child ended"):
+class ChildEnded(TimedEntry, frozen=True, tag="child ended"):
     """A child has ended. The parent copies the end, since a replay may need it after the child was removed."""
 
     name: str
@@ -414,8 +420,8 @@ class ChildEnded(Entry, frozen=True, tag="child ended"):
     error: str = ""
 
 
-class ChildAsked(Entry, frozen=True, tag="child asked"):
-    """``child``, or one of its descendants, waits for an answer. See ``child_questions``."""
+class ChildAsked(JournalEntry, frozen=True, tag="child asked"):
+    """``child``, or one of its descendants, waits for an answer. See ``child_records``."""
 
     child: str
     question: QuestionId
@@ -423,7 +429,7 @@ class ChildAsked(Entry, frozen=True, tag="child asked"):
     stored: Raw  # that data
 
 
-class ChildAnswered(Entry, frozen=True, tag="child answered"):
+class ChildAnswered(JournalEntry, frozen=True, tag="child answered"):
     """The question of a ``ChildAsked`` is closed."""
 
     name: str
@@ -432,33 +438,33 @@ class ChildAnswered(Entry, frozen=True, tag="child answered"):
     is_parts: bool | None = None
 
 
-class ChildHeld(Entry, frozen=True, tag="child held"):
+class ChildHeld(JournalEntry, frozen=True, tag="child held"):
     """The child ``name``, or a task below it, is held. This only explains why its parent waits."""
 
     name: str
     task: str  # the id of the held task, or "" when it continues
 
 
-class ChildGivenUp(Entry, frozen=True, tag="given up"):
+class ChildGivenUp(JournalEntry, frozen=True, tag="given up"):
     """The function cancels this child, so no retry lets it run again."""
 
     name: str
 
 
-class Awaited(Entry, frozen=True, tag="awaited"):
+class Awaited(JournalEntry, frozen=True, tag="awaited"):
     """The function waits for a child. Each such wait is an operation."""
 
     operation: str
 
 
-class Joined(Entry, frozen=True, tag="joined"):
+class Joined(JournalEntry, frozen=True, tag="joined"):
     """A wait for a child is over, and the function receives the end of ``child``."""
 
     operation: str
     child: str
 
 
-class Cancelled(Entry, frozen=True, tag="cancelled"):
+class Cancelled(TimedEntry, frozen=True, tag="cancelled"):
     """The function itself has cancelled an operation, as ``asyncio.wait_for`` does.
 
     This overrides any outcome of the operation, since the function did not see that. The fields are as in ``Called``.
@@ -478,7 +484,7 @@ class Cancelled(Entry, frozen=True, tag="cancelled"):
         return tuple(range(self.age_ms - 20, self.age_ms + 1)) if self.timers is None else self.timers
 
 
-class Called(Entry, frozen=True, tag="called"):
+class Called(JournalEntry, frozen=True, tag="called"):
     """The function has called ``operation`` while another one was open.
 
     On replay all outcomes are there at once, so each must wait for the calls that came before it. See ``call_order``.
@@ -502,7 +508,7 @@ class FiredTimer(NamedTuple):
     call_ms: int = 0  # the time of the last call before it fired
 
 
-class Paced(Entry, frozen=True, tag="pace"):
+class Paced(JournalEntry, frozen=True, tag="pace"):
     """Timers of asyncio that have fired in a function, and the calls around them.
 
     All times are milliseconds on the function's clock. See ``pace``.
@@ -517,14 +523,14 @@ class Paced(Entry, frozen=True, tag="pace"):
     cleared: list[int] = []  # the times of earlier timers that no longer count
 
 
-class TimersPassed(Entry, frozen=True, tag="timers passed"):
+class TimersPassed(JournalEntry, frozen=True, tag="timers passed"):
     """Timers of asyncio with these delays have fired while no call was open, after the outcome of ``after``."""
 
     after: str  # "" if there was none since the start or the last checkpoint
     delays_ms: list[int]
 
 
-class Cleared(Entry, frozen=True, tag="cleared"):
+class Cleared(TimedEntry, frozen=True, tag="cleared"):
     """An earlier entry no longer counts. ``what`` is one of these:
 
     - "start": the start of a ``once`` that did not run after all.
@@ -538,7 +544,7 @@ class Cleared(Entry, frozen=True, tag="cleared"):
     reason: str = ""
 
 
-class Leased(Entry, frozen=True, tag="leased"):
+class Leased(JournalEntry, frozen=True, tag="leased"):
     """``operation`` runs in a block of ``lock``, under the lease with this ``key`` and ``token``."""
 
     lock: str
@@ -550,7 +556,7 @@ class Leased(Entry, frozen=True, tag="leased"):
     is_direct: bool  # that function itself has called it, and before any loss of the lease
 
 
-class LeaseEnded(Entry, frozen=True, tag="lease ended"):
+class LeaseEnded(JournalEntry, frozen=True, tag="lease ended"):
     """The function has left the block of the lease with this token."""
 
     token: int
@@ -558,7 +564,7 @@ class LeaseEnded(Entry, frozen=True, tag="lease ended"):
     writes: tuple[WriteResult, ...] = ()  # of its writes with ``if_held`` outside of steps
 
 
-class LockMissed(Entry, frozen=True, tag="lock missed"):
+class LockMissed(JournalEntry, frozen=True, tag="lock missed"):
     """``count`` calls have raised ``LockTimeout`` before a block. The first fields are as in ``Leased``."""
 
     lock: str
@@ -571,15 +577,15 @@ class LockMissed(Entry, frozen=True, tag="lock missed"):
     effects: int  # how many children and calls of ``once`` the task had begun
 
 
-class Checkpoint(Entry, frozen=True, tag="checkpoint"):
+class Checkpoint(JournalEntry, frozen=True, tag="checkpoint"):
     """The function has saved the value from which a long loop continues on replay."""
 
     stored: Raw
     digests: dict[str, int] = {}  # of the arguments of the operations before it; see ``name_reuse``
-    signals: dict[str, int] = {}  # the counts of ``signal_names`` that have changed since the last checkpoint
+    signals: dict[str, int] = {}  # the counts of ``SignalNames`` that have changed since the last checkpoint
 
 
-class StateChanged(Entry, frozen=True, tag="state"):
+class StateChanged(JournalEntry, frozen=True, tag="state"):
     """The task has paused, has resumed, or begins its next attempt.
 
     The coordinator writes "recovering" if the owner has restarted and no node can continue the task now.
@@ -589,26 +595,26 @@ class StateChanged(Entry, frozen=True, tag="state"):
     by: str = ""
 
 
-class Overdue(Entry, frozen=True, tag="overdue"):
+class Overdue(JournalEntry, frozen=True, tag="overdue"):
     """The last attempt took too long, in ``step``. A later owner only cleans up, and fails with ``error``."""
 
     error: str
     step: str
 
 
-class Busy(Entry, frozen=True, tag="busy"):
+class Busy(JournalEntry, frozen=True, tag="busy"):
     """Whether steps run beside the open questions and timers."""
 
     is_busy: bool
 
 
-class BackingOff(Entry, frozen=True, tag="backoff"):
+class BackingOff(JournalEntry, frozen=True, tag="backoff"):
     """Whether a step pauses before its next try, or a ``once`` waits for a majority, and no other step runs."""
 
     is_backing_off: bool
 
 
-class Queued(Entry, frozen=True, tag="queued"):
+class Queued(JournalEntry, frozen=True, tag="queued"):
     """Whether the task could continue, and waits for a slot of its owner."""
 
     is_queued: bool
@@ -621,7 +627,7 @@ class StepTry(NamedTuple):
     position: int
 
 
-class Progress(Entry, frozen=True, tag="news"):
+class Progress(JournalEntry, frozen=True, tag="news"):
     """The function reports progress, or emits a value. None leaves ``progress`` or ``text`` as it was."""
 
     progress: float | None = None
@@ -631,7 +637,7 @@ class Progress(Entry, frozen=True, tag="news"):
     step_try: StepTry | None = None  # that has emitted the value; None outside of steps, and in older entries
 
 
-class AttemptFailed(Entry, frozen=True, tag="attempt"):
+class AttemptFailed(TimedEntry, frozen=True, tag="attempt"):
     """An attempt has failed, and the next one begins at ``next_ms``."""
 
     error: str
@@ -642,7 +648,7 @@ class AttemptFailed(Entry, frozen=True, tag="attempt"):
     traceback: str = ""
 
 
-class Parked(Entry, frozen=True, tag="parked"):
+class Parked(JournalEntry, frozen=True, tag="parked"):
     """The task needs no node until the next entry, or until ``until_ms``. See ``parking``."""
 
     after: int  # the number of entries that its owner had seen; it is void if a command has come between
@@ -650,7 +656,7 @@ class Parked(Entry, frozen=True, tag="parked"):
     duration_ms: int = 0  # of that wait
 
 
-class Released(Entry, frozen=True, tag="left"):
+class Released(TimedEntry, frozen=True, tag="left"):
     """The owner gives the task up, so that another node can continue it."""
 
     reason: str
@@ -660,7 +666,7 @@ class Released(Entry, frozen=True, tag="left"):
     is_held: bool = False  # its replay differs from the recorded calls, which a person may accept
 
 
-class Ended(Entry, frozen=True, tag="ended"):
+class Ended(TimedEntry, frozen=True, tag="ended"):
     """The task has ended. After a failure, a second such entry means that the task can no longer be retried.
 
     With ``is_cleaning_up`` a canceled task has ended for its callers, and a second such entry ends its clean-up.
@@ -680,7 +686,7 @@ class Ended(Entry, frozen=True, tag="ended"):
     is_cleaning_up: bool = False
 
 
-class Requested(Entry, frozen=True, tag="requested"):
+class Requested(TimedEntry, frozen=True, tag="requested"):
     """A caller asks to pause, resume, cancel or retry the task."""
 
     do: Literal["pause", "resume", "cancel", "retry"]
@@ -692,7 +698,7 @@ class Requested(Entry, frozen=True, tag="requested"):
     is_forced: bool = False  # a cancel skips the clean-up
 
 
-class Resolved(Entry, frozen=True, tag="resolved"):
+class Resolved(TimedEntry, frozen=True, tag="resolved"):
     """A person has decided about an uncertain ``once`` of a failed task. This also retries the task."""
 
     name: str
@@ -702,78 +708,23 @@ class Resolved(Entry, frozen=True, tag="resolved"):
     id: str = ""
 
 
-class Accepted(Entry, frozen=True, tag="accepted"):
+class Accepted(TimedEntry, frozen=True, tag="accepted"):
     """A person lets a held task continue, although its replay differs from the recorded calls."""
 
     by: str = ""
     id: str = ""
 
 
-class Migrated(Entry, frozen=True, tag="migrated"):
+class Migrated(JournalEntry, frozen=True, tag="migrated"):
     """In format 3, the entries before this one come from format 2. The importer chooses among duplicates by it."""
 
 
 Command: TypeAlias = Accepted | Answered | Requested | Resolved | Signaled
 """Entries that any node may write. The others are written by the owner, or for a task that has none."""
 
-AnyEntry: TypeAlias = (
-    Submitted
-    | Started
-    | StepCompleted
-    | LateResult
-    | Filled
-    | Defaulted
-    | CallDigested
-    | CallDiffered
-    | Sampled
-    | Patched
-    | StepFailed
-    | TryFailed
-    | KeyAwaited
-    | KeySettled
-    | OnceStarted
-    | Asked
-    | AnswerSeen
-    | TimedOut
-    | Receiving
-    | Received
-    | SignalDropped
-    | TimerStarted
-    | TimerFired
-    | ChildStarted
-    | ChildCreated
-    | ChildEnded
-    | ChildAsked
-    | ChildAnswered
-    | ChildHeld
-    | ChildGivenUp
-    | Awaited
-    | Joined
-    | Cancelled
-    | Called
-    | Cleared
-    | Leased
-    | LeaseEnded
-    | LockMissed
-    | Checkpoint
-    | StateChanged
-    | Paced
-    | TimersPassed
-    | Overdue
-    | Busy
-    | BackingOff
-    | Queued
-    | Progress
-    | AttemptFailed
-    | Parked
-    | Released
-    | Ended
-    | Migrated
-    | Command
-)
-
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(AnyEntry).decode
+_KINDS = {*JournalEntry.__subclasses__(), *TimedEntry.__subclasses__()} - {TimedEntry}
+_decode = msgspec.msgpack.Decoder(reduce(or_, _KINDS)).decode
 
 
 def encode(value: Any) -> bytes:
@@ -789,21 +740,21 @@ def encode(value: Any) -> bytes:
     return _encode((value.__struct_config__.tag, *fields))
 
 
-def decode(body: bytes) -> AnyEntry | None:
+def decode(body: bytes) -> JournalEntry | None:
     """Decode an entry. Return None for one that this version does not know, so that readers can skip it."""
     try:
-        entry: AnyEntry = _decode(body)
+        entry: JournalEntry = _decode(body)
     except msgspec.ValidationError:
         return None
     return entry
 
 
-def stored_of(entry: AnyEntry) -> Raw:
+def stored_of(entry: JournalEntry) -> Raw:
     """Return the value of an entry, or ``NOTHING`` if its kind has none."""
     return getattr(entry, "stored", NOTHING)
 
 
-def with_stored(entry: AnyEntry, stored: Raw) -> AnyEntry:
+def with_stored(entry: JournalEntry, stored: Raw) -> JournalEntry:
     """Return a copy of the entry with another value."""
     return msgspec.structs.replace(entry, stored=stored)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Protocol
 
-from mesh.extensions.tasks.journal.entries import AnyEntry, Command, Ended
+from mesh.extensions.tasks.journal.entries import Command, Ended, JournalEntry
 from mesh.extensions.tasks.journal.interface import Source
 from mesh.extensions.tasks.journal.status import Status, TaskEvent
 
@@ -85,7 +85,7 @@ class History:
         self._loop = loop
         return self._reading
 
-    def _apply(self, entries: list[AnyEntry | None]) -> None:
+    def _apply(self, entries: list[JournalEntry | None]) -> None:
         for entry in entries:
             # Only the last entry can be held back, since a retry has no effect before the end that it follows.
             self._show_end()

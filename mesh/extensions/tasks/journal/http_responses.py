@@ -42,7 +42,8 @@ def describe_response(response: Any, message: str, bytes_max: int) -> Response |
 def describe_headers(error: Any) -> Response | None:
     """Return the headers in an error of aiohttp or urllib, which has the status itself, and no body."""
     for module, name, library in ERRORS:
-        if isinstance(error, getattr(sys.modules.get(module), name, ())) and error.headers is not None:
+        is_of_library = isinstance(error, getattr(sys.modules.get(module), name, ()))
+        if is_of_library and error.headers is not None:
             return Response(library, _pairs(error.headers))
     return None
 

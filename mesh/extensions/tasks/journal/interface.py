@@ -11,7 +11,14 @@ from typing import Any, Protocol
 from msgspec import Raw
 
 from mesh.extensions.records.wire import LINE_BYTES_MAX, Term
-from mesh.extensions.tasks.journal.entries import INLINE_BYTES_MAX, NOTHING, AnyEntry, encode, stored_of, with_stored
+from mesh.extensions.tasks.journal.entries import (
+    INLINE_BYTES_MAX,
+    NOTHING,
+    JournalEntry,
+    encode,
+    stored_of,
+    with_stored,
+)
 from mesh.extensions.tasks.journal.errors import UnfitValue
 from mesh.extensions.tasks.journal.status import Status
 from mesh.transport.tasks import start_later
@@ -42,7 +49,7 @@ class Source(Protocol):
     async def poll(self) -> None:
         """Ask the keepers now."""
 
-    async def page(self) -> list[AnyEntry | None] | None:
+    async def page(self) -> list[JournalEntry | None] | None:
         """Return the next entries, or None if earlier ones were replaced. The next page is then the first again."""
 
     async def wait(self, *, for_end: bool) -> None:
@@ -68,7 +75,7 @@ class Source(Protocol):
 class Write:
     """An entry that is queued or sent, and not yet known to be committed."""
 
-    entry: AnyEntry | None  # None only waits for the writes before it
+    entry: JournalEntry | None  # None only waits for the writes before it
     body: bytes = b""  # the encoded entry; empty if its value needs lines of its own
     size: int = 0  # the bytes that it adds to the backlog
     done: asyncio.Future[int] | None = None  # receives the number of copies
@@ -81,7 +88,7 @@ class Write:
             self.done.set_result(copies)
 
 
-def prepare(entry: AnyEntry) -> Write:
+def prepare(entry: JournalEntry) -> Write:
     """Check the size of an entry, and encode it unless its value is large. Raises ``UnfitValue``.
 
     The check comes before the entry is queued, so that the caller gets the error and the status never has the entry.
@@ -151,13 +158,15 @@ class Journal(ABC):
     async def replace_dead_keepers(self) -> None:
         """Try to replace keepers whose process has ended."""
 
-    def add(self, entry: AnyEntry) -> None:
+    def add(self, entry: JournalEntry) -> None:
         """Queue an entry, to be sent with the next write or after ``GATHER_S``. Raises ``UnfitValue``."""
         self._queue(prepare(entry))
         if self._timer is None and self._sending is None and not self.is_lost:
             self._timer = asyncio.get_running_loop().call_later(GATHER_S, self.flush)
 
-    def write(self, entry: AnyEntry | None, *, decision: bool = False, with_grace: bool = False) -> asyncio.Future[int]:
+    def write(
+        self, entry: JournalEntry | None, *, decision: bool = False, with_grace: bool = False
+    ) -> asyncio.Future[int]:
         """Send an entry now. Raises ``UnfitValue``.
 
         The future receives the number of copies when a majority has this entry and all before it. Unless the entry is a
@@ -174,7 +183,7 @@ class Journal(ABC):
         self.flush()
         return write.done
 
-    async def finish(self, entry: AnyEntry | None, is_due: Callable[[], bool] = lambda: True) -> bool:
+    async def finish(self, entry: JournalEntry | None, is_due: Callable[[], bool] = lambda: True) -> bool:
         """Open the journal, write one last entry if ``is_due()`` holds, and close the journal.
 
         Return whether the entry was written. Raises what ``open`` raises.
@@ -203,7 +212,7 @@ class Journal(ABC):
     def _is_head_stale(self) -> bool:
         """Return whether the head of the record lags behind its entries."""
 
-    async def _write_last(self, entry: AnyEntry | None, *, decision: bool) -> bool:
+    async def _write_last(self, entry: JournalEntry | None, *, decision: bool) -> bool:
         lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         self.on_lost = lost.set_result
         written = self.write(entry, decision=decision)
@@ -225,7 +234,7 @@ class Journal(ABC):
         """Return the bytes that no majority has yet, and their limit."""
         return self.backlog, BACKLOG_BYTES_MAX
 
-    def release(self, entry: AnyEntry) -> None:
+    def release(self, entry: JournalEntry) -> None:
         """Write one last entry; ``on_lost`` follows when a majority has it."""
         written = self.write(entry, decision=True)
         written.add_done_callback(lambda _: self._lose())

@@ -1,10 +1,17 @@
-"""Decides what ``retry(from_step=…)`` runs again. It repeats no ``once`` and no child."""
+"""Decides what ``retry(from_step=…)`` runs again. It repeats no ``once`` and no child.
+
+If a task has failed in the block of a lock that another caller has had since, a finished step may have read what has
+changed, or may have been the write. Only a person knows which, so the task offers choices.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from shlex import quote
 from typing import TYPE_CHECKING
 
 from mesh.extensions.tasks.journal.entries import ChildCreated, Joined, Sampled, StepCompleted, StepFailed
+from mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK
 
 if TYPE_CHECKING:
     from mesh.extensions.tasks.journal.status import Status
@@ -57,3 +64,44 @@ def _samples_before(status: Status, effects: set[str]) -> set[str]:
     return {
         name for name, outcome in outcomes.items() if isinstance(outcome.entry, Sampled) and outcome.position < last
     }
+
+
+def undecided_blocks(status: Status) -> list[int]:
+    """Return the tokens of the blocks in which the task has failed, or for which it is held."""
+    if status.end is not None:
+        clears = () if status.is_final else status.end.clears
+        return [int(name.removeprefix(FAILED_BLOCK)) for name in clears if name.startswith(FAILED_BLOCK)]
+    retried = status.leases.retried
+    is_held = status.call_records.hold and any(record.state == "lost" for record in retried)
+    return [record.token for record in retried] if is_held else []
+
+
+def _finished(status: Status, tokens: Collection[int]) -> list[str]:
+    inside = (name for (_, name), token in status.leases.tokens.items() if token in tokens)
+    return [name for name in inside if not status.has_failed(name)]
+
+
+def has_results(status: Status, tokens: Collection[int]) -> bool:
+    """Return whether a result or a checkpoint was recorded under one of these leases."""
+    records = (record for record in status.leases.by_token.values() if record.token in tokens)
+    return any(record.has_checkpoint for record in records) or bool(_finished(status, tokens))
+
+
+def first_step(status: Status, tokens: Collection[int]) -> str | None:
+    """Return the earliest finished step of these blocks from which the task can run again."""
+    positions = {name: status.outcomes[name].position for name in _finished(status, tokens)}
+    for name in sorted(positions, key=positions.__getitem__):
+        is_candidate = status.is_repeatable(name) and positions[name] >= status.checkpoint_position
+        if is_candidate and not obstacle(status, name):
+            return name
+    return None
+
+
+def choices(status: Status, tokens: Collection[int]) -> str:
+    """Name the commands that continue these blocks."""
+    text = f"`gossamer task resolve {status.id} --accept` continues with the block's recorded results under a new lease"
+    step = first_step(status, tokens)
+    if step is None:
+        return text
+    command = f"gossamer task retry {status.id} --from-step {quote(step):.200}"
+    return f"{text}; `{command}` runs that step and all later ones again"

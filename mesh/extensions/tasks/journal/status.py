@@ -16,10 +16,9 @@ from msgspec.structs import replace
 
 from crdt.core.root_errors import UsageError
 from mesh.base.errors import MeshError
-from mesh.extensions.tasks.journal import failed_blocks, rewind
+from mesh.extensions.tasks.journal import rewind
 from mesh.extensions.tasks.journal.call_records import CallRecords
-from mesh.extensions.tasks.journal.child_questions import ChildQuestions
-from mesh.extensions.tasks.journal.child_records import Child, ChildRecords, ChildTask
+from mesh.extensions.tasks.journal.child_records import Child, ChildQuestions, ChildRecords, ChildTask
 from mesh.extensions.tasks.journal.entries import (
     CANCEL,
     FIRED_TIMERS_MAX,
@@ -27,7 +26,6 @@ from mesh.extensions.tasks.journal.entries import (
     TIMER,
     Accepted,
     Answered,
-    AnyEntry,
     Asked,
     AttemptFailed,
     Awaited,
@@ -52,6 +50,7 @@ from mesh.extensions.tasks.journal.entries import (
     Filled,
     FiredTimer,
     Joined,
+    JournalEntry,
     KeyAwaited,
     KeySearch,
     KeySettled,
@@ -82,6 +81,7 @@ from mesh.extensions.tasks.journal.entries import (
     StepFailed,
     StepTry,
     Submitted,
+    TimedEntry,
     TimedOut,
     TimerFired,
     TimersPassed,
@@ -97,7 +97,6 @@ from mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE
 from mesh.extensions.tasks.journal.timeline import (
     CAUSES,
     ENTRIES_MAX,
-    TIMED,
     TimelineEntry,
     command_text,
     start_text,
@@ -252,7 +251,7 @@ class Status:
     onces: int = 0  # starts of a ``once``
     results: int = 0  # finished steps, answers and checkpoints
     retries: int = 0  # how often the task was retried after it had failed
-    timed: list[AnyEntry] = field(default_factory=list)  # the last entries, for the timeline
+    timed: list[JournalEntry] = field(default_factory=list)  # the last entries, for the timeline
     omitted: int = 0  # how many older entries were dropped from ``timed``
     omitted_owner: str = ""  # the owner after the last dropped entry
     checkpoint: Raw | None = None
@@ -587,7 +586,7 @@ class Status:
             unsettled=b"" if self.is_key_settled else task.fingerprint,
         )
 
-    def show(self, entry: AnyEntry, loaded: AnyEntry) -> None:
+    def show(self, entry: JournalEntry, loaded: JournalEntry) -> None:
         """Replace the first entry, the end or a question by a copy that has its large value loaded.
 
         Nothing changes if the status has replaced ``entry`` while the value was loading.
@@ -614,9 +613,9 @@ class Status:
             case Resolved(name=name):
                 return self._resolve_refusal(name)
             case Accepted():
-                has_choice = self.call_records.hold or failed_blocks.undecided(self)
+                has_choice = self.call_records.hold or rewind.undecided_blocks(self)
                 return None if has_choice else TaskOver(self.id, self.state, "accept")
-            case Requested(do="retry", from_step=str(step)) if self._can_retry() or failed_blocks.undecided(self):
+            case Requested(do="retry", from_step=str(step)) if self._can_retry() or rewind.undecided_blocks(self):
                 # A replay that is under way may have used the outcomes already.
                 is_at_rest = self.is_over or (self.released is not None and self.request.do != "cancel")
                 obstacle = rewind.obstacle(self, step) if is_at_rest else "it is being replayed; try again in a moment"
@@ -699,7 +698,7 @@ class Status:
 
     # -- entries -----------------------------------------------------------------------------------------------------
 
-    def apply(self, entry: AnyEntry | None) -> None:
+    def apply(self, entry: JournalEntry | None) -> None:
         """Apply the next entry. None stands for an entry of a later release, which only takes up a position."""
         self.parked = entry if isinstance(entry, Parked) and entry.after == self.count and not self.is_over else None
         self.count += 1
@@ -721,7 +720,7 @@ class Status:
         elif not self.is_final:
             self._apply_after_failure(entry, self.end)
 
-    def _apply_after_failure(self, entry: AnyEntry | None, failure: Ended) -> None:
+    def _apply_after_failure(self, entry: JournalEntry | None, failure: Ended) -> None:
         if isinstance(entry, Ended):
             self.is_final = True
             # The record is sealed only now, so it stays for what is left of its time. That is at least 1 ms, since 0
@@ -733,8 +732,8 @@ class Status:
             self._retry(CAUSES["retry"])
             self._apply(entry)
 
-    def _add_to_timeline(self, entry: AnyEntry | None) -> None:
-        if entry is None or type(entry) not in TIMED:
+    def _add_to_timeline(self, entry: JournalEntry | None) -> None:
+        if not isinstance(entry, TimedEntry):
             return
         if len(self.timed) == ENTRIES_MAX:
             half = ENTRIES_MAX // 2
@@ -746,7 +745,7 @@ class Status:
             self.omitted += half
         self.timed.append(entry)
 
-    def _apply(self, entry: AnyEntry | None) -> None:
+    def _apply(self, entry: JournalEntry | None) -> None:
         """Apply an entry other than a command to a task that has not finished."""
         self._add_to_timeline(entry)
         if self.request.do == "cancel" and isinstance(entry, OnceStarted | ChildStarted):
@@ -971,7 +970,7 @@ class Status:
     def _on_accepted(self, command: Accepted) -> None:
         # It covers only what the person was shown: lost children, the results of blocks, or the calls of other code.
         has_lost_children = not self.is_over and self.child_records.accept_losses()
-        tokens = [] if has_lost_children else failed_blocks.undecided(self)
+        tokens = [] if has_lost_children else rewind.undecided_blocks(self)
         for token in tokens:
             self.leases.forget(token)
         if not tokens and not has_lost_children:
@@ -1007,7 +1006,7 @@ class Status:
                 calls.pop(operation, None)
         for token in sorted(tokens):
             # A block that runs again from its first step takes a new lease. Any other needs the one that it had.
-            if failed_blocks.first_step(self, [token]) is None:
+            if rewind.first_step(self, [token]) is None:
                 self.leases.forget(token)
             else:
                 self.leases.on_retry(token)
@@ -1369,7 +1368,7 @@ class Status:
                 self._forget_wait(operation)
 
     def _retry_block(self, token: int) -> None:
-        if failed_blocks.has_results(self, [token]):
+        if rewind.has_results(self, [token]):
             self.leases.on_retry(token)
         else:
             self.leases.forget(token)

@@ -12,7 +12,6 @@ from mesh.extensions.tasks.journal.entries import (
     Accepted,
     Answered,
     AnswerSeen,
-    AnyEntry,
     Asked,
     AttemptFailed,
     Cancelled,
@@ -20,6 +19,7 @@ from mesh.extensions.tasks.journal.entries import (
     ChildStarted,
     Cleared,
     Ended,
+    JournalEntry,
     OnceStarted,
     Received,
     Receiving,
@@ -39,37 +39,6 @@ from mesh.extensions.tasks.journal.entries import (
 )
 
 ENTRIES_MAX = 2000  # a status holds at most this many entries for its timeline, and then drops the older half
-
-# The kinds of entries from which a timeline is computed.
-TIMED = frozenset(
-    {
-        Accepted,
-        Answered,
-        AnswerSeen,
-        Asked,
-        AttemptFailed,
-        Cancelled,
-        ChildEnded,
-        ChildStarted,
-        Cleared,
-        Ended,
-        OnceStarted,
-        Received,
-        Receiving,
-        Released,
-        Requested,
-        Resolved,
-        SignalDropped,
-        Signaled,
-        Started,
-        StepCompleted,
-        StepFailed,
-        TimedOut,
-        TimerFired,
-        TimerStarted,
-        TryFailed,
-    }
-)
 
 NODE_IS_LEAVING = "its node takes no tasks"  # a ``Released.reason``
 
@@ -154,7 +123,7 @@ def command_text(command: Accepted | Requested | Resolved) -> str:
     return "requested" + by
 
 
-def timeline(task: Submitted, entries: Iterable[AnyEntry], omitted: int, node: str) -> list[TimelineEntry]:
+def timeline(task: Submitted, entries: Iterable[JournalEntry], omitted: int, node: str) -> list[TimelineEntry]:
     """Compute a timeline. ``omitted`` entries came before ``entries``, and ``node`` owned the task after them."""
     builder = _Builder(node)
     builder.add("submitted", task.name, task.at_ms, text=task.by, node="")
@@ -186,7 +155,7 @@ class _Builder:
         fields.setdefault("node", self._node)
         self.lines.append(TimelineEntry(kind, name, at_ms or None, duration_ms if at_ms else None, **fields))
 
-    def apply(self, entry: AnyEntry) -> None:
+    def apply(self, entry: JournalEntry) -> None:
         match entry:
             case Started():
                 self._on_started(entry)

@@ -25,11 +25,10 @@ from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.directory import Directory
 from mesh.extensions.records.wire import CREATED, Header, Row, encode
-from mesh.extensions.tasks.journal.audit_entries import audit_end
-from mesh.extensions.tasks.journal.end_log import log_end
 from mesh.extensions.tasks.journal.entries import Ended, StateChanged
 from mesh.extensions.tasks.journal.head import ENDED, Head
 from mesh.extensions.tasks.journal.history import History
+from mesh.extensions.tasks.journal.logs import audit_end, log_end
 from mesh.extensions.tasks.journal.spans import task_span
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.journal.wire import (
@@ -45,7 +44,6 @@ from mesh.extensions.tasks.journal.wire import (
     Taken,
     Waiting,
 )
-from mesh.extensions.tasks.scheduling.candidates import Candidates
 from mesh.extensions.tasks.scheduling.decisions import (
     Assign,
     Decision,
@@ -58,7 +56,7 @@ from mesh.extensions.tasks.scheduling.decisions import (
 )
 from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
 from mesh.extensions.tasks.scheduling.node_failures import NodeFailures
-from mesh.extensions.tasks.scheduling.queue import Kind, Queue
+from mesh.extensions.tasks.scheduling.queue import Candidates, Kind, Queue
 from mesh.extensions.tasks.scheduling.slots import AT_ONCE
 from mesh.extensions.tasks.store.store import TaskStore
 from mesh.messaging.content.received import Request

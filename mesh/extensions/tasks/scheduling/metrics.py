@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from mesh.core.metrics import EMPTY, Fill, Histogram, Labels, Metrics, Series
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.journal.interface import Journal
     from mesh.extensions.tasks.scheduling.assigner import Assigner
     from mesh.extensions.tasks.scheduling.pending_count import PendingCount
 
@@ -19,7 +18,7 @@ PROCESSING_S = (0.001, 0.005, 0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60,
 
 
 class MeasuredEngine(Protocol):
-    """What the gauges read of an ``Engine``. The next three protocols do the same for its parts."""
+    """What the gauges read of an ``Engine``."""
 
     assigner: Assigner
     pending: PendingCount
@@ -30,21 +29,10 @@ class MeasuredEngine(Protocol):
 
 
 class MeasuredWorker(Protocol):
-    @property
-    def runs(self) -> Mapping[str, MeasuredRun]: ...
+    def owned(self) -> int: ...
+    def running(self) -> int: ...
     def waiting_for_slots(self) -> int: ...
-
-
-class MeasuredRun(Protocol):
-    @property
-    def own(self) -> MeasuredOwnership: ...
-
-
-class MeasuredOwnership(Protocol):
-    @property
-    def has_slot(self) -> bool: ...
-    @property
-    def journal(self) -> Journal: ...
+    def fullest_journal(self) -> Fill: ...
 
 
 class RunMetrics:
@@ -118,12 +106,12 @@ class TaskMetrics:
             total(lambda engine: engine.assigner.delayed().total()),
         )
         metrics.gauge(
-            "tasks_owned", "Tasks that run or wait on this node.", total(lambda engine: len(engine.worker.runs))
+            "tasks_owned", "Tasks that run or wait on this node.", total(lambda engine: engine.worker.owned())
         )
         metrics.gauge(
             "tasks_running",
             "Tasks that use a slot of an agent on this node.",
-            total(lambda engine: sum(run.own.has_slot for run in engine.worker.runs.values())),
+            total(lambda engine: engine.worker.running()),
         )
         full = "against this node's part of the limit of the mesh. At that limit `submit` raises `TasksFull`."
         metrics.queue(
@@ -142,14 +130,10 @@ class TaskMetrics:
             "task_journal",
             "bytes",
             "Entries of one task that no majority has yet. At the limit the task waits for its keepers.",
-            fullest(_fullest_journal),
+            fullest(lambda engine: engine.worker.fullest_journal()),
         )
 
     def _finished(self) -> dict[Labels, int]:
         ends = {labels: function.ends for labels, function in self.functions.by_labels.items()}
         ends["", ""] = self.other_ends
         return {(*labels, state): counts[state] for labels, counts in ends.items() for state in ENDS}
-
-
-def _fullest_journal(engine: MeasuredEngine) -> Fill:
-    return max((run.own.journal.fill() for run in engine.worker.runs.values()), default=EMPTY)

@@ -1,15 +1,16 @@
-"""The queue of tasks that wait for a node, by priority."""
+"""The queue of tasks that wait for a node, by priority, and the agents that may take them."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from heapq import heapify, heappop, heappush
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from mesh.extensions.tasks.journal.entries import Preference
 from mesh.extensions.tasks.journal.wire import Order
 
+A = TypeVar("A")
 STALE_MAX = 256  # up to this number of removed tasks, rebuilding the heaps is not worth its cost
 
 
@@ -108,3 +109,32 @@ class Queue:
         if first is not None:
             self.discard(first.key)
         return first
+
+
+class Candidates(Mapping[Kind, list[A]]):
+    """The agents that take tasks now, by kind. A kind that none of them may run is missing.
+
+    ``by_kind`` has the kinds without a preference. ``functions`` has the ``Capability.function`` of all versions that
+    an agent offers.
+    """
+
+    def __init__(self, by_kind: dict[Kind, list[A]], functions: Mapping[A, set[str]]) -> None:
+        self._by_kind = by_kind
+        self._functions = functions
+
+    def __getitem__(self, kind: Kind) -> list[A]:
+        preference = kind.preference
+        if preference is None:
+            return self._by_kind[kind]
+        preferred = self._by_kind.get(Kind(kind.namespace, kind.name, kind.version, preference.agent))
+        if preferred:
+            return preferred
+        others = self._by_kind[Kind(kind.namespace, kind.name, kind.version, None)]
+        # A deploy may have renamed the agent, or moved the function too. Neither must strand the task.
+        return [agent for agent in others if preference.function in self._functions[agent]] or others
+
+    def __iter__(self) -> Iterator[Kind]:
+        return iter(self._by_kind)
+
+    def __len__(self) -> int:
+        return len(self._by_kind)

@@ -23,13 +23,13 @@ from mesh.extensions.records.wire import CREATED, LINE_BYTES_MAX, Config, Header
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.extensions.tasks.journal.entries import (
     Answered,
-    AnyEntry,
     Asked,
     Cancelled,
     ChildAnswered,
     ChildAsked,
     ChildEnded,
     Ended,
+    JournalEntry,
     Large,
     OnceStarted,
     Started,
@@ -73,7 +73,7 @@ class Snapshot(NamedTuple):
     status: Status
 
 
-def add_lines(bodies: Bodies, write: Write, after: int, term: Term) -> AnyEntry:
+def add_lines(bodies: Bodies, write: Write, after: int, term: Term) -> JournalEntry:
     """Add the lines of an entry to ``bodies``, which follow the line ``after``. Return the entry as it will be read."""
     entry = write.entry
     assert entry is not None

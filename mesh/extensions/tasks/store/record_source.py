@@ -13,7 +13,7 @@ from mesh.extensions.records.records import Records
 from mesh.extensions.records.wire import Kind, Watch
 from mesh.extensions.storage.errors import UnknownRecord
 from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import AnyEntry, Ended, Submitted, decode, large_of
+from mesh.extensions.tasks.journal.entries import Ended, JournalEntry, Submitted, decode, large_of
 from mesh.extensions.tasks.journal.head import Head, decode_head
 from mesh.extensions.tasks.journal.interface import Source
 from mesh.extensions.tasks.store.duplicates import Record, find_all, is_dropped
@@ -33,7 +33,7 @@ class RecordSource:
         self._last_seq = 0  # the line of the last entry that was read
         self._is_stale = False  # the keepers must be asked before the next page
         self._has_moved = False  # to another record, which is read from its beginning
-        self._first: list[AnyEntry | None] = []  # see ``begin``
+        self._first: list[JournalEntry | None] = []  # see ``begin``
         self.last_command: Any = None  # the ``Snapshot`` after the last command through this source
 
     def begin(self, bodies: Sequence[tuple[Kind, bytes]]) -> None:
@@ -66,7 +66,7 @@ class RecordSource:
             if not await self._move():
                 raise
 
-    async def page(self) -> list[AnyEntry | None] | None:
+    async def page(self) -> list[JournalEntry | None] | None:
         try:
             entries = None if self._has_moved else await self._page()
             # The end of a duplicate is not the end of the task, which would otherwise seem canceled.
@@ -80,7 +80,7 @@ class RecordSource:
             return None
         return entries
 
-    async def _page(self) -> list[AnyEntry | None] | None:
+    async def _page(self) -> list[JournalEntry | None] | None:
         if self._first:
             first = self._first
             self._first = []

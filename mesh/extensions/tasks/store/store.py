@@ -21,11 +21,11 @@ from mesh.extensions.records.records import CREATE_S, Created, Found, Records
 from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.wire import CREATED, Header, Place
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
-from mesh.extensions.tasks.journal.audit_entries import audit_command
 from mesh.extensions.tasks.journal.entries import Accepted, Answered, Command, KeySearch, Requested, Submitted, encode
 from mesh.extensions.tasks.journal.head import ENDED, RESTORED, Head, decode_head, restored_state
 from mesh.extensions.tasks.journal.history import History
 from mesh.extensions.tasks.journal.interface import Source, Write, prepare
+from mesh.extensions.tasks.journal.logs import audit_command
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.store.failed_tasks import FailedTasks
 from mesh.extensions.tasks.store.forwarding import Steer, forward

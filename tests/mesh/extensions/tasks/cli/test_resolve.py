@@ -10,7 +10,7 @@ import pytest
 from mesh.control.errors import Misused
 from mesh.extensions.agents.cli.arguments import Input
 from mesh.extensions.agents.cli.schemas import Expected
-from mesh.extensions.tasks.cli.results import read_result
+from mesh.extensions.tasks.cli.commands import read_result
 from mesh.extensions.tasks.journal import values
 
 

@@ -1,10 +1,13 @@
-"""What the audit log records of commands and ends of tasks. It has no arguments, answers, results or errors."""
+"""What the log and the audit log show of tasks. The audit log has no arguments, answers, results or errors."""
 
 from __future__ import annotations
 
+from mesh.base.loggers import escaping_logger
 from mesh.extensions.audit.extension import AuditExtension
 from mesh.extensions.tasks.journal.entries import Accepted, Answered, Command, Ended, Requested, Signaled
 from mesh.extensions.tasks.journal.status import Status
+
+log = escaping_logger("gossamer.tasks")
 
 
 def caller_fields(audit: AuditExtension) -> dict[str, str]:
@@ -37,3 +40,13 @@ def audit_command(audit: AuditExtension, status: Status, command: Command) -> No
 
 def audit_end(audit: AuditExtension, status: Status, end: Ended) -> None:
     audit.record("task.ended", task=status.id, name=status.task.name, state=end.state)
+
+
+def log_end(status: Status, end: Ended) -> None:
+    """Log a failure or a rejection as a warning. A cancel was requested, so it has the level info."""
+    name = status.task.name
+    if end.state == "canceled":
+        log.info("the task %s (%.200r) was canceled: %.300r", status.id, name, end.error)
+    elif end.state != "completed":
+        verb = "failed" if end.state == "failed" else "was rejected"
+        log.warning("the task %s (%.200r) %s: %.300r", status.id, name, verb, end.error)
