@@ -82,6 +82,10 @@ class Node(CoreNode, Work):
     - ``alone``: whether this node may act as a mesh of one. False says that the mesh exists: calls that need it,
       ``ready`` and ``confirm`` among them, wait for a member and raise at their timeout. Use that in scripts.
     - ``data``: a directory for the key and the state. None keeps both in memory.
+    - ``machine``: a name for this machine, or for what fails with it, such as a rack. Copies go to different machines
+      first. The default is derived from the ids of the system and the hardware, which most containers lack.
+    - ``keeper``: False is for laptops and scripts. The node counts for no majority, and keeps tasks and blobs only
+      while no keeper is online. It first hands over those that it has.
     - ``config``: limits and intervals.
     - ``profile``: "quiet" is for batteries, metered links and SD cards. The node has less idle traffic, and commits
       other nodes' writes in larger groups. A silent failure of it, or of its links, is noticed in about 20 s.
@@ -147,6 +151,8 @@ class Node(CoreNode, Work):
         extensions: Iterable[type[Extension]] = (),
         alone: bool = True,
         profile: Profile = "default",
+        machine: str | None = None,
+        keeper: bool = True,
     ) -> None:
         addresses, registries = read_join(bootstrap)
         super().__init__(
@@ -164,6 +170,8 @@ class Node(CoreNode, Work):
             invite=invite,
             alone=alone,
             profile=profile,
+            machine=machine,
+            keeper=keeper,
         )
         if "archive" in INSTALLED or archive or archive_calls or mirror:
             require("archive", "an archive")

@@ -101,6 +101,9 @@ class FakeEnv:
     def discoveries(self) -> Sequence[Discovery]:
         return self.discovery_sources
 
+    def machine_ids(self) -> Sequence[str]:
+        return []
+
     def load_seed(self, data: str | None) -> bytes:
         if data is None:
             return self.entropy(32)

@@ -307,6 +307,9 @@ class Env(Protocol):
     def discoveries(self) -> Sequence[Discovery]:
         """Return new discovery sources for this node's network. The caller starts and stops them."""
 
+    def machine_ids(self) -> Sequence[str]:
+        """Return the ids of this machine's system and hardware, as far as they can be read."""
+
     def load_seed(self, data: str | None) -> bytes:
         """Return the 32-byte seed of the node's key from the directory ``data``, creating it on first use.
 

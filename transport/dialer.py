@@ -209,9 +209,11 @@ class Dialer:
             return "handshake"
         return "dial" if round.attempts else "queued"
 
-    def is_trying(self) -> bool:
-        """Whether an address is known at which the last attempt has not failed, or none has ended yet."""
-        return any(not each.is_failed for candidate in self._candidates for each in candidate.addresses.values())
+    def is_trying(self, is_awaited: Callable[[NodeId], bool] = lambda node: True) -> bool:
+        """Whether an address is known at which the last attempt has not failed, or none has ended yet. That of a known
+        node counts only if it ``is_awaited``."""
+        awaited = (each for each in self._candidates if each.node is None or is_awaited(each.node))
+        return any(not each.is_failed for candidate in awaited for each in candidate.addresses.values())
 
     def has_silent_address(self) -> bool:
         """Whether a node may run at a known address, and has not answered yet."""

@@ -158,8 +158,9 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
     def __init__(
         self, space: str, level: str, needed: int, having: Sequence[NodeId], missing: Sequence[NodeId],
         name_of: NameOf | None = None, *, is_revoked: bool = False, is_alone: bool = True, is_syncing: bool = False,
-        has_disk: bool = True,
+        has_disk: bool = True, machines: tuple[int, int] | None = None,
     ) -> None:  # fmt: skip
+        # ``machines``: how many have the writes on disk and how many have to, if only that is missing.
         no_others = "there is no other member yet" if is_alone else "no other holder is online with a disk that works"
         others = f"no answer from {names_of(missing, name_of)}" if missing else no_others
         if is_syncing:
@@ -172,12 +173,14 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
             "Members refuse this node as revoked, so its writes do not reach them. "
             "Ask for a new invitation, and use a new data directory"
             if is_revoked
-            else f"{fate}. Call confirm() again, or use a lower level"
+            else f"{fate}. Call confirm() again, or use {'a lower level' if machines is None else 'fewer disks'}"
         )
-        super().__init__(
-            f"space {space!r} was not confirmed at level {level!r}: {len(having)} of {needed} required members have "
-            f"it {place} ({names_of(having, name_of)}); {others}. {remedy}"
-        )
+        count = f"{len(having)} of {needed} required members have it {place} ({names_of(having, name_of)})"
+        if machines is not None:
+            count = f"{machines[0]} of {machines[1]} required machines have it on disk"
+            if not missing:
+                others = "no further machine has a member with a disk (`gossamer members --json` shows the machines)"
+        super().__init__(f"space {space!r} was not confirmed at level {level!r}: {count}; {others}. {remedy}")
         self.space, self.level, self.needed = space, level, needed
         self.having, self.missing = tuple(having), tuple(missing)
 

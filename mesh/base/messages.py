@@ -284,6 +284,7 @@ class StateAsk(LinkMessage, frozen=True, tag=38):
 
 
 ABSENT = Annotated[list[tuple[KEY, bool, NUMBER]], Meta(max_length=ENTRIES_MAX)]  # node, has a disk, seconds away
+KEYS = Annotated[list[KEY], Meta(max_length=ENTRIES_MAX)]
 
 
 class Durable(LinkMessage, frozen=True, tag=28):
@@ -293,6 +294,7 @@ class Durable(LinkMessage, frozen=True, tag=28):
     others, between members that have no link (``Relayed``). ``absent``: members that are away. First those that count
     for me and that I know from my disk alone, so that I cannot have told of them otherwise: the receiver has to wait
     for them too. Then some that it knows, perhaps not for how long they have been away.
+    ``non_voters``: those of them with ``keeper=False``.
     """
 
     relayed = True
@@ -300,6 +302,7 @@ class Durable(LinkMessage, frozen=True, tag=28):
     number: NUMBER
     entries: Annotated[list[Have], Meta(max_length=ENTRIES_MAX)]
     absent: ABSENT = []
+    non_voters: KEYS = []
 
 
 class ConfirmAsk(LinkMessage, frozen=True, tag=29):
@@ -320,6 +323,7 @@ class DurableAsk(LinkMessage, frozen=True, tag=32):
 
     entries: Annotated[list[Have], Meta(max_length=ENTRIES_MAX)]
     absent: ABSENT = []
+    non_voters: KEYS = []
 
 
 class Evidence(LinkMessage, frozen=True, tag=30):

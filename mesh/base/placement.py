@@ -2,12 +2,14 @@
 
 Nodes that know the same members get the same keepers, by rendezvous hashing. When a member joins or leaves, only the
 data that it keeps changes its place. Callers pass only the members that have the right to their data.
+Tasks and blobs go to different machines first.
 
 Source: Thaler and Ravishankar 1998, "Using name-based mappings to increase hit rates".
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b
 from typing import Protocol, TypeVar
@@ -30,9 +32,14 @@ class Candidate(Protocol):
     def has_disk(self) -> bool: ...
     @property
     def is_present(self) -> bool: ...
+    @property
+    def keeping(self) -> str: ...
+    @property
+    def is_keeper(self) -> bool: ...
 
 
 C = TypeVar("C", bound=Candidate)
+N = TypeVar("N", bound=bytes)
 
 
 def score(id: str, node: NodeId) -> bytes:
@@ -48,6 +55,23 @@ def rank(id: str, nodes: Iterable[NodeId]) -> list[NodeId]:
     return order
 
 
+def spread(order: Iterable[N], machines: Mapping[NodeId, str]) -> list[N]:
+    """Return ``order`` with the first node of each machine in front, then the second of each, and so on.
+
+    A node that ``machines`` lacks is on one of its own. The first node stays the first.
+    """
+    nodes = list(order)
+    if not machines:
+        return nodes
+    seen = Counter[object]()
+    turns = {}
+    for node in nodes:
+        machine = machines.get(node, node)  # type: ignore[call-overload]
+        turns[node] = seen[machine]
+        seen[machine] += 1
+    return sorted(nodes, key=turns.__getitem__)
+
+
 def choose(id: str, count: int, has_disk: Mapping[NodeId, bool], keepers: Collection[NodeId]) -> list[NodeId]:
     """Return ``count`` of the nodes in ``has_disk`` for data that is costly to move.
 
@@ -58,13 +82,19 @@ def choose(id: str, count: int, has_disk: Mapping[NodeId, bool], keepers: Collec
     return order[:count]
 
 
+def tier(member: Candidate) -> tuple[bool, bool]:
+    """Return how good a place ``member`` is for data: a disk counts most, and then that it lacks ``keeper=False``."""
+    return member.has_disk, member.keeping == "yes"
+
+
 def eligible(members: Iterable[C]) -> list[C]:
-    """Return the present members whose copies count: those with a disk, or all if none has one.
+    """Return the present members whose copies count: those of the best ``tier`` among them.
 
     Full disks and suspected members count too, or a short fault would put new data in memory only.
     """
     present = [member for member in members if member.is_present]
-    return [member for member in present if member.has_disk] or present
+    best = max(map(tier, present), default=None)
+    return [member for member in present if tier(member) == best]
 
 
 def staying(members: Iterable[C]) -> list[C]:
@@ -75,19 +105,23 @@ def staying(members: Iterable[C]) -> list[C]:
 def successors(me: Candidate, members: Iterable[C], *, keeps_original: bool = False) -> list[C]:
     """Return the members to which ``me`` may hand over when it stops. The one most likely to stay comes first.
 
-    Nothing moves from a disk to memory: a script that outlives the last server would take it along. That cannot happen
-    if this node ``keeps_original``, and uses it again when it returns.
+    Nothing moves from a disk to memory: a script that outlives the last server would take it along. So would a laptop
+    with ``keeper=False``. That cannot happen if this node ``keeps_original``, and uses it again when it returns.
     """
     able = [member for member in staying(members) if member.id != me.id and member.status != "full"]
     if me.has_disk and not keeps_original:
-        able = [member for member in able if member.has_disk]
-    return sorted(able, key=lambda member: (member.state != "alive", not member.has_disk, member.since, member.id))
+        able = [member for member in able if tier(member) >= tier(me)]
+
+    def preference(member: C) -> tuple[object, ...]:
+        return member.state != "alive", not member.has_disk, member.keeping != "yes", member.since, member.id
+
+    return sorted(able, key=preference)
 
 
 def away(members: Collection[C]) -> list[C]:
     """Return the members out of reach that may come back with data that no present member has."""
     silent = [member for member in members if member.state in ("suspect", "down")]
-    if any(member.has_disk and member.is_present for member in members):
-        return silent
+    if any(member.is_keeper and member.is_present for member in members):
+        return [member for member in silent if member.keeping != "no"]
     # The last disks had no successor.
     return silent + [member for member in members if member.has_disk and member.state == "left"]

@@ -22,7 +22,7 @@ from crdt.export.restore import Restore
 from crdt.export.writes import Steps
 from mesh.control.node_requests import Process
 from mesh.control.session import PART_BYTES
-from mesh.control.state_requests import Level, SpaceQuery
+from mesh.control.state_requests import Level, OnDisks, SpaceQuery, confirm_write
 from mesh.core.control_request import (
     ControlExchange,
     ControlRequest,
@@ -77,7 +77,7 @@ class ImportRequest(ControlRequest, frozen=True):
 
     space: Name | None = None  # by default that of the export
     dry_run: bool = False
-    confirm: Level | None = None
+    confirm: Level | OnDisks | None = None
     timeout: Seconds = 10.0
 
 
@@ -169,8 +169,7 @@ class _Import:
                 await asyncio.sleep(0)  # there is nothing to flush if these records were unchanged
                 await space.flush()
                 yield _report("writing", restore.done, restore.total)
-            if self._request.confirm is not None:
-                await space.confirm(self._request.confirm, timeout=self._request.timeout)
+            await confirm_write(space, self._request.confirm, self._request.timeout)
         yield self._result(restore)
 
     @asynccontextmanager

@@ -97,7 +97,10 @@ class Members(ControlQuery, frozen=True, tag="members"):
 
     async def answer(self, node: CoreNode) -> Any:
         trust = Process.of(node).context.trust
-        return [each.as_dict() | (trust.describe(each.id) if trust else {}) for each in node.members()]
+        return [
+            member.as_dict() | {"machine": member.machine} | (trust.describe(member.id) if trust else {})
+            for member in node.members()
+        ]
 
 
 class Explain(ControlQuery, frozen=True, tag="explain"):

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Annotated, Any, Literal, TypeAlias
 
-from msgspec import Meta
+from msgspec import Meta, Struct
 
 from crdt import Document, TypeClash
 from mesh.base.dangers import Danger
@@ -27,6 +27,22 @@ from mesh.trust.policy import Need, space_need
 Key: TypeAlias = Annotated[str, Meta(max_length=512)]
 Amount: TypeAlias = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]
 Level: TypeAlias = Literal["one", "quorum", "all"]
+
+
+class OnDisks(Struct, frozen=True):
+    """A level with ``disks``. A node that does not know them refuses this, whereas it would ignore a further field."""
+
+    level: Level
+    disks: Annotated[int, Meta(ge=1)]
+
+
+async def confirm_write(space: Space, wanted: Level | OnDisks | None, timeout: float) -> None:
+    """Wait for the confirmation that a request asks for."""
+    if isinstance(wanted, OnDisks):
+        await space.confirm(wanted.level, timeout=timeout, disks=wanted.disks)
+    elif wanted is not None:
+        await space.confirm(wanted, timeout=timeout)
+
 
 KEYS_MAX = 1000  # for shell completion
 _NOTHING = object()  # not a value: None is one
@@ -128,7 +144,7 @@ class Write(ControlRequest, frozen=True, kw_only=True):
 
     key: Key
     space: Name = "main"
-    confirm: Level | None = None
+    confirm: Level | OnDisks | None = None
     timeout: Seconds = 10.0
 
     def change(self, space: Space) -> Any:
@@ -140,8 +156,7 @@ class Write(ControlRequest, frozen=True, kw_only=True):
         async with node._borrow(self.space) as space:
             answer = self.change(space)
             await space.flush()
-            if self.confirm is not None:
-                await space.confirm(self.confirm, timeout=self.timeout)
+            await confirm_write(space, self.confirm, self.timeout)
             return answer
 
 

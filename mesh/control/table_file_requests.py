@@ -26,7 +26,7 @@ from mesh.base.loggers import escaping_logger
 from mesh.control.export_requests import TURN_S
 from mesh.control.node_requests import Process
 from mesh.control.session import PART_BYTES
-from mesh.control.state_requests import Key, Level, SpaceQuery
+from mesh.control.state_requests import Key, Level, OnDisks, SpaceQuery, confirm_write
 from mesh.core.control_request import ControlExchange, ControlStream, Name, NotSo, Seconds
 from mesh.core.extension import Context, Extension
 from mesh.core.node import CoreNode
@@ -110,7 +110,7 @@ class ImportTable(ControlExchange, frozen=True, tag="table-import"):
     outline: bytes
     space: Name = "main"
     dry_run: bool = False
-    confirm: Level | None = None
+    confirm: Level | OnDisks | None = None
     timeout: Seconds = 10.0
 
     async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
@@ -183,8 +183,7 @@ class _Import:
                 text = f"the import ended after at most {self.written} of {self.total} records: {error}"
                 log.warning("table %s: %s", request.table, text)  # its command may have ended
                 raise NotSo(text) from error
-            if request.confirm is not None:
-                await space.confirm(request.confirm, timeout=request.timeout)
+            await confirm_write(space, request.confirm, request.timeout)
 
     def _write_for_one_turn(self, space: Space) -> None:
         rows = Rows(space._doc, self._request.table, self._model)

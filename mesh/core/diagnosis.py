@@ -2,7 +2,7 @@
 
 ``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain`` and
 ``voters.status``. The rows of ``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older",
-"full", "clone", "cleanup", "trust" or "adapter"), and what the process has noticed (kind "refused", "clock",
+"full", "machine", "clone", "cleanup", "trust" or "adapter"), and what the process has noticed (kind "refused", "clock",
 "clock-unset", "misbehaved").
 """
 
@@ -139,6 +139,7 @@ def diagnose(
     findings += _noticed(explained)
     findings += [each for row in explained if row["kind"] == "trust" for each in _trust(row)]
     findings += _keepers(explained)
+    findings += _machines(explained, members, groups)
     findings += _cleanup([row for row in explained if row["kind"] == "cleanup"])
     findings += _etcd(etcd, groups) if etcd else _voters(groups)
     findings += _joining(status.get("join_state", "joined"))
@@ -427,6 +428,30 @@ def _keepers(explained: Sequence[Row]) -> Iterator[Finding]:
             yield Finding("bad", text, "free disk space there; it then continues by itself")
         elif row["kind"] == "older" and row["state"] == "refused":
             yield Finding("bad", f"{row['name']} is refused: its gossamer is too old", WrongVersion.remedy)
+
+
+def _machines(explained: Sequence[Row], members: Sequence[Row], groups: Sequence[Row]) -> Iterator[Finding]:
+    """Machines that would take a majority with them."""
+    for row in explained:
+        if row["kind"] != "machine":
+            continue
+        names = [member["name"] for member in members if member["id"] in row["members"]]
+        text = f"one machine, with {', '.join(names[:8])}{' …' if len(names) > 8 else ''}, has a majority of the"
+        if row["has_majority"]:
+            yield Finding(
+                "note",
+                f"{text} members, so a write that a quorum has confirmed may be on one disk",
+                "confirm with disks=2 or --disks 2, or start some of them with --no-keeper",
+            )
+        for group in groups:
+            voters = [voter["id"] for voter in group["voters"]]
+            is_majority = 2 * sum(voter in row["members"] for voter in voters) > len(voters)
+            if is_majority and len(voters) > 1:
+                yield Finding(
+                    "note",
+                    f"{text} voters, so locks, leaders and kv fail with it",
+                    "move a voter to another machine: gossamer voters replace OLD NEW",
+                )
 
 
 def _cleanup(delays: Sequence[Row]) -> Iterator[Finding]:

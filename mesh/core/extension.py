@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
+from collections import Counter
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from random import Random
@@ -39,9 +40,10 @@ from mesh.protocol.joining import JOIN_S as JOIN_S
 from mesh.protocol.joining import UNKNOWN_MEMBERS as UNKNOWN_MEMBERS
 from mesh.protocol.joining import UNREACHED as UNREACHED
 from mesh.protocol.members import MemberState
-from mesh.protocol.record import Status
+from mesh.protocol.record import MACHINES_VERSION, Keeping, Status
 from mesh.state.base import records
 from mesh.state.disk.volume import disk_space
+from mesh.state.members.majority import shortfall
 from mesh.state.space import Space
 from mesh.state.store import Store
 from mesh.transport.base import MILLISECOND, SECOND, Hint, Link, Timer
@@ -70,7 +72,8 @@ class Peer:
 
     ``cause``: why it is down, as in ``MemberDown``. ``since``: when it got its state, by ``Context.clock``.
     ``version``: of the protocol. ``has_ended``: it left in order, or this node saw its host close the link and refuse
-    a new one. A member that is only silent may still run.
+    a new one. A member that is only silent may still run. ``machine``: as in ``Member``. ``keeping``: "no" once its
+    ``keeper=False`` has taken effect, and "ending" while it hands its copies over.
     """
 
     id: NodeId
@@ -83,11 +86,18 @@ class Peer:
     version: int
     status: Status
     has_ended: bool
+    machine: str = ""
+    keeping: Keeping = "yes"
 
     @property
     def is_present(self) -> bool:
         """Whether it is alive, or only suspected."""
         return self.state in ("alive", "suspect")
+
+    @property
+    def is_keeper(self) -> bool:
+        """Whether the others rely on its disk for tasks and blobs."""
+        return self.has_disk and self.keeping != "no"
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,6 +183,11 @@ class Extension:
         """All extensions have drained: give what this node holds to other members, by ``deadline`` of the clock. The
         other extensions do so at the same time."""
 
+    async def _release(self) -> bool:
+        """The node continues with ``keeper=False``: return whether other members have all that it has kept for them.
+        It is asked again until then."""
+        return True
+
     def close(self) -> None:
         """The node ends, also after a start that failed. It cancels what ``Context.spawn`` has started."""
         self._context = None
@@ -194,7 +209,8 @@ class Context:
     ``has_private_records``, ``require``,
     ``require_clearance``, ``require_open``, ``require_still_inside``, ``restore``, ``rights_changed``, ``root``,
     ``save_restore``, ``search``, ``sees_less_than_caller``, ``send``, ``skipped_s``, ``spans``, ``stopped_disks``,
-    ``table``, ``title``, ``trust``, ``unheard``, ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``.
+    ``table``, ``title``, ``trust``, ``unheard``, ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``,
+    ``is_majority``, ``missed_keepers``, ``shared_machines``, ``unheard_keepers``, ``votes``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/extensions/namespaces/context.py``
@@ -507,12 +523,25 @@ class Context:
                     version=record.version,
                     status=record.status,
                     has_ended=state == "left" or (state == "down" and each.cause == "closed" and id in refusing),
+                    machine=record.machine,
+                    keeping=record.keeping,
                 )
             table.changed.clear()
             if not is_sorted:
                 peers = {each.record.node: peers[each.record.node] for each in table.by_name()}
             self._peers, self._last_peers, self._last_refusing = peers, peers, {*refusing}
         return self._peers
+
+    def shared_machines(self) -> dict[NodeId, str]:
+        """The machine of each member that shares it with another one, for ``placement.spread``.
+
+        It is empty while a member is present that places data without them, since all have to choose alike.
+        """
+        peers = self.peers.values()
+        if any(peer.is_present and peer.version < MACHINES_VERSION for peer in peers):
+            return {}
+        counts = Counter(peer.machine for peer in peers)
+        return {peer.id: peer.machine for peer in peers if counts[peer.machine] > 1}
 
     def member(self, id: NodeId) -> Member | None:
         """One of ``node.members()``."""
@@ -564,6 +593,29 @@ class Context:
     def unheard(self) -> list[NodeId]:
         """The ``voters`` with a disk that are not in ``peers``: this node has not heard of them since it started."""
         return self._runtime.spaces.unheard()
+
+    def votes(self, member: NodeId) -> bool:
+        """False if its ``keeper=False`` has taken effect, also for a member that this node knows only from its disk."""
+        return self._runtime.spaces.votes(member)
+
+    def is_majority(self, members: Container[NodeId]) -> bool:
+        """Whether these are a majority of the ``voters`` and this node, as for ``space.confirm``."""
+        return not shortfall([self.id, *self.voters()], members, self.votes)
+
+    def unheard_keepers(self) -> list[NodeId]:
+        """The ``unheard`` members that may have tasks and blobs."""
+        return [*filter(self.votes, self.unheard())]
+
+    def missed_keepers(self) -> list[NodeId]:
+        """On a node with a disk and ``keeper=False``: all keepers that it has known, unless one is present.
+
+        They have handed nothing over to it, so it cannot take their absence for the end of their data.
+        """
+        me = self.peers[self.id]
+        if not me.has_disk or me.is_keeper or any(peer.is_present and peer.is_keeper for peer in self.peers.values()):
+            return []
+        known = dict.fromkeys([*self.absences(), *self.former_disks()])
+        return [member for member in known if self.votes(member) and self.may_keep(member)]
 
     def is_disk_low(self) -> bool:
         """Whether this node's volume is almost full."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from mesh.core.disk_reads import DiskReads
 from mesh.core.escrow import Escrow
 from mesh.core.extension import Context, Extension
 from mesh.core.hand_over import Round, hand_over
@@ -16,6 +17,7 @@ class HoldersExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         self._escrow = Escrow(context, self._runtime.spaces)
+        self._runtime.spaces.read_disks_with(DiskReads(context, self._runtime).wait)
 
     @property
     def _runtime(self) -> Runtime:
@@ -45,6 +47,11 @@ class HoldersExtension(Extension):
             and not self.context.search.knows_member()
         )
         return [each.title for each in self._runtime.spaces.holders.only_here()] if is_cut_off else []
+
+    async def _release(self) -> bool:
+        """Whether each partial space has another keeper with a complete copy."""
+        holdings = self._runtime.spaces.holders.holdings.values()
+        return not any(holding.awaits_successor for holding in holdings)
 
     async def hand_over(self, deadline: float) -> None:
         await self._escrow.hand_over(deadline)

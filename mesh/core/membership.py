@@ -24,6 +24,7 @@ from mesh.protocol.members import MemberState, MemberView
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.record import MemberRecord
 from mesh.state.disk.volume import disk_space
+from mesh.state.members.majority import shortfall
 from mesh.transport.base import Discovery
 from mesh.transport.errors import PROXY_REMEDY, KeyCopied, WrongVersion
 from mesh.transport.identity import NodeId
@@ -32,7 +33,8 @@ from mesh.transport.identity import NodeId
 @dataclass(frozen=True, slots=True)
 class Member:
     """A node that this node knows. ``rtt_ms``: the round-trip time; None without a link, 0.0 for this node itself.
-    ``has_disk``: its state survives a restart."""
+    ``has_disk``: its state survives a restart. ``machine``: the same for members on one machine; its id if that is
+    unknown."""
 
     id: NodeId
     name: str
@@ -41,15 +43,19 @@ class Member:
     incarnation: int
     rtt_ms: float | None
     has_disk: bool = False
+    machine: str = ""
 
     def as_dict(self) -> dict[str, Any]:
         """The member as plain values, for JSON."""
-        plain = {each.name: getattr(self, each.name) for each in fields(self) if each.name != "has_disk"}
+        names = [field.name for field in fields(self) if field.name not in ("has_disk", "machine")]
+        plain = {name: getattr(self, name) for name in names}
         return plain | {"id": str(self.id), "addresses": list(self.addresses)}
 
 
 def member_of(view: MemberView) -> Member:
-    return Member(view.id, view.name, view.state, view.addresses, view.incarnation, view.rtt_ms, view.durable)
+    return Member(
+        view.id, view.name, view.state, view.addresses, view.incarnation, view.rtt_ms, view.durable, view.machine
+    )
 
 
 def _limited_members(runtime: Runtime) -> Iterator[dict[str, Any]]:
@@ -64,6 +70,22 @@ def _limited_members(runtime: Runtime) -> Iterator[dict[str, Any]]:
     for member in swim.table.by_name():
         if member.record.status == "full" and member.state.is_present:
             yield row("full", member.record, member.state.word)
+
+
+def _shared_machines(runtime: Runtime) -> Iterator[dict[str, Any]]:
+    """Rows of ``explain`` for the machines with several members, if there are other machines too."""
+    spaces, me = runtime.spaces, runtime.identity.id
+    counted = [me, *spaces.counted()]
+    by_machine: dict[str, list[NodeId]] = {}
+    for node in counted:
+        member = runtime.stack.swim.table.get(node)
+        by_machine.setdefault(str(node) if member is None else member.record.machine, []).append(node)
+    for machine, nodes in by_machine.items():
+        if len(nodes) > 1 and len(by_machine) > 1:
+            others = set(counted).difference(nodes)
+            # Beside a laptop alone, there is no better place for them.
+            has_majority = any(map(spaces.votes, others)) and not shortfall(counted, nodes, spaces.votes)
+            yield {"kind": "machine", "machine": machine, "members": [*map(str, nodes)], "has_majority": has_majority}
 
 
 class FactReader(Reader[Fact]):
@@ -248,7 +270,8 @@ class Membership:
         # The caller may be outside a private namespace, whose spaces must not be named.
         listed = set(listed_spaces(runtime))
         delays = [{**row, "spaces": sorted(listed.intersection(row["spaces"]))} for row in runtime.spaces.delays()]
-        return [*sources, *candidates, *copies, *disk, *trust, *_limited_members(runtime), *delays]
+        members = [*_limited_members(runtime), *_shared_machines(runtime)]
+        return [*sources, *candidates, *copies, *disk, *trust, *members, *delays]
 
     def chaos_cut(self, nodes: Iterable[NodeId]) -> None:
         """For demos and tests: close the links to ``nodes`` and refuse new ones, until ``chaos_heal``."""

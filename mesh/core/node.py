@@ -7,7 +7,7 @@ import contextlib
 import errno
 import inspect
 import logging
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from datetime import timedelta
 from functools import partial
 from itertools import islice
@@ -19,6 +19,7 @@ from typing import Any, ClassVar, Self, TypeVar, cast
 from mesh.base.durations import to_seconds
 from mesh.base.errors import AnotherLoop, Closed, StorageInUse
 from mesh.base.loggers import enable_loggers
+from mesh.base.machines import check_machine, machine_from
 from mesh.base.own_loop import check_home
 from mesh.base.secret_file import given_secret
 from mesh.base.simulated_process import SIMULATED, suite_of
@@ -32,6 +33,7 @@ from mesh.core.handles import SharedState
 from mesh.core.listening import listen
 from mesh.core.membership import Membership
 from mesh.core.messenger import Messenger
+from mesh.core.release import Release, keeping_at_start
 from mesh.core.runtime import Runtime
 from mesh.messaging.content.received import Message, at_work, handling
 from mesh.messaging.content.spans import Spans, outside_spans
@@ -94,6 +96,8 @@ class CoreNode(SharedState, Messenger, Membership):
         invite: str | None = None,
         alone: bool = True,
         profile: Profile = "default",
+        machine: str | None = None,
+        keeper: bool = True,
     ) -> None:
         secret = given_secret(secret, secret_file)
         if secret is None and invite is None and not open:
@@ -106,8 +110,10 @@ class CoreNode(SharedState, Messenger, Membership):
             if not isinstance(given, kinds) and (given is not None or what == "mesh"):
                 wanted = " or ".join(each.__name__ for each in kinds)
                 raise TypeError(f"{what} must be {wanted}, not {type(given).__name__}")
-        if not isinstance(alone, bool):
-            raise TypeError(f"alone must be bool, not {type(alone).__name__}")
+        for what, flag in (("alone", alone), ("keeper", keeper)):
+            if not isinstance(flag, bool):
+                raise TypeError(f"{what} must be bool, not {type(flag).__name__}")
+        check_machine(machine)
         if secret is not None and open:
             raise ValueError("secret=… and open=True cannot be combined")
         self._invite = None if invite is None else Invite.parse(invite, suite_of(env))
@@ -142,6 +148,8 @@ class CoreNode(SharedState, Messenger, Membership):
         self._joins = bool(self._bootstrap or self._own_discoveries)  # also with a registry
         self._look_ups: list[LookUp] = []  # one for each registry
         self._may_be_alone = alone
+        self._machine = machine
+        self._is_keeper = keeper
         self._advertised: tuple[tuple[str, int], ...] = ()
         self._data = None if data is None else str(Path(data).expanduser())
         self._profile = profile
@@ -254,6 +262,7 @@ class CoreNode(SharedState, Messenger, Membership):
         incarnation = int.from_bytes(storage.get(META, b"incarnation") or b"\0", "big") + 1
         raw_name = self.name.encode(errors="replace")
         storage.commit([(META, b"incarnation", incarnation.to_bytes(8, "big")), (META, NODE_NAME, raw_name)])
+        keeping = keeping_at_start(storage, is_keeper=self._is_keeper, is_first_start=incarnation == 1)
         restore = open_mark(storage, env)
         is_copy = restore is not None and restore.is_copy
         if is_copy:
@@ -263,6 +272,7 @@ class CoreNode(SharedState, Messenger, Membership):
             env, identity, mesh, storage, self._config, name=self.name, incarnation=incarnation,
             durable=self._data is not None, tell=self._tell, dropped=self._dropped,
             registry=self._registry, trust=trust, may_be_alone=self._may_be_alone, restore=restore,
+            machine=self._machine or machine_from(_machine_ids(env), mesh.id), keeping=keeping,
         )  # fmt: skip
         opened.callback(report, runtime.left_behind)
         opened.push_async_callback(runtime.close, leave=False)
@@ -318,6 +328,9 @@ class CoreNode(SharedState, Messenger, Membership):
             _open(each, self._context)
         for each in extensions:
             each.start()
+        if not self._is_keeper:
+            release = Release(self._context, runtime, lambda: [*self._extensions.values()])
+            exits.callback(self._context.spawn(release.run(), "release").cancel)
         runtime.early = None
         runtime.delivery.begun.set()
 
@@ -604,6 +617,11 @@ class CoreNode(SharedState, Messenger, Membership):
         if self._listener is None:
             raise Closed("node.addresses")
         return self._listener.addresses
+
+
+def _machine_ids(env: Env) -> Sequence[str]:
+    """A program's own ``Env`` may lack the method."""
+    return env.machine_ids() if hasattr(env, "machine_ids") else ()
 
 
 def _checked(discovery: Any) -> Discovery:

@@ -59,6 +59,7 @@ from mesh.protocol.hyparview import DUTY, SHUFFLE
 from mesh.protocol.joining import Joining
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
+from mesh.protocol.record import Keeping
 from mesh.protocol.stack import Stack
 from mesh.protocol.swim import TICK
 from mesh.state.base.services import Network, Services
@@ -160,6 +161,8 @@ class Runtime:
         trust: Trust | None = None,
         may_be_alone: bool = True,
         restore: RestoreMark | None = None,
+        machine: str = "",
+        keeping: Keeping = "yes",
     ) -> None:
         self.env, self.identity, self.mesh, self.storage = env, identity, mesh, storage
         self.trust, self.admission = trust, None if trust is None else Admission(self, trust)
@@ -200,6 +203,8 @@ class Runtime:
             durable=durable,
             is_guest=not (durable or may_be_alone),
             boot=boot,
+            machine=machine,
+            keeping=keeping,
         )
         self.dialer = Dialer(
             env, identity, mesh, config=config.dialer,

@@ -110,7 +110,11 @@ class Search:
         me = runtime.identity.id
         disks = {member.record.node for member in self._table if member.record.durable}
         if me in disks:
-            return bool(spaces.unheard()) or any(map(spaces.counts, disks - {me}))
+            others = [*spaces.unheard(), *filter(spaces.counts, disks - {me})]
+            if spaces.votes(me):
+                return any(map(spaces.votes, others))
+            # Nothing is handed over to a node with ``keeper=False``.
+            return bool(others or spaces.former_disks())
         has_discovered = self._joining.met_at is None and runtime.dialer.has_silent_address()
         return self._joins or has_discovered or not all(map(spaces.is_retired, disks))
 
@@ -118,7 +122,9 @@ class Search:
         dialer = self._runtime.dialer
         if self.knows_member():
             return dialer.awaits(self._table.__contains__, after_timeout=False)
-        return dialer.is_trying()
+        votes = self._runtime.spaces.votes
+        # A closed laptop must not delay the start of a keeper.
+        return dialer.is_trying(votes) if votes(self._table.me) else dialer.is_trying()
 
     def is_linked(self) -> bool:
         return bool(self._runtime.neighbours)

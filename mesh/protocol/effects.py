@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from mesh.base.messages import LinkMessage
 from mesh.protocol.facts import Fact
-from mesh.protocol.record import Status
+from mesh.protocol.record import Keeping, Status
 from mesh.transport.identity import NodeId, Origin, origin_of
 
 
@@ -214,6 +214,7 @@ class Announce(Struct, frozen=True):
     """This node has a new status, which all members should know."""
 
     status: Status
+    keeping: Keeping | None = None  # None leaves it as it is
 
 
 class Expel(Struct, frozen=True):

@@ -57,6 +57,7 @@ class MemberView(Struct, frozen=True):
     rtt_ms: float | None  # None: not linked
     since: int
     durable: bool
+    machine: str = ""
 
 
 class MemberChanged(Struct, frozen=True):
@@ -111,6 +112,7 @@ class Member(Struct, eq=False, gc=False):
             rtt_ms=rtt_ms,
             since=self.since,
             durable=record.durable,
+            machine=record.machine,
         )
 
 

@@ -15,6 +15,7 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from mesh.base.machines import is_machine
 from mesh.base.messages import KEY, NUMBER
 from mesh.base.node_names import NAME_BYTES_MAX, is_name
 from mesh.protocol.facts import MemberUp
@@ -24,6 +25,7 @@ from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Sui
 PURPOSE = b"member"
 PROTOCOL_VERSION = 4
 BLOCKS_VERSION = 4  # from here on, the member reads snapshots whose large maps are in blocks
+MACHINES_VERSION = 4  # from here on, it reads ``machine`` and ``keeping``
 OLDEST_VERSION = 3  # a node with an earlier one is outdated, and is refused
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
@@ -33,6 +35,9 @@ INCARNATION_MAX = 1 << 62  # leaves room to refute; nobody lives that often
 
 Status: TypeAlias = Literal["", "stopping", "full"]
 """Why a member that is alive takes no new records or blobs: it is about to stop, or writing to its disk fails."""
+
+Keeping: TypeAlias = Literal["yes", "ending", "no"]
+"""Whether a member keeps data for others. While that is "ending" it takes no new copies, and still counts."""
 
 
 class _Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -44,10 +49,13 @@ class _Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
     version: Annotated[int, Meta(ge=1, lt=1 << 16)]
     durable: bool
     status: Any = ""  # a value of a newer version counts as none
-    is_guest: Any = False  # left out if it is false and last
+    is_guest: Any = False  # from here on, fields at the end are left out if they have their default
     boot: Any = b""
+    machine: Any = ""
+    keeping: Any = "yes"
 
 
+_DEFAULTS = (False, b"", "", "yes")  # of the fields that may be left out
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(_Body)
 
@@ -69,6 +77,8 @@ class MemberRecord(msgspec.Struct, frozen=True):
     up: MemberUp  # the event that it is alive
     is_guest: bool = False  # it has no disk, and may not be alone: such nodes are not the mesh for each other
     boot: bytes = b""  # the beginning of that in its handshakes; empty without a disk, and before version 3
+    machine: str = ""  # the member's id if it names none
+    keeping: Keeping = "yes"
 
     @property
     def rank(self) -> tuple[int, bool]:
@@ -87,7 +97,8 @@ def _is_signed(raw: bytes, node: NodeId, mesh_id: bytes, suite: Suite) -> bool:
 
 def sign(
     identity: Identity, mesh: Mesh, *, name: str, incarnation: int, left: bool, addresses: tuple[str, ...],
-    durable: bool, status: Status = "", is_guest: bool = False, boot: bytes = b"",
+    durable: bool, status: Status = "", is_guest: bool = False, boot: bytes = b"", machine: str = "",
+    keeping: Keeping = "yes",
 ) -> MemberRecord:  # fmt: skip
     """This node's record. Raises ``ValueError`` on a name or an incarnation out of bounds; addresses past
     ``ADDRESSES_MAX`` are left out (the most useful come first)."""
@@ -97,11 +108,10 @@ def sign(
         raise ValueError(f"an incarnation is within 0..{INCARNATION_MAX}, got {incarnation}")
     kept = list(addresses[:ADDRESSES_MAX])
     fields = [bytes(identity.id), name, incarnation, left, kept, PROTOCOL_VERSION, durable, status]
-    if is_guest:
-        fields.append(True)
-    elif durable and boot:
-        fields += [False, boot[:BOOT_PREFIX_BYTES]]
-    body = _encoder.encode(fields)
+    optional = [is_guest, boot[:BOOT_PREFIX_BYTES] if durable else b"", machine, keeping]
+    while optional and optional[-1] == _DEFAULTS[len(optional) - 1]:
+        optional.pop()
+    body = _encoder.encode(fields + optional)
     return decode(identity.id, body + identity.sign(PURPOSE, mesh.id, body))
 
 
@@ -141,4 +151,6 @@ def _read(raw: bytes) -> MemberRecord:
         MemberUp(node, body.name, body.incarnation),
         body.is_guest is True,
         body.boot if isinstance(body.boot, bytes) else b"",
+        body.machine if is_machine(body.machine) else str(node),
+        body.keeping if body.keeping in ("ending", "no") else "yes",
     )

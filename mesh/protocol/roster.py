@@ -34,7 +34,7 @@ from mesh.protocol.members import (
 )
 from mesh.protocol.outdated import OutdatedNodes
 from mesh.protocol.reasons import DropReason
-from mesh.protocol.record import INCARNATION_MAX, OLDEST_VERSION, MemberRecord, Status, decode, sign
+from mesh.protocol.record import INCARNATION_MAX, OLDEST_VERSION, Keeping, MemberRecord, Status, decode, sign
 from mesh.transport.base import MILLISECOND
 from mesh.transport.errors import PeerFault, WrongVersion
 from mesh.transport.identity import Identity, Mesh, NodeId
@@ -72,10 +72,14 @@ class Roster:
         members_max: int,
         is_guest: bool = False,
         boot: bytes = b"",
+        machine: str = "",
+        keeping: Keeping = "yes",
     ) -> None:
         self._identity, self._mesh, self._name, self._durable = identity, mesh, name, durable
         self._is_guest = is_guest
         self._boot = boot
+        self._machine = machine
+        self._keeping = keeping
         self._status: Status = ""
         self._record = self._sign(incarnation, left=False, addresses=())
         self.me = identity.id
@@ -111,6 +115,8 @@ class Roster:
             is_guest=self._is_guest,
             boot=self._boot,
             status=self._status,
+            machine=self._machine,
+            keeping=self._keeping,
         )
 
     def speak(
@@ -122,11 +128,13 @@ class Roster:
         self.table.own(self._record, now)
         return self._flood(Records([self._record.raw]))
 
-    def announce(self, status: Status, now: int) -> list[RosterEffect]:
+    def announce(self, status: Status, now: int, keeping: Keeping | None = None) -> list[RosterEffect]:
         """Send this node's new status to all members. Only a higher incarnation counts as news."""
-        if status == self._status:
+        keeping = keeping or self._keeping
+        if status == self._status and keeping == self._keeping:
             return []
         self._status = status
+        self._keeping = keeping
         return self.speak(self.incarnation + 1, now)
 
     def _refute(self, incarnation: int, now: int) -> list[RosterEffect]:

@@ -49,6 +49,7 @@ from mesh.protocol.hyparview import HyParView, HyParViewConfig
 from mesh.protocol.logs import Logs
 from mesh.protocol.members import MemberChanged, MemberForgotten, MemberView
 from mesh.protocol.plumtree import Plumtree, PlumtreeConfig
+from mesh.protocol.record import Keeping
 from mesh.protocol.swim import Event as SwimEvent
 from mesh.protocol.swim import Swim, SwimConfig
 from mesh.transport.identity import Identity, Mesh, NodeId
@@ -81,7 +82,7 @@ class Stack:
 
     def __init__(
         self, identity: Identity, mesh: Mesh, config: StackConfig, rng: Random, *, name: str, incarnation: int = 1,
-        durable: bool = False, is_guest: bool = False, boot: bytes = b"",
+        durable: bool = False, is_guest: bool = False, boot: bytes = b"", machine: str = "", keeping: Keeping = "yes",
     ) -> None:  # fmt: skip
         self.me = identity.id
         self.swim = Swim(
@@ -94,6 +95,8 @@ class Stack:
             durable=durable,
             is_guest=is_guest,
             boot=boot,
+            machine=machine,
+            keeping=keeping,
         )
         self.overlay = HyParView(self.me, config.hyparview, rng)
         self.logs = Logs(config.antientropy.claims_max, self.me)

@@ -42,7 +42,7 @@ from mesh.protocol.inquiries import Finding, Found, Inquiries, InquiryEffect
 from mesh.protocol.members import ALIVE, DOWN, LEFT, SUSPECT, Member, MemberChanged, MemberForgotten, MemberView
 from mesh.protocol.partition import HEALED, SUSPECTED, PartitionConfig, PartitionWatch
 from mesh.protocol.prober import Prober, ProberConfig, ProberEffect, Silent
-from mesh.protocol.record import MemberRecord
+from mesh.protocol.record import Keeping, MemberRecord
 from mesh.protocol.roster import GATHER, Doubted, Roster, RosterEffect
 from mesh.protocol.suspicion import SuspicionConfig, Suspicions
 from mesh.transport.base import MILLISECOND, SECOND
@@ -112,6 +112,8 @@ class Swim:
         durable: bool,
         is_guest: bool = False,
         boot: bytes = b"",
+        machine: str = "",
+        keeping: Keeping = "yes",
     ) -> None:  # fmt: skip
         self._config = config
         self.me = identity.id
@@ -123,6 +125,8 @@ class Swim:
             durable=durable,
             is_guest=is_guest,
             boot=boot,
+            machine=machine,
+            keeping=keeping,
             members_max=config.members_max,
         )
         self.table = self._roster.table
@@ -199,8 +203,8 @@ class Swim:
                 return self._on_dial_refused(member, refused, now)
             case LoopLate(by_ns):
                 return self._on_late(by_ns, now)
-            case Announce(status):
-                return self._settle(self._roster.announce(status, now), now)
+            case Announce(status, keeping):
+                return self._settle(self._roster.announce(status, now, keeping), now)
             case Expel(member):
                 return self._settle(self._roster.expel(member, now), now)
             case Leave():

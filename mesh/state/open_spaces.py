@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from typing import TypeAlias
 
 from mesh.base.callbacks import log as logger
 from mesh.base.dangers import Danger
@@ -36,6 +38,8 @@ from mesh.transport.frame import STREAM_BYTES_MAX
 BORROW_S = 8.0  # a command waits this long for a partial space: less than its caller waits for the answer
 FOREVER_S = 10 * 365 * 24 * 3600  # what no timeout means: a bound, like any
 
+ReadDisks: TypeAlias = Callable[[str, int, Callable[[], object]], Awaitable[None]]
+
 
 class OpenSpaces:
     """Has one ``Space`` for each open name, and is its ``Replication``.
@@ -62,6 +66,7 @@ class OpenSpaces:
         self._closing: set[str] = set()  # names whose ``close`` waits to learn whether they are partial
         self._asked: dict[str, int] = {}  # the ``replicas`` with which the program has opened a name
         self._awaited: list[Space] = []  # their ``ready`` waits for the first news of the mesh
+        self._read_disks: ReadDisks
         if services.trust is not None:
             services.trust.on_shut_out.add(self._end_denied_watches)
 
@@ -142,7 +147,26 @@ class OpenSpaces:
     def _deadline(self, timeout_s: float | None) -> int:
         return self._services.env.mono() + int((FOREVER_S if timeout_s is None else timeout_s) * SECOND)
 
-    async def ready(self, space: Space, timeout_s: float | None) -> None:
+    def read_disks_with(self, wait: ReadDisks) -> None:
+        """``wait(name, disks, check_open)`` returns when this node has what that many disks have of a space."""
+        self._read_disks = wait
+
+    async def _fetch_from_disks(self, space: Space, disks: int, timeout_s: float | None) -> None:
+        self._awaited.append(space)
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._read_disks(space.name, disks, lambda: space._replica.writer.check_open())
+        except TimeoutError:
+            error = SpaceNotReady(space.name, self._quorum.missed_disks(), self._quorum.name_of)
+            error.args = (
+                f"space {space.name!r} is not ready, and may lack values: disks={disks} needs members with a data "
+                "directory on that many machines, and too few have delivered it. Start one, or wait again",
+            )
+            raise self._services.network.joining.explained(error) from None
+        finally:
+            self._awaited.remove(space)
+
+    async def ready(self, space: Space, timeout_s: float | None, disks: int = 0) -> None:
         deadline, network = self._deadline(timeout_s), self._services.network
 
         def knows_drops() -> bool:
@@ -151,6 +175,8 @@ class OpenSpaces:
             is_coming = network.lacks(DECISIONS) or network.announcers(DECISIONS, self._quorum.may_deliver)
             return network.joining.is_informed() and not is_coming
 
+        if disks > self._services.has_disk:
+            await self._fetch_from_disks(space, disks, timeout_s)
         if not network.joining.is_informed() and not space._replica.doc.clock:
             self._awaited.append(space)
             try:
@@ -212,7 +238,7 @@ class OpenSpaces:
                 raise NotHandedOver(name, [], has_disk=replica not in self._holders.only_here())
         return name in self._closing and not writer.is_closed
 
-    async def confirm(self, replica: Replica, level: str, timeout_s: float | None) -> None:
+    async def confirm(self, replica: Replica, level: str, timeout_s: float | None, disks: int = 0) -> None:
         await replica.writer.flush()
         own = self._services.identity.id
         logs = [log for log in replica.logs.values() if log.slot.origin.node == own and log.saved.seq]
@@ -229,7 +255,7 @@ class OpenSpaces:
 
         async def ask_members() -> None:
             for log in logs:  # mostly one; more after a restored backup or a disk that refused
-                await self._confirmations.confirm(log, level, deadline)
+                await self._confirmations.confirm(log, level, deadline, disks)
 
         was_new = joining.is_new()
         if (level == "all" or not network.table.others) and joining.is_meeting():

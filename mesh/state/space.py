@@ -40,10 +40,17 @@ T = TypeVar("T")
 class Replication(Protocol):
     """What a space asks of its node."""
 
-    async def confirm(self, replica: Replica, level: str, timeout_s: float | None) -> None: ...
-    async def ready(self, space: Space, timeout_s: float | None) -> None: ...
+    async def confirm(self, replica: Replica, level: str, timeout_s: float | None, disks: int) -> None: ...
+    async def ready(self, space: Space, timeout_s: float | None, disks: int) -> None: ...
     def check_fetched(self, replica: Replica) -> None: ...
     async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None: ...
+
+
+def _check_disks(disks: int) -> None:
+    if not isinstance(disks, int) or isinstance(disks, bool):
+        raise TypeError(f"disks must be an int, such as 2, got {disks!r:.80}")
+    if disks < 0:
+        raise ValueError(f"disks must be 0 or more, got {disks}")
 
 
 class Transaction:
@@ -337,12 +344,18 @@ class Space(Objects):
         self._replica.writer.check_home()
         await self._replica.flush()
 
-    async def confirm(self, level: Level = "quorum", timeout: float | timedelta | None = 5.0) -> None:
+    async def confirm(
+        self, level: Level = "quorum", timeout: float | timedelta | None = 5.0, *, disks: int = 0
+    ) -> None:
         """Wait until this node's writes are on the disks of other members.
 
         ``level`` is "one" (one other member), "quorum" (more than half of the members, including this node) or "all".
         In a space with ``replicas``, only its holders count. A node that has just started first looks for its mesh.
-        One without a disk that was given addresses waits until it has met a member.
+        One without a disk that was given addresses waits until it has met a member. Members with ``keeper=False``
+        do not count for "quorum".
+
+        With ``disks``, it also waits until the writes are on the disks of that many different machines. This node's
+        counts if it has one.
 
         Raises ``NotConfirmed`` after ``timeout`` seconds; None means no limit. The writes remain in that case, and are
         still being sent.
@@ -353,9 +366,10 @@ class Space(Objects):
         """
         replica = self._replica
         replica.writer.check_home()
-        await replica.writer.undone.guard(lambda: self._replication.confirm(replica, level, to_seconds(timeout)))
+        _check_disks(disks)
+        await replica.writer.undone.guard(lambda: self._replication.confirm(replica, level, to_seconds(timeout), disks))
 
-    async def ready(self, timeout: float | timedelta | None = 30.0) -> None:
+    async def ready(self, timeout: float | timedelta | None = 30.0, *, disks: int = 0) -> None:
         """Wait until this node has fetched the space. Before that it can be used, but may lack values.
 
         A space with ``replicas`` then has all that its online keepers had when it was opened. That can be an old copy:
@@ -371,13 +385,17 @@ class Space(Objects):
         first fetch waits, an ordinary space on a node with a disk is ready with what it has instead, unless the node
         has ``alone=False``.
 
+        With ``disks``, it also waits until it has what members with a disk have, on that many different machines. This
+        node counts if it has a disk.
+
         For the rest of ``timeout``, it also waits for the indexes of the large tables that were opened.
         """
         self._replica.writer.check_home()
+        _check_disks(disks)
         timeout_s = to_seconds(timeout)
         env = self._replica.services.env
         began_ns = env.mono()
-        await self._replication.ready(self, timeout_s)
+        await self._replication.ready(self, timeout_s, disks)
         await self._replica.indexes.ready(None if timeout_s is None else timeout_s - (env.mono() - began_ns) / SECOND)
 
     async def close(self, timeout: float | timedelta | None = 30.0) -> None:

@@ -84,6 +84,7 @@ class Spaces:
         self.why_gone, self.knows = self._quorum.why_gone, self._quorum.__contains__
         self.leads, self.shown_as, self.counted = self._quorum.leads, self._quorum.shown_as, self._quorum.counted
         self.unheard, self.counts = self._quorum.unheard, self._quorum.counts
+        self.votes = self._quorum.votes
         self.remembered_name = self._quorum.remembered_name
         services.name_of = self._quorum.name_of
         self.may_return = self._quorum.may_return
@@ -132,6 +133,7 @@ class Spaces:
         self.reception = Reception(services, self._replicas, self._claim, self._is_elsewhere, self._authorization)
         self._verifier, self.receive = self.reception.verifier, self.reception.receive
         self.renew = opened.renew
+        self.read_disks_with = opened.read_disks_with
         self.danger_of_drop = opened.danger_of_drop
         self.dangers = services.dangers
         self.own = self.dangers.own_spaces  # the spaces of extensions, which programs do not see
@@ -404,6 +406,23 @@ class Spaces:
         own = replica.doc.clock
         return all(own.get(actor, 0) >= seq for actor, seq in clock.items())
 
+    def heads_for(self, asker: NodeId, name: str) -> list[tuple[str, bytes, int]]:
+        """How far this node has the logs of the space ``name``, and of those that say if it is partial or dropped."""
+        streams = (self._decisions.generations.stream_of(name), DIRECTORY, DECISIONS)
+        held = [stream for stream in streams if stream in self._replicas and self._may_report(asker, stream)]
+        logs = [log for stream in held for log in self._replicas[stream].logs.values() if log.saved.seq]
+        return [(log.slot.stream, bytes(log.slot.origin), log.saved.seq) for log in logs]
+
+    def has_heads(self, heads: Iterable[tuple[str, bytes, int]]) -> bool:
+        """Whether this node has the logs as far as ``heads_for`` of another one says, or does not need them."""
+        for stream, origin, seq in heads:
+            slot = Slot(stream, Origin(origin))
+            log = self._log_of(slot)
+            own_seq = self.pruned_end(slot) if log is None else log.head.seq
+            if own_seq < seq and not self._is_over(stream):
+                return False
+        return True
+
     def inherit_rights(self) -> bool:
         """Give this node the rights of its former logs in the program's bounded counters. False: that has to wait.
 
@@ -522,7 +541,7 @@ class Spaces:
     def _on_report(self, peer: NodeId, report: Durable | DurableAsk) -> None:
         """``peer`` said what is on its disk; it is the sender of these very words, with a link or without."""
         self.peer_holds(peer, report.entries)
-        self._reports.on_report(peer, report.entries, report.absent)
+        self._reports.on_report(peer, report)
         self._confirmations.settle()
         self._upkeep.fold_all()
 

@@ -112,6 +112,9 @@ class SimEnv:
     def discoveries(self) -> Sequence[Discovery]:
         return [SimScout(self._network, self.process), SimMdns(self._network, self.process)]
 
+    def machine_ids(self) -> Sequence[str]:
+        return [self.process.machine.name]
+
     def load_seed(self, data: str | None) -> bytes:
         """The key file of directory ``data`` on this machine's disk; ``None``: a fresh seed."""
         if data is None:

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh import NodeId
-from mesh.base.placement import eligible, rank
+from mesh.base.placement import eligible, rank, spread
 
 NODES = [NodeId(bytes([each]) * 32) for each in range(12)]
 members = st.lists(st.tuples(st.sampled_from(NODES), st.booleans()), unique_by=lambda each: each[0], min_size=1)
@@ -17,7 +17,7 @@ ids = st.text(min_size=1, max_size=20)
 
 
 def ranked(id: str, known: list[tuple[NodeId, bool]], copies: int) -> list[NodeId]:
-    peers = [SimpleNamespace(id=node, has_disk=has_disk, is_present=True) for node, has_disk in known]
+    peers = [SimpleNamespace(id=node, has_disk=has_disk, is_present=True, keeping="yes") for node, has_disk in known]
     return rank(id, [peer.id for peer in eligible(peers)])[:copies]
 
 
@@ -47,6 +47,13 @@ def test_a_member_that_comes_takes_one_place_at_most(id: str, new: NodeId) -> No
     before = ranked(id, [(each, True) for each in NODES if each != new], 3)
     after = ranked(id, [(each, True) for each in NODES], 3)
     assert [each for each in after if each != new] == before[: len(after) - (new in after)]
+
+
+@given(ids, st.dictionaries(st.sampled_from(NODES), st.sampled_from("abcd"), min_size=1), st.integers(1, 5))
+def test_copies_are_on_as_many_machines_as_possible(id: str, machines: dict[NodeId, str], copies: int) -> None:
+    order = spread(rank(id, machines), machines)
+    assert sorted(order) == sorted(machines) and order[0] == rank(id, machines)[0]
+    assert len({machines[node] for node in order[:copies]}) == min(copies, len(set(machines.values())))
 
 
 def test_all_have_the_same_share() -> None:

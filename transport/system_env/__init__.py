@@ -29,6 +29,7 @@ from ..process_forks import let_go
 from ..spool import Spool, Spools
 from ..switch_interval import SHARING
 from ..system import at_fork, memory_bytes, result_of
+from ..system.machine_ids import machine_ids
 from ..system.program_end import LastingExecutor, at_program_end
 from ..tasks import start_later
 from ..threads import Worker
@@ -208,6 +209,10 @@ class SystemEnv:
         from ..discovery.mdns import MulticastDns
 
         return [Scout(self, interfaces=self.interfaces), MulticastDns(self, interfaces=self.interfaces)]
+
+    def machine_ids(self) -> Sequence[str]:
+        """See ``transport.base.Env``."""
+        return machine_ids()
 
     def load_seed(self, data: str | None) -> bytes:
         """See ``transport.base.Env``: the key file of ``data``, or 32 bytes that live as long as this process."""

@@ -15,7 +15,7 @@ import click
 from click.core import ParameterSource
 
 from mesh.base.escaping import escape
-from mesh.cli.commands.state import Done
+from mesh.cli.commands.state import Done, confirmation_of, level_of
 from mesh.cli.input.options import PathName, client_of, command, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
 from mesh.cli.output.progress import ProgressLine
@@ -119,7 +119,7 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
 
     The JSON has the keys space, added, changed, deleted, losses, conflicts, durable and confirmed.
     """
-    fields = {"space": done["space"], "dry_run": dry_run, "confirm": done["confirm"], "timeout": done["timeout"]}
+    fields = {"space": done["space"], "dry_run": dry_run, "confirm": confirmation_of(done), "timeout": done["timeout"]}
     if click.get_current_context().get_parameter_source("space") is ParameterSource.DEFAULT:
         del fields["space"]
     size = 0 if str(file) == "-" else file.stat().st_size  # that of a pipe is unknown
@@ -131,7 +131,7 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
                 raise
             name = "standard input" if str(file) == "-" else file
             raise Misused(f"{name}: {refused.text}", "nothing was changed") from None
-    confirmed = None if dry_run else done["confirm"]
+    confirmed = None if dry_run else level_of(done)
     report = {**restored, "losses": losses, "durable": not dry_run, "confirmed": confirmed}
     heading = "" if restored["space"] == done["space"] else f"space: {escape(restored['space'])}\n"
     Output(json=done["as_json"]).value(report, heading + _summary(report, dry_run))

@@ -63,6 +63,19 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
     envvar="GOSSAMER_NOT_ALONE",
     help="The mesh exists: never act as a mesh of one, and wait for absent members that may know a task's key.",
 )
+@click.option(
+    "--no-keeper",
+    is_flag=True,
+    envvar="GOSSAMER_NO_KEEPER",
+    help="For laptops: keep no tasks or blobs for other members, and count for no majority.",
+)
+@click.option(
+    "--machine",
+    metavar="NAME",
+    default=None,
+    envvar="GOSSAMER_MACHINE",
+    help="Name of this machine; copies go to different ones first. Without it: from the system's and hardware's ids.",
+)
 @click.option("--data", type=PathName(file_okay=False), default=None, envvar="GOSSAMER_DATA", help="Data directory.")
 @click.option(
     "--profile",
@@ -118,7 +131,8 @@ def read_options(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
     advertise: str | None, invite: str | None, profile: Profile, log_format: str, not_alone: bool,
-    pair_code: str | None = None, settings: Settings | None = None, **of_plugins: Any,
+    pair_code: str | None = None, no_keeper: bool = False, machine: str | None = None,
+    settings: Settings | None = None, **of_plugins: Any,
 ) -> UpOptions:  # fmt: skip
     """Check the options of ``up``, and prepare this process for a node."""
     if secret_file is not None and is_open:
@@ -144,6 +158,7 @@ def read_options(
         invite=invite, profile=profile, alone=not not_alone, settings=settings or DEFAULTS,
         pair_code=pair_code, remembers=True, is_mesh_given=_is_given("mesh"),
     )  # fmt: skip
+    options = options.with_arguments(machine=machine, keeper=not no_keeper)
     return options.with_plugins(installed_plugins(), of_plugins)
 
 

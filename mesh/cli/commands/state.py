@@ -32,13 +32,24 @@ class Done(TypedDict):
     mesh: str | None
     as_json: bool
     confirm: str | None
+    disks: int | None
     timeout: float
+
+
+def level_of(done: Done) -> str | None:
+    """The level at which the write is confirmed."""
+    return done["confirm"] or ("quorum" if done["disks"] else None)
+
+
+def confirmation_of(done: Done) -> str | dict[str, Any] | None:
+    """The field ``confirm`` of a request."""
+    return {"level": level_of(done), "disks": done["disks"]} if done["disks"] else done["confirm"]
 
 
 def _write(do: str, key: str, done: Done, **fields: Any) -> Any:
     with client_of(done["data"], done["mesh"]) as client:
         return client.ask(
-            do, wait=done["timeout"] + 30, key=key, space=done["space"], confirm=done["confirm"],
+            do, wait=done["timeout"] + 30, key=key, space=done["space"], confirm=confirmation_of(done),
             timeout=done["timeout"], **fields,
         )  # fmt: skip
 
@@ -47,7 +58,7 @@ def _report(key: str, done: Done, value: Any = None, *, has_result: bool = False
     """Report a finished write as JSON. In text mode, print only its value, and only if it ``has_result``."""
     out = Output(json=done["as_json"])
     if done["as_json"]:
-        out.value({"key": key, "value": value, "durable": True, "confirmed": done["confirm"]})
+        out.value({"key": key, "value": value, "durable": True, "confirmed": level_of(done)})
     elif has_result:
         out.value(value)
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 
 import click
 
-from mesh.cli.commands.state import Done
+from mesh.cli.commands.state import Done, confirmation_of, level_of
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import PathName, add_join_options, client_of, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
@@ -70,7 +70,7 @@ def import_(
     cls = load_model(model)
     source = "standard input" if str(file) == "-" else str(file)
     request: dict[str, Any] = {"table": name, "outline": outline_of(model_of(cls)).encode(), "dry_run": dry_run}
-    request |= {"space": done["space"], "confirm": done["confirm"], "timeout": done["timeout"]}
+    request |= {"space": done["space"], "confirm": confirmation_of(done), "timeout": done["timeout"]}
     with click.open_file(str(file), "rb") as stream, client_of(done["data"], done["mesh"]) as client:
         raw = stream.read(FILE_BYTES_MAX + 1)
         try:
@@ -88,7 +88,7 @@ def import_(
             counts = _send(client, request, content)
         except BadFile as refused:
             raise _report(refused, source) from None
-    confirmed = None if dry_run else done["confirm"]
+    confirmed = None if dry_run else level_of(done)
     report = {"space": done["space"], "table": name, **counts, "durable": not dry_run, "confirmed": confirmed}
     would = "would be " if dry_run else ""
     Output(json=done["as_json"]).value(report, f"{counts['added']} {would}added, {counts['replaced']} {would}replaced")

@@ -14,7 +14,7 @@ from mesh.cli.input.spelling import nearest
 
 # Settings that are also options, and the arguments of ``Node`` that say the opposite of a flag.
 SAME_AS_OPTION = {"grace_s": "grace", "audit_enabled": "audit"}
-OPPOSITES = {"discovery": "no_discovery", "alone": "not_alone", "no_audit": "audit"}
+OPPOSITES = {"discovery": "no_discovery", "alone": "not_alone", "keeper": "no_keeper", "no_audit": "audit"}
 
 # The environment does not have these, since a variable such as GOSSAMER_DATA_DIR may belong to a start script.
 SYNONYMS = {

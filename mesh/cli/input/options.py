@@ -127,6 +127,10 @@ def write_options(function: F) -> F:
         help="Seconds to wait for --confirm.",
     )(function)  # fmt: skip
     function = click.option(
+        "--disks", type=click.IntRange(min=1, max=1000), default=None, metavar="N",
+        help="Wait until N different machines have it on disk. Implies --confirm quorum, unless that names a level.",
+    )(function)  # fmt: skip
+    function = click.option(
         "--confirm", type=click.Choice(("one", "quorum", "all")), default=None,
         help="Wait until other members have it on disk, too.",
     )(function)  # fmt: skip

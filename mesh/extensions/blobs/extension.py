@@ -98,6 +98,9 @@ class BlobsExtension(Extension):
         if self._shard is not None:
             await self._shard.hand_over(deadline)
 
+    async def _release(self) -> bool:
+        return self._shard is None or not await self._shard.has_copies()
+
     def close(self) -> None:
         if self._shard is not None:
             self._shard.close()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from mesh.base import placement
 from mesh.base.callbacks import Callbacks
@@ -23,6 +23,7 @@ class Placement:
         self._is_current = False
         self._here: dict[NodeId, Peer] = {}
         self._pool: dict[NodeId, Peer] = {}
+        self._machines: dict[NodeId, str] = {}
         self._joined_at: dict[NodeId, float] = {}  # when each new or restarted member came online
         self._keepers: dict[tuple[str, int], list[NodeId]] = {}
         self.end = context.on_members(self._changed)
@@ -44,6 +45,7 @@ class Placement:
                 self._joined_at[id] = now
         able = placement.eligible(peer for peer in present if self._context.may_keep(peer.id))
         self._pool = {peer.id: peer for peer in placement.staying(able) or able}
+        self._machines = self._context.shared_machines()
         self._here, self._keepers, self._is_current = here, {}, True
 
     # -- members -----------------------------------------------------------------------------------------------------
@@ -56,7 +58,7 @@ class Placement:
 
     @property
     def pool(self) -> dict[NodeId, Peer]:
-        """The members whose copies count: those with a disk if any has, and of these those that stay if any does."""
+        """The members whose copies count: the eligible ones, and of these those that stay if any does."""
         self._refresh()
         return self._pool
 
@@ -71,13 +73,14 @@ class Placement:
         context = self._context
         # A present disk that may keep no blobs has taken none from those that left.
         peers = [peer for peer in context.peers.values() if peer.state != "alive" or context.may_keep(peer.id)]
-        away = [peer.id for peer in placement.away(peers)] + context.unheard()
+        away = [peer.id for peer in placement.away(peers)] + context.unheard_keepers()
+        away = [*dict.fromkeys(away + context.missed_keepers())]
         return [member for member in away if context.may_write(member) and not context.is_retired(member)]
 
     def has_disk(self, member: NodeId) -> bool:
-        """Whether ``member``, online or not, has a disk."""
+        """Whether ``member``, online or not, has a disk on which the others rely."""
         peer = self._context.peers.get(member)
-        return peer is None or peer.has_disk  # unheard members are away only if they have one
+        return peer is None or peer.is_keeper  # unheard members are away only if they have one
 
     def require_members(self, id: str) -> None:
         """Raise ``KeepersUnreachable`` if this node has no disk, is configured to join others, and has met none."""
@@ -100,8 +103,16 @@ class Placement:
     # -- blobs -------------------------------------------------------------------------------------------------------
 
     def order(self, id: str) -> list[NodeId]:
-        """The pool, by its rank for ``id``."""
-        return placement.rank(id, self.pool)
+        """The pool, by its rank for ``id``, with different machines first."""
+        return self._order(id, self.pool)
+
+    def _order(self, id: str, members: Iterable[NodeId]) -> list[NodeId]:
+        return placement.spread(placement.rank(id, members), self._machines)
+
+    def outranks(self, member: NodeId, id: str) -> bool:
+        """Whether this node may rely on the copy of ``member``. Unlike ``order``, no third member changes that."""
+        me = self._context.id
+        return me not in self.pool or placement.score(id, member) > placement.score(id, me)
 
     def keepers(self, id: str, copies: int) -> list[NodeId]:
         """Return the members that receive new copies of ``id``, by rank."""
@@ -124,5 +135,5 @@ class Placement:
         new = [peer for peer in self._here.values() if peer.id in self._joined_at]
         others: list[NodeId] = []
         for side in (old, new):
-            others += placement.rank(id, [peer.id for peer in placement.eligible(side)])[:copies]
+            others += self._order(id, [peer.id for peer in placement.eligible(side)])[:copies]
         return [*dict.fromkeys(keepers + others)]

@@ -1,8 +1,8 @@
 """Sends this node's copies to the members that should have them, and removes those that are surplus.
 
 A record belongs on the first members in its order that have it or can store it. Each node that holds a copy offers it
-to them, and skips a member without free space. It removes its own copy only if members of a better rank have confirmed
-theirs. The order is the same on all nodes, so no two nodes rely on each other, and the last copy stays.
+to them, and skips a member without free space. It removes its own copy only if those have confirmed theirs, and one of
+them has a better rank. Ranks are the same on all nodes, so no two nodes rely on each other, and the last copy stays.
 """
 
 from __future__ import annotations
@@ -68,6 +68,7 @@ class Walk:
     members: list[NodeId]
     wanted: int
     held: int = 0  # by other members
+    is_outranked: bool = False  # by one of those
     taken: int = 0  # of the wanted copies: by those members, by this node, and by members whose outcome is open
 
 
@@ -167,6 +168,7 @@ class Repair:
         for walk, outcome in zip(walks, outcomes, strict=True):
             if outcome is Outcome.HELD:
                 walk.held += 1
+                walk.is_outranked |= self._placement.outranks(member, walk.header.id)
             elif outcome is Outcome.REFUSED or (outcome is Outcome.SILENT and sweep.is_hand_over):
                 walk.taken -= 1
             if outcome is Outcome.SILENT:
@@ -275,7 +277,8 @@ class Repair:
         hand_overs = self._keeper.hand_overs  # a member that confirms its copy may stop later, and rely on this one
         await self._place(walks, sweep)
         for walk in walks:
-            if walk.held == walk.wanted and not self._placement.is_leaving and may_drop(walk.header):
+            is_surplus = walk.held == walk.wanted and walk.is_outranked
+            if is_surplus and not self._placement.is_leaving and may_drop(walk.header):
                 sweep.is_settled &= await self._keeper.drop(walk.header, hand_overs)
 
     async def _evict(self, sweep: Sweep) -> None:

@@ -12,6 +12,7 @@ from mesh.core.extension import Context
 from mesh.extensions.blobs.extension import ASK, LIST, STORE
 from mesh.extensions.blobs.keeper import Keeper
 from mesh.extensions.blobs.listing import pages
+from mesh.extensions.blobs.log import is_complete
 from mesh.extensions.blobs.placement import Placement
 from mesh.extensions.blobs.questions import QuestionBatcher
 from mesh.extensions.blobs.record_store import RecordStore
@@ -75,6 +76,14 @@ class Shard:
         with suppress(StorageFault):  # those changes were not acknowledged
             await self.store.buffer.written()
         await self.repair.hand_over(deadline)
+
+    async def has_copies(self) -> bool:
+        """Whether this node has an intact blob. Repair removes it once the keepers have confirmed theirs."""
+        await self.loaded.wait()
+        async for header in self.store.headers():
+            if is_complete(header) and header.id not in self.store.damaged:
+                return True
+        return False
 
     async def answer(self, request: Request[bytes]) -> bytes:
         """Answer the questions of another node."""

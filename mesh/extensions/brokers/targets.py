@@ -176,7 +176,7 @@ class TaskTarget(_Function):
     def _require_disks(self, *, has_agent: bool) -> None:
         """Raises ``NotNow`` if no task would be safe."""
         context = self._context.within(self._end.namespace)
-        disks = [each for each in context.peers.values() if each.has_disk and not context.is_retired(each.id)]
+        disks = [each for each in context.peers.values() if each.is_keeper and not context.is_retired(each.id)]
         disks = [each for each in disks if context.may_keep(each.id)]
         self._has_seen_disk |= bool(disks)
         if not (self._has_seen_disk or has_agent):

@@ -85,6 +85,9 @@ class PrivacyExtension(Extension):
     async def hand_over(self, deadline: float) -> None:
         await asyncio.gather(*(each.hand_over(deadline) for each in self._extensions()))
 
+    async def _release(self) -> bool:
+        return all([await extension._release() for extension in self._extensions()])
+
     def close(self) -> None:
         for namespace in [*self._open]:
             self._leave(namespace)

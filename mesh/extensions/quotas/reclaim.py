@@ -86,10 +86,11 @@ class Reclaimer:
         return self._ledger.balance > 0 or bool(self._retired() or overdue(self._context, self._ledger))
 
     def _is_possible(self) -> bool:
-        is_present, members = self._context.is_present, self._context.voters()
+        is_present = self._context.is_present
+        present = {self._context.id, *filter(is_present, self._context.voters())}
         return (
             self._context.clock() >= self._retry_at
-            and _is_majority(sum(map(is_present, members)), members)
+            and self._context.is_majority(present)
             and all(is_present(node_of(actor)) for actor in self._rivals())
         )
 
@@ -123,12 +124,12 @@ class Reclaimer:
         members = self._context.voters()
         reserving = [reservation.actor for reservation in self._ledger.unexpired_reservations.values()]
         actors = sorted({*self._retired(), *reserving})
-        asked = filter(self._context.is_present, members)
+        asked = [*filter(self._context.is_present, members)]
         answers = await asyncio.gather(*(self._clock_of(member, actors) for member in asked))
-        clocks = [clock for clock in answers if clock is not None]
-        if not _is_majority(len(clocks), members):
+        clocks = {member: clock for member, clock in zip(asked, answers, strict=True) if clock is not None}
+        if not self._context.is_majority({self._context.id, *clocks}):
             raise TimeoutError
-        await until(lambda: all(covers(self._space, clock) for clock in clocks))
+        await until(lambda: all(covers(self._space, clock) for clock in clocks.values()))
 
     async def _clock_of(self, member: NodeId, actors: list[str]) -> dict[str, int] | None:
         with suppress(MeshError):
@@ -137,8 +138,3 @@ class Reclaimer:
             )
             return clock
         return None
-
-
-def _is_majority(count: int, others: list[NodeId]) -> bool:
-    """Whether this node and ``count`` of the ``others`` are more than half of all."""
-    return 2 * (count + 1) > len(others) + 1

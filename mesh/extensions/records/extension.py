@@ -137,6 +137,9 @@ class RecordsExtension(Extension):
             self.context.announce("stopping")
             await self._records.repair.hand_over(deadline)
 
+    async def _release(self) -> bool:
+        return self._records is None or await self._records.repair.release()
+
     def close(self) -> None:
         records, self._records = self._records, None
         if records is not None:

@@ -40,6 +40,8 @@ class Members:
         self.me = bytes(context.id)
         self._peers: object = None  # from which ``_usable`` was computed
         self._usable: list[NodeId] = []
+        self._machines: dict[NodeId, str] = {}  # as in ``Context.shared_machines``, and computed with ``_usable``
+        self._spread_max = 0  # the number of machines that the keepers of a record can be on
         self._full_since: dict[NodeId, float] = {}
         self._waiting: dict[asyncio.Future[None], None] = {}
         self._groups: dict[tuple[bytes, ...], _Group] = {}  # a cache, since many records have the same keepers
@@ -99,6 +101,11 @@ class Members:
         peer = self.peer(member)
         return peer is not None and peer.has_disk
 
+    def is_keeper(self, member: bytes) -> bool:
+        """Whether it is known to have one on which the others rely: see ``Peer.is_keeper``."""
+        peer = self.peer(member)
+        return peer is not None and peer.is_keeper
+
     # -- texts for errors --------------------------------------------------------------------------------------------
 
     def name(self, member: bytes) -> str:
@@ -147,15 +154,18 @@ class Members:
             may_hold_records = peer.has_disk or not (has_any_disk or peer.has_ended)
             if may_hold_records and not self.is_retired(peer.id):
                 silent.append(bytes(peer.id))
-        unheard = [bytes(node) for node in self._context.unheard() if self._context.may_write(node)]
-        return list(dict.fromkeys(silent + unheard))
+        unheard = [bytes(node) for node in self._context.unheard_keepers() if self._context.may_write(node)]
+        return list(dict.fromkeys([*silent, *unheard, *map(bytes, self._context.missed_keepers())]))
 
     def last_disks(self) -> list[bytes]:
         """Return the members with a disk that have left or crashed, if only members without one are present.
 
-        They still have the records, since nothing is handed over from a disk to memory.
+        They still have the records, since nothing is handed over from a disk to memory. A member with
+        ``keeper=False`` counts as one without a disk, and also returns those that are only silent: it knows no key.
         """
-        with_disk = [peer for peer in self._permitted_peers() if peer.has_disk]
+        if missed := self._context.missed_keepers():
+            return list(map(bytes, missed))
+        with_disk = [peer for peer in self._permitted_peers() if peer.is_keeper]
         if any(peer.is_present for peer in with_disk):
             return []
         ended = [peer for peer in with_disk if peer.state == "left" or _has_crashed(peer)]
@@ -163,13 +173,13 @@ class Members:
 
     def crashed_keepers(self, id: str) -> list[bytes]:
         """Return the members that would keep ``id`` if all of them have crashed, and otherwise none."""
-        crashed = {peer.id for peer in self._permitted_peers() if peer.has_disk and _has_crashed(peer)}
+        crashed = {peer.id for peer in self._permitted_peers() if peer.is_keeper and _has_crashed(peer)}
         if len(crashed) >= COPIES:
             # Members that no longer count, such as retired ones, would block their share of the ids for good.
             crashed.intersection_update(self._context.voters())
         if len(crashed) < COPIES:
             return []
-        keepers = _by_hash(id, [*self.usable, *crashed], COPIES)
+        keepers = self._by_hash(id, [*self.usable, *crashed])[:COPIES]
         return keepers if crashed.issuperset(keepers) else []
 
     async def wait_for_remembered(self) -> bool:
@@ -181,7 +191,7 @@ class Members:
         has_waited = False
         while True:
             left_s = context.joining.unheard_wait_s
-            if left_s <= 0 or len(context.unheard()) < len(context.peers):
+            if left_s <= 0 or len(context.unheard_keepers()) < len(context.peers):
                 return has_waited
             await self.changed(left_s + 0.001)
             has_waited = True
@@ -190,7 +200,7 @@ class Members:
 
     @property
     def usable(self) -> list[NodeId]:
-        """The members that take new records. Either all of them have a disk, or none has."""
+        """The members that take new records. All of them are of the same ``placement.tier``."""
         peers = self._context.peers
         if peers is not self._peers:
             self._peers = peers
@@ -200,7 +210,16 @@ class Members:
             permitted = [peer for peer in peers.values() if self._context.may_keep(peer.id)]
             candidates = placement.eligible(placement.staying(permitted))
             self._usable = [peer.id for peer in candidates if peer.status != "full" and peer.state == "alive"]
+            self._machines = self._context.shared_machines()
+            self._spread_max = min(COPIES, self._count_machines(self._usable))
         return self._usable
+
+    def _count_machines(self, members: Iterable[bytes]) -> int:
+        return len({self._machines.get(member, member) for member in members})  # type: ignore[call-overload]
+
+    def _by_hash(self, id: str, nodes: Iterable[NodeId]) -> list[bytes]:
+        """Return ``nodes`` in the order in which they keep ``id``, on which all nodes with the same view agree."""
+        return list(map(bytes, placement.spread(placement.rank(id, nodes), self._machines)))
 
     @property
     def successors(self) -> list[NodeId]:
@@ -210,15 +229,18 @@ class Members:
         return [peer.id for peer in placement.successors(peers[self._context.id], usable)]
 
     def _would_lose_disks(self, keepers: tuple[bytes, ...]) -> bool:
-        """Whether one of ``keepers`` may have a disk, and the usable members have none.
+        """Whether one of ``keepers`` may have a disk, and the usable members have none, or have ``keeper=False``.
 
         Such a record does not move: a script that outlives the last server would take the only copy with it.
         """
         usable = self.usable
-        if not usable or self._context.peers[usable[0]].has_disk:
+        if not usable:
+            return False
+        usable_tier = placement.tier(self._context.peers[usable[0]])
+        if all(usable_tier):
             return False
         peers = [self.peer(keeper) for keeper in keepers if not self.is_retired(keeper)]
-        return any(peer is None or peer.has_disk for peer in peers)
+        return any(peer is None or (peer.has_disk and placement.tier(peer) > usable_tier) for peer in peers)
 
     def place(self, id: str) -> tuple[bytes, ...]:
         """Return the keepers for a new record. The result is empty if no member can take it."""
@@ -226,23 +248,25 @@ class Members:
         # Otherwise the last member could create no record while it stops.
         if not usable and self.is_stopping(self.me) and self._context.may_keep(self._context.id):
             return (self.me,)
-        return tuple(_by_hash(id, usable, COPIES))
+        return tuple(self._by_hash(id, usable)[:COPIES])
 
     def target(self, id: str, keepers: tuple[bytes, ...], *, is_urgent: bool = False) -> tuple[bytes, ...]:
         """Return the keepers that a record should have now. If it ``is_urgent``, a restart is not waited for."""
         if self._would_lose_disks(keepers):
             return keepers
         usable = self.usable
-        # Keepers are replaced, but never rebalanced: most records end too soon for that to pay.
-        if len(keepers) >= min(COPIES, len(usable)) and all(keeper in usable for keeper in keepers):
+        # Keepers are rebalanced only to reach a further machine: most records end too soon for more to pay.
+        are_usable = len(keepers) >= min(COPIES, len(usable)) and all(keeper in usable for keeper in keepers)
+        if are_usable and self._count_machines(keepers) >= self._spread_max:
             return keepers
-        spares = [member for member in _by_hash(id, usable, len(usable)) if member not in keepers]
+        spares = [member for member in self._by_hash(id, usable) if member not in keepers]
         kept = [
             keeper
             for keeper in keepers
             if keeper in usable or self._is_waited_for(keeper, has_spare=bool(spares), is_urgent=is_urgent)
         ]
-        target = (*kept, *spares[: COPIES - len(kept)])
+        chosen = placement.spread(kept + spares, self._machines)[:COPIES]
+        target = tuple(member for member in kept + spares if member in chosen)
         if target == keepers:
             return keepers
         able = tuple(filter(self.is_able, target))
@@ -261,11 +285,13 @@ class Members:
             return ()
         # Copies cost memory and delay the stop, and a script or a gateway could do nothing with them.
         workers = [member for member in self.usable if self.runs_tasks(member) and member not in config.keepers]
-        return tuple(_by_hash(id, workers, COPIES))
+        workers = [member for member in workers if self._context.peers[member].keeping == "yes"]
+        return tuple(self._by_hash(id, workers)[:COPIES])
 
     def should_keep_copy(self, config: Config) -> bool:
         """Whether this node keeps its copy of a record that no longer names it, since no member has taken its place."""
-        return len(config.voters) < COPIES and self.has_disk(self.me) and self._context.may_keep(self._context.id)
+        me = self._context.peers[self._context.id]
+        return len(config.voters) < COPIES and all(placement.tier(me)) and self._context.may_keep(me.id)
 
     def _is_waited_for(self, keeper: bytes, *, has_spare: bool, is_urgent: bool) -> bool:
         """Whether a keeper that is not usable stays for now, so that a short fault does not move all its records."""
@@ -325,8 +351,8 @@ class Members:
     def reaches_most_holders(self, config: Config) -> bool:
         """Whether most of the members are present that may have a kept copy of a record, or are its stand-ins."""
         peers = [peer for peer in self._permitted_peers() if peer.state != "left"]
-        holders = [peer.id for peer in peers if peer.has_disk or (peer.id in config.stand_ins and not peer.has_ended)]
-        holders += filter(self._context.may_write, self._context.unheard())
+        holders = [peer.id for peer in peers if peer.is_keeper or (peer.id in config.stand_ins and not peer.has_ended)]
+        holders += filter(self._context.may_write, self._context.unheard_keepers())
         remaining = [holder for holder in holders if not self.is_retired(holder)]
         return is_majority_of(remaining, self.present())
 
@@ -352,11 +378,6 @@ class Members:
         """Return a value that changes when one of the keepers comes, goes, restarts or gets another status."""
         peers = map(self.peer, config.members)
         return [peer.incarnation if peer is not None and peer.is_present else 0 for peer in peers]
-
-
-def _by_hash(id: str, nodes: Iterable[NodeId], count: int) -> list[bytes]:
-    """Return the first ``count`` of ``nodes`` by rendezvous hash, on which all nodes with the same view agree."""
-    return list(map(bytes, placement.rank(id, nodes)[:count]))
 
 
 def _has_crashed(peer: Peer) -> bool:

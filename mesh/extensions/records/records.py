@@ -271,7 +271,7 @@ class Records:
             heard = members_with(Code.DONE, answers)
             if needs_successors:
                 # They are no longer named once they are present, and may still be loading their records.
-                successors += [member for member in filter(members.has_disk, members.present()) if member not in heard]
+                successors += [member for member in filter(members.is_keeper, members.present()) if member not in heard]
             else:
                 successors = [member for member in successors if member in electorate]
             return successors or awaited(electorate, heard)
@@ -299,7 +299,7 @@ class Records:
         for member, answer in answers.items():
             peer = self.members.peer(member)
             # A member without a disk, or with an unused one, knows nothing of earlier stops.
-            if peer is None or not peer.has_disk or answer.successors is None:
+            if peer is None or not peer.is_keeper or answer.successors is None:
                 continue
             # This member has not stopped before others, or has met them since. So the records are in reach.
             if not answer.successors:
@@ -321,7 +321,7 @@ class Records:
             await self._has_record.wait()
         with suppress(Closed):
             while store.successors or keeper.is_newcomer:
-                answers = await self._client.poll(filter(members.has_disk, members.present()), FIND_NOTHING)
+                answers = await self._client.poll(filter(members.is_keeper, members.present()), FIND_NOTHING)
                 # The list may be that of the current stop by now, which the next start needs.
                 if members.is_stopping(members.me):
                     return

@@ -59,6 +59,7 @@ class Repair:
         self, context: Context, client: Client, keeper: Keeper, watches: Watches, writer: Callable[[Header], Writer]
     ) -> None:
         self._context = context
+        self._client = client
         self._keeper = keeper
         self._watches = watches
         self._writer = writer
@@ -549,6 +550,15 @@ class Repair:
         """Add a line that names ``keepers`` to this node's copy alone."""
         lines = [Line(term, Kind.CONFIG, encode(Config(keepers)))]
         return self._store.put(row, extended(row.header, lines, b""), lines)
+
+    async def release(self) -> bool:
+        """Copy the sealed records to the members that replace this one, and return whether it keeps no open one."""
+        await self._keeper.loaded.wait()
+        for row in self._store.open.values():
+            if self._members.me in row.header.config.voters or not row.header.is_config_committed:
+                return False
+        # What a hand-over remembers would be outdated by the time of a stop, so this one has its own.
+        return await SealedRecords(self._context, self._client, self._keeper).release()
 
     # -- stopping ----------------------------------------------------------------------------------------------------
 

@@ -191,6 +191,16 @@ class SealedRecords:
         if not self.left:
             self.left = await self._hand_over_added()
 
+    async def release(self) -> bool:
+        """Hand over once while this node continues to run. Return whether all records are on other members."""
+        if not self._index.by_keepers and self._index.is_counted:
+            return True
+        try:
+            await self.hand_over()
+        finally:
+            self._handed_over.clear()
+        return bool(self._members.successors) and not self.left
+
     async def spread(self) -> bool:
         """Give the next page of records all their copies on the members that stay. Return whether that worked.
 

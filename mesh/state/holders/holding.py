@@ -130,6 +130,14 @@ class Holding:
         """Whether this node has one."""
         return (member := self._network.table.get(self._me)) is not None and member.record.durable
 
+    @property
+    def awaits_successor(self) -> bool:
+        """Whether this node has a complete copy of a partial space, and no other keeper is known to have one."""
+        if self._audience.fixed(self.stream) is not None or not self._is_complete:
+            return False
+        successors = [self.entries.get(node) for node in self.keepers if node != self._me]
+        return not any(entry is not None and entry.is_complete for entry in successors)
+
     def disks(self) -> list[NodeId]:
         """The holders with a disk that count for ``confirm``, this node included. Offline ones count as long as only
         members without a disk have replaced them."""

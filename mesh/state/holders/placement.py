@@ -17,6 +17,7 @@ def choose_keepers(
 ) -> list[NodeId]:
     """At most ``replicas`` online members: first those with a disk, of these first the present ``keepers``.
 
+    Members with ``keeper=False`` are chosen only while no other one with a disk is present.
     Nodes with the same arguments get the same result. It takes O(members) only while a keeper with a disk is missing.
     """
 
@@ -25,9 +26,14 @@ def choose_keepers(
         is_willing = member.state.is_present and not record.status
         return is_willing and may_keep(record.node)
 
-    able = [each for node in keepers if (each := table.get(node)) is not None and each.record.durable and is_able(each)]
+    def is_reliable(member: Member) -> bool:
+        return member.record.durable and member.record.keeping == "yes"
+
+    able = [each for node in keepers if (each := table.get(node)) is not None and is_reliable(each) and is_able(each)]
     if len(able) < replicas:
         able = [*filter(is_able, table)]
+        if any(is_reliable(member) and member.state.is_present and may_keep(member.record.node) for member in table):
+            able = [member for member in able if member.record.keeping == "yes"]
     has_disk = {member.record.node: member.record.durable for member in able}
     return choose(stream, replicas, has_disk, keepers)
 

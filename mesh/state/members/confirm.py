@@ -9,6 +9,7 @@ from mesh.base.errors import MeshError, NotConfirmed
 from mesh.base.messages import ConfirmAsk
 from mesh.protocol.effects import Slot
 from mesh.state.base.services import Services
+from mesh.state.members.majority import shortfall
 from mesh.state.members.quorum import Quorum, needed
 from mesh.state.members.reports import Reports
 from mesh.state.replica.log import Log
@@ -24,10 +25,11 @@ AGAIN_MAX_S = 4.0
 class _Confirm:
     """One call of ``confirm`` that waits."""
 
-    __slots__ = ("again", "level", "rounds", "seq", "slot", "timer", "verdict")
+    __slots__ = ("again", "disks", "level", "rounds", "seq", "slot", "timer", "verdict")
 
-    def __init__(self, slot: Slot, seq: int, level: str, verdict: asyncio.Future[bool]) -> None:
+    def __init__(self, slot: Slot, seq: int, level: str, disks: int, verdict: asyncio.Future[bool]) -> None:
         self.slot, self.seq, self.level, self.verdict = slot, seq, level, verdict
+        self.disks = disks
         self.timer: Timer | None = None
         self.again: Timer | None = None
         self.rounds = 0
@@ -118,12 +120,12 @@ class Confirmations:
 
     # -- this node asks ----------------------------------------------------------------------------------------------
 
-    async def confirm(self, log: Log, level: str, deadline_ns: int) -> None:
-        """Return once ``level`` of the members have ``log``, as far as it is durable here now. Raises ``NotConfirmed``
-        at ``deadline_ns`` (monotonic)."""
+    async def confirm(self, log: Log, level: str, deadline_ns: int, disks: int = 0) -> None:
+        """Return once ``level`` of the members and the ``disks`` of so many machines have ``log``, as far as it is
+        durable here now. Raises ``NotConfirmed`` at ``deadline_ns`` (monotonic)."""
         self._numbers += 1
         number = self._numbers
-        confirm = _Confirm(log.slot, log.saved.seq, level, asyncio.get_running_loop().create_future())
+        confirm = _Confirm(log.slot, log.saved.seq, level, disks, asyncio.get_running_loop().create_future())
         self._confirms[number] = confirm
         try:
             self.settle()
@@ -145,8 +147,11 @@ class Confirmations:
 
     def awaited_disks(self) -> list[NodeId]:
         """The absent members of which a script with ``alone=False`` needs one, since no present member has a disk."""
-        is_guest = not (self._services.has_disk or self._services.network.joining.may_be_alone)
-        return self._quorum.missed_disks() if is_guest else []
+        return self._quorum.missed_disks() if self._is_guest else []
+
+    @property
+    def _is_guest(self) -> bool:
+        return not (self._services.has_disk or self._services.network.joining.may_be_alone)
 
     def failure_alone(self, space: str, level: str, *, is_syncing: bool = False) -> NotConfirmed:
         """The error of a node that cannot take the members that it reaches for the mesh."""
@@ -163,10 +168,19 @@ class Confirmations:
 
     def _failure(self, confirm: _Confirm) -> NotConfirmed:
         stream = confirm.slot.stream
-        counted, (having, required) = self._disks(stream), self._on_disks(confirm)
-        if len(having) >= required:
-            counted, having = self._counted(stream), [self._services.identity.id, *self._having(confirm)]
-            required = max(self._needed(confirm), len(having)) + 1
+        counted, having = self._disks(stream), self._having(confirm)
+        lacking = self._lacking_disks(confirm, having)
+        machines = None
+        if lacking:
+            having = [node for node in counted if node in having]
+        else:
+            counted = self._counted(stream)
+            lacking = self._lacking_members(confirm, having)
+        if not lacking and (reached := len(self._machines(having))) < confirm.disks:
+            counted = [*filter(self._quorum.has_disk, counted)]
+            lacking = confirm.disks - reached
+            machines = reached, confirm.disks
+        required = len(having) + max(1, lacking)
         missing = [node for node in counted if node not in having]
         is_revoked = self._services.is_revoked or self._services.is_shut_out()
         is_alone = not self._services.network.table.others
@@ -179,6 +193,7 @@ class Confirmations:
             self._quorum.name_of,
             is_revoked=is_revoked,
             is_alone=is_alone,
+            machines=machines,
             has_disk=self._services.has_disk,
         )
 
@@ -189,7 +204,8 @@ class Confirmations:
         far = [node for node in self._quorum.counted() if node not in self._links and self._quorum.is_present(node)]
         for peer in self._links:
             self._ask(peer, number, confirm)
-        wanted = self._needed(confirm) - len(self._links)
+        by_level = needed(confirm.level, len(self._counted(confirm.slot.stream)))
+        wanted = max(by_level, confirm.disks) - len(self._links)
         for node in self._rng.sample(far, min(len(far), max(0, wanted + (wanted + 1) // 2))):
             self._ask(node, number, confirm)
         self._arm(number, confirm)
@@ -210,19 +226,48 @@ class Confirmations:
         self._arm(number, confirm)
 
     def _having(self, confirm: _Confirm) -> list[NodeId]:
+        """This node, and the members that count and have the writes."""
         counted = self._counted(confirm.slot.stream)
-        return [node for node in counted if self._reports.has(node, confirm.slot, confirm.seq)]
+        others = [node for node in counted if self._reports.has(node, confirm.slot, confirm.seq)]
+        return [self._services.identity.id, *others]
 
-    def _needed(self, confirm: _Confirm) -> int:
-        return needed(confirm.level, len(self._counted(confirm.slot.stream)))
+    def _lacking(self, level: str, members: list[NodeId], having: list[NodeId]) -> int:
+        """How many more of ``members`` must have the writes for ``level``."""
+        reached = set(having).intersection(members)
+        if level == "quorum":
+            return shortfall(members, reached, self._quorum.votes)
+        if level == "one":
+            return 0 if reached - {self._services.identity.id} else 1
+        return len(members) - len(reached)
 
-    def _on_disks(self, confirm: _Confirm) -> tuple[list[NodeId], int]:
-        """In a partial space, the holders with a disk have to reach the level by themselves too: those of them that
-        have the writes, and how many it takes."""
-        me, disks = self._services.identity.id, self._disks(confirm.slot.stream)
-        having = [node for node in disks if node == me or self._reports.has(node, confirm.slot, confirm.seq)]
-        required = 1 + (me in disks) if confirm.level == "one" else 1 + needed(confirm.level, len(disks) - 1)
-        return having, min(required, len(disks))
+    def _lacking_members(self, confirm: _Confirm, having: list[NodeId]) -> int:
+        me, others = self._services.identity.id, self._counted(confirm.slot.stream)
+        lacking = self._lacking(confirm.level, [me, *others], having)
+        if not self._is_guest:
+            return lacking
+        # Scripts that overlap must not confirm each other. The majority of all is needed too, since other nodes
+        # rely on sharing a member with it.
+        table = self._services.network.table
+        hosts = [node for node in others if (member := table.get(node)) is None or not member.record.is_guest]
+        return max(lacking, self._lacking(confirm.level, [me, *hosts], having))
+
+    def _lacking_disks(self, confirm: _Confirm, having: list[NodeId]) -> int:
+        """In a partial space, the holders with a disk have to reach the level by themselves too."""
+        disks = self._disks(confirm.slot.stream)
+        if disks in ([], [self._services.identity.id]):
+            return 0
+        return self._lacking(confirm.level, disks, having)
+
+    def _machines(self, having: list[NodeId]) -> set[str]:
+        """Those on which one of these members has a disk."""
+        members = filter(None, map(self._services.network.table.get, having))
+        return {member.record.machine for member in members if member.record.durable}
+
+    def _is_confirmed(self, confirm: _Confirm) -> bool:
+        having = self._having(confirm)
+        if self._lacking_members(confirm, having) or self._lacking_disks(confirm, having):
+            return False
+        return not confirm.disks or len(self._machines(having)) >= confirm.disks
 
     def _ask(self, peer: NodeId, number: int, confirm: _Confirm) -> None:
         ask = ConfirmAsk(number, confirm.slot.stream, confirm.slot.origin, confirm.seq)
@@ -235,10 +280,8 @@ class Confirmations:
         """A member reported, or no longer counts."""
         for confirm in self._confirms.values():
             is_open = not confirm.verdict.done() and self._is_placed(confirm.slot.stream)
-            if is_open and len(self._having(confirm)) >= self._needed(confirm):
-                having, required = self._on_disks(confirm)
-                if len(having) >= required:
-                    confirm.verdict.set_result(True)
+            if is_open and self._is_confirmed(confirm):
+                confirm.verdict.set_result(True)
 
     def end(self, stream: str, over: MeshError) -> None:
         """Nothing more is confirmed of ``stream``."""

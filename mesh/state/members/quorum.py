@@ -12,6 +12,7 @@ from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
 from mesh.state.members.former_disks import FormerDisks
+from mesh.state.members.majority import shortfall
 from mesh.transport.base import SECOND, Put, Timer
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
@@ -24,6 +25,7 @@ TOLD_MAX = 32  # members that others know to be away as well: of these, who has 
 MET = 2  # a bit of the first byte on disk, beside `records.DURABLE`
 WAS_PARTED = 4
 LEFT_UNSEEN = 8
+NON_VOTER = 16
 PRESENT = ("alive", "suspect")
 # The state of a member with a disk that left while this node was stopping too. It does not count. But it could hand
 # nothing over to this node, so it is remembered: see ``absences``.
@@ -41,6 +43,7 @@ class Standing(Struct, frozen=True, gc=False):
     met: bool = False
     # It has a disk, and left while this node was off or cut off. It is remembered, since it may have the only copies.
     has_left_unseen: bool = False
+    votes: bool = True  # False with ``keeper=False``
 
     @property
     def is_remembered(self) -> bool:
@@ -89,9 +92,8 @@ class Quorum:
             has_left_unseen = bool(bits & LEFT_UNSEEN)
             state = "left" if has_left_unseen else PARTED if bits & WAS_PARTED else "down"
             since = now - away_s * SECOND
-            self._members[node] = Standing(
-                node, state, bool(bits & records.DURABLE), since, bool(bits & MET), has_left_unseen
-            )
+            durable, was_met, votes = bool(bits & records.DURABLE), bool(bits & MET), not bits & NON_VOTER
+            self._members[node] = Standing(node, state, durable, since, was_met, has_left_unseen, votes)
             self._unheard.add(node)
         self._look_later()
 
@@ -113,7 +115,7 @@ class Quorum:
                 was_met = is_present or (held is not None and held.met)
                 was_unseen = held is not None and (held.state == "down" or held.has_left_unseen)
                 has_left_unseen = durable and state == "left" and was_unseen
-                members[node] = Standing(node, state, durable, since, was_met, has_left_unseen)
+                members[node] = Standing(node, state, durable, since, was_met, has_left_unseen, self.votes(node))
         self._keep()
         self._look_later()
         return came
@@ -148,7 +150,7 @@ class Quorum:
             if not each.is_remembered:
                 continue
             bits = records.DURABLE * each.durable | MET * each.met | WAS_PARTED * (each.state == PARTED)
-            bits |= LEFT_UNSEEN * each.has_left_unseen
+            bits |= LEFT_UNSEEN * each.has_left_unseen | NON_VOTER * (not each.votes)
             away_s = 0 if each.state in PRESENT else min(self._away_ns(each), self._lease_ns(each) + SECOND) // SECOND
             held = self._kept.get(node)
             member = self._services.network.table.get(node) if each.durable else None
@@ -222,9 +224,10 @@ class Quorum:
         told = [*unheard, *others[:TOLD_MAX]][:most]
         return [(bytes(each.node), each.durable, self._away_ns(each) // SECOND) for each in told]
 
-    def learn(self, absent: Iterable[tuple[bytes, bool, int]]) -> None:
+    def learn(self, absent: Iterable[tuple[bytes, bool, int]], non_voters: Iterable[bytes] = ()) -> None:
         """A member knows these to be away for so long. Nobody is made younger by it, so leases end."""
         is_news = False
+        without_vote = set(non_voters)
         for key, durable, away_s in absent:
             node, since = NodeId(key), self._services.env.mono() - away_s * SECOND
             held = self._members.get(node)
@@ -233,7 +236,7 @@ class Quorum:
                 if held.state == "down" and not held.met and since < held.since_ns:
                     self._members[node], is_news = structs.replace(held, since_ns=since), True
             elif node != self._services.identity.id and len(self._members) < REMEMBERED_MAX:
-                each = Standing(node, "down", durable, since)
+                each = Standing(node, "down", durable, since, votes=key not in without_vote)
                 if self._counts(each):
                     self._members[node], is_news = each, True
                     self._unheard.add(node)
@@ -254,6 +257,12 @@ class Quorum:
     def has_disk(self, node: NodeId) -> bool:
         """Whether ``node`` is another member, and has a data directory."""
         return (each := self._members.get(node)) is not None and each.durable
+
+    def votes(self, node: NodeId) -> bool:
+        """Whether ``node`` counts for majorities, as all do unless their ``keeper=False`` has taken effect."""
+        if (member := self._services.network.table.get(node)) is not None:
+            return member.record.keeping != "no"
+        return (standing := self._members.get(node)) is None or standing.votes
 
     def stopped_disks(self) -> list[NodeId]:
         """The members with a disk that have left, and are not retired."""
@@ -285,8 +294,8 @@ class Quorum:
 
     def has_majority(self) -> bool:
         """Whether more than half of them and this node are present."""
-        counted = self.counted()
-        return sum(map(self.is_present, counted)) >= needed("quorum", len(counted))
+        me = self._services.identity.id
+        return not shortfall([me, *self.counted()], {me, *self.present()}, self.votes)
 
     def unheard(self) -> list[NodeId]:
         """Those of them with a disk that this node knows only from its own disk, or by hearsay."""

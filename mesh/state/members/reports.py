@@ -46,12 +46,12 @@ class Reports:
 
     # -- what is known -----------------------------------------------------------------------------------------------
 
-    def on_report(self, peer: NodeId, entries: Iterable[Have], absent: Iterable[tuple[bytes, bool, int]]) -> None:
-        """``peer`` has these on disk, and waits for those."""
-        self._quorum.learn(absent)
+    def on_report(self, peer: NodeId, report: Durable | DurableAsk) -> None:
+        """``peer`` says what it has on disk, and which members it waits for."""
+        self._quorum.learn(report.absent, report.non_voters)
         known = self._known.setdefault(peer, {})
         now = self._services.env.mono()
-        for entry in entries:
+        for entry in report.entries:
             slot = Slot(entry.stream, Origin(entry.origin))
             if self._log_of(slot) is not None:
                 known[slot] = Head(entry.seq, entry.head)
@@ -163,7 +163,7 @@ class Reports:
                 if lacks and self._quorum.is_present(node) and (heard is None or heard <= fresh):
                     for at in range(0, len(logs), ENTRIES_MAX):
                         entries = [have(log) for log in logs[at : at + ENTRIES_MAX]]
-                        self._services.reach(node, DurableAsk(entries, self._quorum.absent(ENTRIES_MAX)))
+                        self._services.reach(node, DurableAsk(entries, *self._absent()))
         each.pause_ns = min(2 * each.pause_ns, int(self._services.config.durable_slow_s * SECOND))
         self._arm(each, int(self._rng.uniform(0.8, 1.2) * each.pause_ns))
 
@@ -180,7 +180,11 @@ class Reports:
 
     def of(self, logs: Iterable[Log], number: int = 0) -> Durable:
         """What this disk has of these, and who else has to be waited for."""
-        return Durable(number, [have(log) for log in logs], self._quorum.absent(ENTRIES_MAX))
+        return Durable(number, [have(log) for log in logs], *self._absent())
+
+    def _absent(self) -> tuple[list[tuple[bytes, bool, int]], list[bytes]]:
+        absent = self._quorum.absent(ENTRIES_MAX)
+        return absent, [key for key, _, _ in absent if not self._quorum.votes(NodeId(key))]
 
     def close(self) -> None:
         for each in list(self._rounds.values()):

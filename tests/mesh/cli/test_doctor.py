@@ -6,6 +6,7 @@ import resource
 
 import pytest
 
+from mesh.transport.system.machine_ids import machine_ids
 from tests.mesh.cli.nodes import SHOP, Nodes, until
 
 OLDER = """
@@ -52,3 +53,18 @@ def test_a_node_that_is_not_alone_is_not_taken_for_the_first_of_its_mesh(nodes: 
     until(lambda: nodes.json("status")["join_state"] == "unreached")
     assert nodes.json("status")["profile"] == "quiet"
     assert nodes.run("doctor").stdout.startswith("BAD")
+
+
+@pytest.mark.slow
+def test_commands_count_machines(nodes: Nodes) -> None:
+    nodes.start("ann", program=None)
+    nodes.start("bob")
+    nodes.start("cal", "--machine", "rack-2", program=None)
+    nodes.wait_for_all()
+    machines = {member["name"]: member["machine"] for member in nodes.json("members", "--data", "ann")}
+    assert machines["cal"] == "rack-2"
+    assert nodes.json("put", "tax", "7", "--disks", "2", "--data", "ann")["confirmed"] == "quorum"
+    refused = nodes.run("put", "tax", "8", "--disks", "4", "--timeout", "0.5", "--data", "ann")
+    assert refused.returncode and "of 4 required machines" in " ".join(refused.stderr.split())
+    if machine_ids():
+        assert "one machine, with ann, bob, has a majority" in nodes.run("doctor", "--data", "ann").stdout

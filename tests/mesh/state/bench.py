@@ -109,7 +109,7 @@ class Peer:
                 tell=self.facts.append, feed=self._feed, send=self._send, reach=self._reach, on_fault=self._on_fault,
             )
         )  # fmt: skip
-        member = SimpleNamespace(record=SimpleNamespace(version=PROTOCOL_VERSION, status="", name=""))
+        member = SimpleNamespace(record=SimpleNamespace(version=PROTOCOL_VERSION, status="", name="", keeping="yes"))
         members = SimpleNamespace(
             get=lambda node: member,
             is_present=table.peers.__contains__,

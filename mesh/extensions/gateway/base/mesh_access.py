@@ -311,9 +311,10 @@ class NodeAccess:
         """Refuse a list that probably lacks many tasks, and warn of one that may lack some. A large mesh always has
         silent members, and they hide a task only if all its keepers fell silent together."""
         context = AgentsExtension.of(self._node).context.within(self.scope.namespace)
-        silent = {each: each.short for each in context.unheard() if not listed.is_complete and context.may_write(each)}
+        unheard = context.unheard_keepers()
+        silent = {each: each.short for each in unheard if not listed.is_complete and context.may_write(each)}
         silent |= {each.id: each.name for each in listed.silent}
-        disks = {id for id, each in context.peers.items() if each.has_disk and (each.is_present or id in silent)}
+        disks = {id for id, each in context.peers.items() if each.is_keeper and (each.is_present or id in silent)}
         answering = len(disks - silent.keys()) if disks else sum(each.is_present for each in context.peers.values())
         if silent and (not answering or len(silent) >= max(COPIES, answering)):
             raise ListIncomplete(sorted(silent.values()))

@@ -1,0 +1,80 @@
+"""``space.ready(disks=N)``: asks members with a disk what they have of a space, and waits until that is here.
+
+What the neighbours announce is not enough. They may have no disk, and be fetching the space themselves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TypeAlias
+
+import msgspec
+
+from mesh.base.errors import MeshError
+from mesh.base.messages import ORIGIN
+from mesh.core.extension import Context, Peer
+from mesh.core.runtime import Runtime
+from mesh.messaging.content.received import Message
+from mesh.protocol.record import MACHINES_VERSION
+from mesh.transport.identity import NodeId
+
+HEADS = "mesh/heads"
+ASK_S = 3.0
+LOOK_S = 0.05
+
+Heads: TypeAlias = list[tuple[str, ORIGIN, int]]  # of each log: its stream, its origin, and its last sequence number
+
+
+class DiskReads:
+    """Asks the members, and answers them."""
+
+    def __init__(self, context: Context, runtime: Runtime) -> None:
+        self._context = context
+        self._runtime = runtime
+        self._spaces = runtime.spaces
+        context.serve(HEADS, self._on_heads)
+
+    async def _on_heads(self, request: Message[str]) -> Heads:
+        # A member that has just started may be about to fetch what the asker waits for.
+        await self._context.catch_up(request.body)
+        return self._spaces.heads_for(request.sender, request.body)
+
+    async def wait(self, name: str, disks: int, check_open: Callable[[], object]) -> None:
+        """Return when this node has what the disks of that many machines had of the space ``name``. Its own counts."""
+        answers: dict[NodeId, Heads] = {}
+        failed: set[NodeId] = set()
+        while True:
+            check_open()
+            members = self._members_with_disk(name)
+            fetched = {member.machine for member in members if self._has_fetched(member, answers)}
+            if len(fetched) >= disks:
+                return
+            covered = fetched | {member.machine for member in members if member.id in answers}
+            unasked = [member for member in members if member.machine not in covered and _can_answer(member)]
+            if unasked and len(covered) < disks:
+                member = min(unasked, key=lambda peer: (peer.id in failed, not self._context.is_linked(peer.id)))
+                with suppress(MeshError, msgspec.ValidationError):
+                    answer = await self._context.query(member.id, HEADS, name, timeout=ASK_S)
+                    answers[member.id] = msgspec.convert(answer, Heads)
+                    continue
+                failed.add(member.id)
+            await asyncio.sleep(LOOK_S)
+
+    def _members_with_disk(self, name: str) -> list[Peer]:
+        may_hold = self._spaces.holders.audience.allows
+        peers = self._context.peers.values()
+        return [peer for peer in peers if peer.is_present and peer.has_disk and may_hold(peer.id, name)]
+
+    def _has_fetched(self, member: Peer, answers: dict[NodeId, Heads]) -> bool:
+        if member.id == self._context.id:
+            return True
+        if not _can_answer(member):
+            # The rest of ``ready`` waits for what the neighbours have listed.
+            return member.id not in self._runtime.neighbours or self._runtime.is_compared(member.id)
+        return member.id in answers and self._spaces.has_heads(answers[member.id])
+
+
+def _can_answer(member: Peer) -> bool:
+    return member.version >= MACHINES_VERSION

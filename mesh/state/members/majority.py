@@ -1,0 +1,14 @@
+"""Which members make up a majority: all but those with ``keeper=False``, unless there are no others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Container
+
+from mesh.transport.identity import NodeId
+
+
+def shortfall(members: Collection[NodeId], having: Container[NodeId], votes: Callable[[NodeId], bool]) -> int:
+    """Return how many more of ``members`` it takes until those ``having`` something are a majority."""
+    voters = [member for member in members if votes(member)] or members
+    majority = len(voters) // 2 + 1
+    return max(0, majority - sum(voter in having for voter in voters))
