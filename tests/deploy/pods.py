@@ -67,7 +67,8 @@ class Pods:
     async def start(self, ordinal: int) -> None:
         """Start a pod at an address that none has had, and wait until it is ready."""
         name, ip = f"{self._set['metadata']['name']}-{ordinal}", f"127.79.0.{next(self._numbers)}"
-        fields, environment = {"metadata.name": name, "status.podIP": ip}, {}
+        fields = {"metadata.name": name, "status.podIP": ip, "spec.nodeName": f"worker-{ordinal}"}
+        environment = {}
         mounts = {each["mountPath"]: self._volume(each["name"], ordinal) for each in self._container["volumeMounts"]}
 
         def expand(text: str) -> str:

@@ -90,6 +90,7 @@ spec:
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: GOSSAMER_MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: GOSSAMER_DATA, value: /data/node}
             {{- if or .Values.keepSecret (not .Values.invitationSecret) }}
             - {name: GOSSAMER_SECRET_FILE, value: /run/secrets/gossamer/secret}
