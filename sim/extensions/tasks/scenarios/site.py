@@ -1,7 +1,7 @@
-"""The life of a site: servers, a laptop, a branch behind NAT and scripts, through nights and power cuts.
+"""The life of a site: servers with crews, a laptop, a branch behind NAT and scripts, through nights and power cuts.
 
 The events of a day take a few simulated minutes. In the long form each such day begins a period whose rest is idle.
-What was confirmed, paid and stored is recorded outside the nodes.
+What was confirmed, paid and stored is recorded outside the nodes. At the end one machine is lost for good.
 """
 
 from __future__ import annotations
@@ -31,6 +31,9 @@ SHORT_NIGHT_S = 20.0  # from one boot to the next, at most
 LONG_NIGHT_S = 330.0  # longer than a node that may be alone waits for the others
 UNSET_CLOCK_S = -7200.0
 SETTLE_S = 120.0
+CREW_MAX = 3  # nodes on one machine
+LAST_ITEMS = 8  # blobs, and tasks, that are stored just before a machine is lost
+DELIVERY_S = 20.0  # those tasks sleep this long
 
 # A cost may reach this multiple of that of the new site, plus the logs that are not folded yet, plus that of each run.
 GROWTH = 3
@@ -58,6 +61,11 @@ def shop(paid: Counter[str], name: str, **options: Any) -> Node:
     async def pay(ctx: TaskContext, invoice: str) -> None:
         await ctx.once("transfer", transfer, invoice)
 
+    @agent.task("deliver")
+    async def deliver(ctx: TaskContext, parcel: str) -> None:
+        await ctx.sleep(DELIVERY_S)
+        await ctx.once("transfer", transfer, parcel)
+
     if options["data"] is not None:
         node.add(agent)
     return node
@@ -79,11 +87,18 @@ class Site:
         self.may_be_alone = self.rng.random() < 0.5
 
         spawn = partial(world.spawn, program=partial(shop, self.paid), alone=self.may_be_alone)
-        self.servers = spawn(names=["hub", "till", "store"])
+        self.servers = spawn(names=["hub"])
         self.hub = self.servers[0]
-        world.partition(["branch"], ["till", "store", "laptop", "script"])
+        self.crews: list[list[SimNode[Any]]] = []
+        for machine in ("till", "store"):
+            names = [f"{machine}-{number}" for number in range(self.rng.randint(1, CREW_MAX))]
+            self.crews.append(spawn(names=names, machine=machine))
+            self.servers += self.crews[-1]
+        world.partition(["branch"], [*self.servers[1:], "laptop", "script", "clone"])
+        if self.rng.random() < 0.5:
+            world.firewall(["laptop", "script"])
         (self.branch,) = spawn(names=["branch"], bootstrap=self.hub.node.addresses, discovery=False)
-        (self.laptop,) = spawn(names=["laptop"])
+        (self.laptop,) = spawn(names=["laptop"], keeper=self.rng.random() < 0.5)
         (self.script,) = spawn(names=["script"], data=None, alone=False)
         self.script.stop()
         world.run_for(5.0)
@@ -112,11 +127,11 @@ class Site:
     async def place_order(self, node: Node) -> None:
         order = f"order-{self.runs}"
         with suppress(MeshError):
-            await node.space().ready(timeout=10)
+            await node.space().ready(timeout=10, disks=1)
             if node.map("settings").get("tax") != 7:
                 self.wrong_answers.append(f"run {self.runs} of the script was ready without the settings")
             node.set("orders").add(order)
-            await node.space().confirm("quorum", timeout=10)
+            await node.space().confirm("quorum", timeout=10, disks=1)
             self.durable.add(order)
 
     def run_script(self) -> None:
@@ -126,8 +141,8 @@ class Site:
         self.world.run_in(self.script, self.look_up(self.script.node))
         self.script.stop()
 
-    def boot(self, machine: SimNode[Any]) -> None:
-        machine.restart()
+    def boot(self, machine: SimNode[Any], **options: Any) -> None:
+        machine.restart(**options)
         self.world.start_in(machine, self.look_up(machine.node))
         self.world.start_in(machine, self.submit_invoices(machine.node))
 
@@ -167,18 +182,61 @@ class Site:
         self.begin_period(period)
 
     def move_laptop(self, day: int) -> None:
-        """It is closed without a word. Before it returns, it takes an order offline."""
+        """It is closed without a word. Before it returns, it takes an order offline, with ``keeper=False``."""
         laptop = self.laptop
         if laptop.alive:
             laptop.crash("kept")
             return
         with self.world.partition([laptop]):
-            self.boot(laptop)
+            self.boot(laptop, keeper=False)
             order = f"offline-{day}"
             laptop.node.set("orders").add(order)
             self.world.run_in(laptop, laptop.node.space().flush())
             self.durable.add(order)
             self.world.run_for(SHORT_NIGHT_S)
+
+    def run_clone(self) -> None:
+        """An image of a server's disk is started on another machine, and takes an order."""
+        original = self.rng.choice(self.servers)
+        keys, records = dict(original.machine.disk.keys), original.machine.disk.copy()
+
+        def program(_: str, **options: Any) -> Node:
+            disk = options["env"].process.machine.disk
+            disk.keys.update(keys)
+            disk.restore(records)
+            return shop(self.paid, original.name, **options)
+
+        (clone,) = self.world.spawn(names=["clone"], program=program)
+        self.world.run_for(self.rng.uniform(0.0, 5.0))
+        self.world.run_in(clone, self.order_on_two_disks(clone.node, "cloned"))
+        clone.crash()
+
+    async def order_on_two_disks(self, node: Node, order: str) -> None:
+        with suppress(MeshError):
+            node.set("orders").add(order)
+            await node.space().confirm("one", timeout=1, disks=2)
+            self.durable.add(order)
+
+    def lose_machine(self) -> None:
+        """A crew stores what it can, also after its cable is pulled. Then its machine burns."""
+        world = self.world
+        crew = self.rng.choice(self.crews)
+        writer, node = crew[0], crew[0].node
+        parcels = [f"parcel-{number}" for number in range(LAST_ITEMS)]
+        for parcel in parcels:
+            self.blobs.append(world.run_in(writer, node.blobs.put(parcel.encode())))
+            world.run_in(writer, node.submit("deliver", {"parcel": parcel}))
+        world.run_in(writer, self.order_on_two_disks(node, "connected"))
+        with world.partition(crew):
+            world.run_in(writer, self.order_on_two_disks(node, "unplugged"))
+            for member in crew:
+                member.crash()
+                self.servers.remove(member)
+        if "connected" not in self.durable:
+            raise Violated("a whole site did not confirm a write on two disks")
+        world.run_until(lambda: self.all_have_all_orders() and self.paid.keys() >= set(parcels), within=SETTLE_S)
+        for blob in self.blobs:
+            world.run_in(self.hub, self.hub.node.blobs.get(blob))
 
     def night(self) -> None:
         """The servers go down, and boot one after the other. After a power cut their clocks are set only later."""
@@ -233,6 +291,7 @@ def live(world: World, days: int, *, rests: bool = False) -> None:
     site = Site(world)
     site.open()
     first = site.cost()
+    site.run_clone()
     for day in range(days):
         site.day(day)
         site.night()
@@ -243,6 +302,7 @@ def live(world: World, days: int, *, rests: bool = False) -> None:
     if not site.laptop.alive:
         site.move_laptop(days)
     world.run_until(site.all_have_all_orders, within=SETTLE_S)
+    site.lose_machine()
     site.check_answers()
     if len(site.durable) < days * SCRIPT_RUNS:
         raise Violated(f"only {len(site.durable)} orders were confirmed in {days} days")
@@ -251,5 +311,6 @@ def live(world: World, days: int, *, rests: bool = False) -> None:
 @scenario(nodes=0)
 def site(world: World) -> None:
     """Through nights, power cuts and absences no confirmed write is lost, nothing is paid twice, no call denies what
-    exists, and disk, memory and the bytes of a join stop growing."""
+    exists, and disk, memory and the bytes of a join stop growing. The loss of a machine loses no blob, no task and no
+    write that was confirmed with ``disks=2``."""
     live(world, DAYS)
