@@ -50,7 +50,8 @@ class Departures:
         context = self._context
         me = context.peers[context.id]
         others = [peer for peer in context.peers.values() if peer.has_disk and peer.is_present and peer is not me]
-        is_empty = any(map(_stays, others)) and not self._keeps_data()
+        has_successor = any(_stays(peer) and peer.keeping == "yes" for peer in others)
+        is_empty = has_successor and not self._keeps_data()
         for peer in others:
             if peer.version >= me.version:  # an earlier protocol would count the note as a dropped message
                 context.send(peer.id, DEPARTURE_NOTE, IS_EMPTY if is_empty else KEEPS_DATA)
