@@ -164,8 +164,9 @@ class Agent:
         as with ``gather``, ends the program. A plain function counts towards ``max_concurrency`` until it returns, even
         if its caller has given up.
         """
-        offer = Capability(name, version=str(version), tags=tuple(tags), idempotent=idempotent)
-        return self._register(name, timeout, _limit(max_concurrency), offer)
+        limit = _limit(max_concurrency)
+        offer = Capability(name, version=str(version), tags=tuple(tags), idempotent=idempotent, limit=limit)
+        return self._register(name, timeout, limit, offer)
 
     def task(
         self, name: str, *, version: str | int | None = None, timeout: float | timedelta | None = None,

@@ -255,7 +255,8 @@ class Caller:
 
     def capacity(self, selector: Selector) -> int:
         """Return how many concurrent calls the providers accept, at least one."""
-        return max(1, sum(entry.limit or LIMIT_USUAL for _, entry, _ in self._usable(selector)))
+        limits = ((entry.limit, capability.limit) for _, entry, capability in self._usable(selector))
+        return max(1, sum(min(filter(None, both), default=LIMIT_USUAL) for both in limits))
 
     # -- choosing ----------------------------------------------------------------------------------------------------
 

@@ -45,7 +45,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     ``takes_call``: it has a parameter annotated ``Call``, so it may save a value for a conversation.
     ``is_imported``: a server outside of the mesh has named its parameters.
     ``exclusive`` and ``internal`` are as in ``@agent.task``. ``function`` names the code of a task: "FILE:FUNCTION".
-    ``cron`` and ``timezone`` are its schedule, or "".
+    ``cron`` and ``timezone`` are its schedule, or "". ``limit`` is the ``max_concurrency`` of a function.
     """
 
     name: Word
@@ -68,6 +68,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     function: Annotated[str, Meta(max_length=TITLE_CHARS_MAX)] = ""
     cron: str = ""
     timezone: str = ""
+    limit: Annotated[int, Meta(ge=1)] | None = None
 
     def described(self, function: Callable[..., Any], parameters: Any, *, takes_call: bool = False) -> Capability:
         """Return a copy with the description and schemas of ``function``."""

@@ -185,10 +185,10 @@ class Attempt:
         self.is_standing = False  # a branch of a replay for the clean-up has come to new work
         self.spared = ""  # a ``once`` whose result the function has got after a cancel
         self.cut_calls: set[str] = set()  # in which the cancel has arrived, and which may be in a ``finally`` block
-        self.cut_handler = ""  # one of them that was handling an error
+        self.has_cut_handler = False  # one of them was handling an error
         self.before_error = ""  # the last call that was not
         self.awaited_calls = set() if first is None else set(first.cut_calls)  # the clean-up begins with one of these
-        self._stop_at = first.before_error if first is not None and first.cut_handler else ""
+        self._stop_at = first.before_error if first is not None and first.has_cut_handler else ""
         self._is_second = first is not None
         self._once_timer: asyncio.TimerHandle | None = None  # ends the grace of a ``once`` after a cancel,
         self._force_timer: asyncio.TimerHandle | None = None  # and after a forced one
@@ -446,10 +446,9 @@ class Attempt:
 
     def _note_cut_handlers(self) -> None:
         for operation in self.branches:
-            is_wait = operation.name.startswith(TIMER) or operation.name in self.status.questions
-            if operation.handles_error and operation.parent is None and operation.name and not is_wait:
+            if operation.handles_error and operation.parent is None and operation.name:
                 self.cut_calls.add(operation.name)
-                self.cut_handler = operation.name
+                self.has_cut_handler = True
 
     def _cancel_main(self) -> None:
         assert self.main is not None
@@ -707,9 +706,10 @@ class Attempt:
         self, name: str, *, is_cleanup: bool, handles_error: bool = False
     ) -> AbstractContextManager[Operation]:
         """Begin an operation, which ends with the block. Raises ``CancelledError`` if the attempt takes no more."""
-        operation = Operation(name, STEP.get(), is_cleanup, handles_error)
         task = asyncio.current_task()
         assert task is not None
+        handles_error = handles_error or task in self._order.scope.handlers
+        operation = Operation(name, STEP.get(), is_cleanup, handles_error)
         self._check(operation)
         self.errors.begin(operation)
         self.branches[operation] = task

@@ -689,8 +689,8 @@ def _note_of_both(first: Attempt, second: Attempt) -> str:
         return _cleanup_note(second)
     if first.why is None:
         return f"the `once` {first.spared!r:.200} has had its effect"
-    if first.cut_handler and second.awaited_calls:
-        return _cleanup_note(first) or f"it was handling an error, which was cut short in {first.cut_handler!r:.200}"
+    if first.has_cut_handler and second.awaited_calls:
+        return _cleanup_note(first) or "it was handling an error, and that was cut short"
     return _cleanup_note(first)
 
 

@@ -204,6 +204,7 @@ class Scope:
         self.clock = FunctionClock(scheduler.loop.time())
         self.listener: TimerListener | None = None
         self.branches: dict[asyncio.Task[Any], int] = {}  # its running asyncio tasks, numbered as they were created
+        self.handlers: set[asyncio.Task[Any]] = set()  # those that were begun to handle an error, as by ``gather``
         self._timers: list[Timer] = []  # by their ``order``, with some that were cancelled
         self._numbers = count()
         self._branch_numbers = count()
@@ -226,6 +227,9 @@ class Scope:
         branch = create(self.scheduler.stopwatch.timed(self.step, work), **options)
         self.branches[branch] = next(self._branch_numbers)
         branch.add_done_callback(self.branches.pop)
+        if sys.exception() is not None or asyncio.current_task(self.scheduler.loop) in self.handlers:
+            self.handlers.add(branch)
+            branch.add_done_callback(self.handlers.discard)
         return branch
 
     def on_timer(

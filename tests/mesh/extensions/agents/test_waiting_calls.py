@@ -198,6 +198,23 @@ def test_a_broken_worker_gets_little_work_and_its_share_again_after_a_repair(wor
     assert runs[name] >= 12
 
 
+def test_call_each_gives_a_broken_worker_no_more_at_first_than_its_function_takes(world: World, mesh) -> None:
+    def worker(is_broken: bool) -> Agent:
+        agent = Agent("worker")
+
+        @agent.capability("work", max_concurrency=2)
+        async def work() -> None:
+            assert not is_broken
+            await asyncio.sleep(2)
+
+        return agent
+
+    for host in mesh:
+        host.node.add(worker(is_broken=host is mesh[1]))
+    world.run_for(1)
+    assert 3 <= failures_of(world, mesh[0].node, "calls", 100) <= 12
+
+
 def test_the_retries_of_a_step_are_not_spent_on_a_broken_worker(world: World, mesh) -> None:
     agent = Agent("coordinator")
 

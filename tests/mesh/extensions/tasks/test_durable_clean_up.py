@@ -156,9 +156,12 @@ def test_a_cancel_amid_the_handling_of_an_error_is_never_silent(world: World, bl
         raise ValueError("no stock")
 
     async def undo(ctx: TaskContext, order: Order) -> None:
+        async def mail() -> None:
+            await ctx.step("mail", order.book, "mail", 4.0)
+
         await ctx.step("release", order.book, "release", 4.0)
-        await ctx.step("mail", order.book, "mail", 4.0)
-        await ctx.step("log", order.book, "log", 4.0)
+        await asyncio.wait_for(mail(), 60.0)
+        await ctx.sleep(4.0)
         await ctx.once("refund", order.book, "refund")
 
     async def job(ctx: TaskContext, order: Order) -> None:
@@ -187,7 +190,7 @@ def test_a_cancel_amid_the_handling_of_an_error_is_never_silent(world: World, bl
     world.run_for(60.0)
     error = world.run(order.task.refresh()).error
     if block != "except ValueError":
-        assert order.ledger == ["pay", "release", "mail", "log", "refund"] and "cut short" not in error
+        assert order.ledger == ["pay", "release", "mail", "refund"] and "cut short" not in error
     else:
         # Python does not enter this block for a cancel, so it may as well be further work.
         assert "refund" not in order.ledger and "cut short" in error
