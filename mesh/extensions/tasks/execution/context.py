@@ -288,7 +288,7 @@ class TaskContext(BaseTaskContext, Steps):
         thread = threads.waiting_thread()
         handled = thread.handled if thread else sys.exception()
         is_cleanup = attempt.why is not None and attempt.is_cleanup(handled)
-        return self._run(lambda: name_in(STEP.get()), work, is_cleanup)
+        return self._run(lambda: name_in(STEP.get()), work, is_cleanup, handles_error=handled is not None)
 
     def now(self, name: str | None = None) -> Coroutine[Any, Any, datetime]:
         """Return the current time in UTC, and record it. A replay gets the same time.
