@@ -16,6 +16,7 @@ _AROUND = " \t\r\n\"'`\ufeff"  # quotes, and the mark that some editors begin a 
 # A URL of any other scheme. It has commas between its hosts, so it ends at a space, or at a comma before a scheme.
 _SCHEME = r"[a-z][a-z0-9+.-]*://"
 OTHER_URL = re.compile(rf"(?<![\w+.-])(?!(?:{'|'.join(_SCHEMES)})://){_SCHEME}(?:(?!,{_SCHEME})\S)*", re.IGNORECASE)
+_NAME = re.compile(r"[\w-]{1,63}(\.[\w-]{1,63})*\.?")  # of a host, or an IPv4 address
 _HOST_CHARS_MAX = 255  # a DNS name's limit; also keeps an address inside ``mesh.base.messages.Contact``
 
 
@@ -71,15 +72,27 @@ def read_address(text: str) -> str:
 
 def read_addresses(given: str | Iterable[str]) -> tuple[str, ...]:
     """All addresses in a text, or in the lines of a file, with commas or spaces between them; what follows a ``#`` is a
-    comment. Raises what ``split_address`` raises."""
+    comment. A host without a port gets ``DEFAULT_PORT``. Raises what ``split_address`` raises."""
     found: dict[str, None] = {}
     for each in (given,) if isinstance(given, str) else given:
         if not isinstance(each, str):
             raise TypeError(f"an address must be a str, HOST:PORT, not {each!r}")
         for line in each.splitlines():
             words = line.partition("#")[0].replace(",", " ").split()
-            found.update({read_address(word): None for word in words if word.strip(_AROUND)})
+            found.update({read_address(_with_port(word)): None for word in words if word.strip(_AROUND)})
     return tuple(found)
+
+
+def _with_port(word: str) -> str:
+    """``word`` with the default port, if it can only be a host. The end of ``fd00::1:80`` may be a port."""
+    host = word.strip(_AROUND)
+    if _NAME.fullmatch(host) and not host.isdigit():
+        return join_address(host, DEFAULT_PORT)
+    if host.startswith("[") and host.endswith("]") and _is_ipv6(host[1:-1]):
+        return join_address(host[1:-1], DEFAULT_PORT)
+    if _is_ipv6(host) and not _is_ipv6(host.rpartition(":")[0]):
+        return join_address(host, DEFAULT_PORT)
+    return word
 
 
 def read_join(given: object) -> tuple[tuple[str, ...], tuple[object, ...]]:

@@ -73,6 +73,17 @@ def test_addresses_are_taken_as_people_type_and_save_them() -> None:
     assert read_addresses("") == read_addresses([]) == ()
 
 
+@pytest.mark.parametrize("host", ["nas", "nas.local", "10.0.0.1", "[fd00::1]", "[fe80::1%eth0]"])
+def test_a_host_to_join_has_the_default_port(host: str) -> None:
+    assert read_addresses(host) == read_addresses([host.strip("[]")]) == (f"{host}:17470",)
+
+
+@pytest.mark.parametrize("text", ["17470", "nas:", "fd00::1:80", "user@nas", "./peers", "wss://nas", "x" * 64])
+def test_what_may_not_be_a_host_gets_no_port(text: str) -> None:
+    with pytest.raises(ValueError, match=r"HOST:PORT|brackets"):
+        read_addresses(text)
+
+
 @pytest.mark.parametrize("host", ["localhost", "LOCALHOST", "127.0.0.1", "127.9.9.9", "[::1]", "[0:0:0:0:0:0:0:1]"])
 def test_loopback_is_known_however_it_is_written(host: str) -> None:
     assert is_loopback(f"{host}:0")

@@ -53,7 +53,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
     help="Address at which others reach this node, if it differs from the one it listens on.",
 )  # fmt: skip
 @click.option(
-    "--join", metavar="HOST:PORT|URL", multiple=True, envvar="GOSSAMER_JOIN",
+    "--join", metavar="HOST[:PORT]|URL", multiple=True, envvar="GOSSAMER_JOIN",
     help="Address of another member, or a registry: dns://, etcd://, consul://, zookeeper://. May be repeated.",
 )  # fmt: skip
 @click.option("--no-discovery", is_flag=True, help="Do not search the LAN; use only --join and known peers.")

@@ -145,7 +145,7 @@ def join_options() -> list[click.Option]:
 
     return [
         click.Option(
-            ["--join"], metavar="HOST:PORT|URL", multiple=True, expose_value=False, callback=keep,
+            ["--join"], metavar="HOST[:PORT]|URL", multiple=True, expose_value=False, callback=keep,
             help="Use this member or one of this registry, and no node of this machine. May be repeated.",
         ),
         click.Option(

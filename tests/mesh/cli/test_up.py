@@ -219,7 +219,7 @@ def test_what_cannot_start_says_why_in_one_line(home: dict[str, str], tmp_path: 
     assert "is empty" in refused(home, "a", "--secret-file", str(tmp_path / "empty"))
     assert "HOST:PORT" in refused(home, "a", "--listen", "nonsense", code=2)
     assert "would admit anyone" in refused(home, "a", "--listen", "0.0.0.0:0", code=2)
-    assert "HOST:PORT" in refused(home, "a", "--join", "nonsense", code=2)
+    assert "HOST:PORT" in refused(home, "a", "--join", "host:nonsense", code=2)
 
 
 def test_a_secret_file_is_read_as_people_save_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
