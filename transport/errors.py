@@ -9,6 +9,7 @@ import crdt.core.root_errors as root
 from .compat import UPGRADE_FOR_REPLICAS, UPGRADE_PATH
 from .identity import NodeId
 
+UNKNOWN_NAME = "the name is not known"
 NO_NODE = "who listens there is no node"  # the detail of a dial that a web server has answered
 CLONE_REMEDY = (
     "stop the copy, and remove node.key and state.db* from its data directory. That deletes the writes, tasks and "

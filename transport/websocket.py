@@ -22,7 +22,7 @@ from .address import ALL_INTERFACES, split_address
 from .base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed, DialFault
 from .certificate import binding_of, client_context, server_context
 from .conduit import CLOSE_S, WebSocketConduit, printable, report_bug
-from .errors import NO_NODE
+from .errors import NO_NODE, UNKNOWN_NAME
 from .host_names import NAMES, Names
 from .interfaces import Interfaces, system_interfaces
 from .listener import PATH, WebSocketListener
@@ -216,9 +216,12 @@ class _Resolver(AbstractResolver):
 
 
 def _scoped(address: tuple[Any, ...]) -> tuple[Any, ...]:
-    """An address with its scope as a number: one with a scope in its text asyncio has looked up like a name."""
+    """An address with its scope as a number: one with a scope in its text asyncio has looked up like a name.
+
+    Other loops keep the text, since uvloop discards the number.
+    """
     host, _, scope = address[0].partition("%")
-    if not scope:
+    if not scope or not isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop):
         return address
     return host, address[1], 0, int(scope) if scope.isdigit() else socket.if_nametoindex(scope)
 
@@ -308,7 +311,7 @@ def _fault_of(failed: Exception) -> tuple[DialFault, str]:
         case aiohttp.ClientSSLError() | ssl.SSLError():
             return DialFault.TLS, detail
         case aiohttp.ClientConnectorDNSError():
-            return DialFault.UNREACHABLE, f"the name is not known: {detail}"
+            return DialFault.UNREACHABLE, f"{UNKNOWN_NAME}: {detail}"
         case aiohttp.InvalidURL():
             return DialFault.INVALID, detail
         case aiohttp.ClientConnectorError():
