@@ -31,7 +31,7 @@ JUMP_GROWTH = 4
 FIRST_JUMP_NS = 3600 * SECOND
 JUMP_NS_MAX = 365 * 86_400 * SECOND
 # A machine may stay off. A partition that splits the members is noticed by ``_members_agree``; others are topology.
-LASTING_FAULTS = ("crash", "kill", "partition")
+LASTING_FAULTS = ("crash", "kill", "partition", "firewall")
 
 
 class Skipper:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from random import Random
-from typing import Any, Literal, NamedTuple, Protocol, TypeVar
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from crdt.core.root_errors import MeshError
 
@@ -162,7 +162,7 @@ class Hint:
 class Announcement:
     """What a ``Discovery`` may publish about its node: its id ``node``, and the ``port`` at which it listens.
 
-    Internal: ``sign``, ``verify``, ``size``, ``is_linked``, ``interval_s``.
+    Internal: ``sign``, ``verify``, ``size``, ``is_linked``, ``interval_s``, ``listens_at``.
     """
 
     mesh_tag: bytes
@@ -174,6 +174,7 @@ class Announcement:
     size: Callable[[], int] = lambda: 1  # how many members it knows now, itself among them
     is_linked: Callable[[NodeId], bool] = lambda node: False
     interval_s: float = 10.0  # between its questions, while it has a mesh
+    listens_at: Callable[[str], bool] = lambda host: True  # whether it accepts connections at this address of its host
 
 
 class Discovery(Protocol):
@@ -196,6 +197,14 @@ class Discovery(Protocol):
 
     async def stop(self) -> None:
         """The node has stopped."""
+
+
+@runtime_checkable
+class HasRound(Protocol):
+    """A ``Discovery`` whose first answers may be late. The search of a new node waits for them."""
+
+    def round_left_s(self) -> float:
+        """For how long an answer to its first questions may still come. It is 0 once that round is over."""
 
 
 Put = tuple[str, bytes, bytes]  # table, key, value

@@ -26,7 +26,7 @@ from .handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_VERSION, Gate, Prov
 from .identity import Identity, Mesh, NodeId
 from .link import EstablishedLink, Traffic, ignore
 from .opening import KeyCheck, Opening, Refusal, assume_unused
-from .reconnect import Schedule
+from .reconnect import LIVE, Schedule
 from .repeated_refusals import Audit
 
 _HOPELESS = (WrongMesh, WrongSecret, WrongVersion, Selfie, KeyCopied, Revoked)  # will not change by asking again
@@ -36,6 +36,7 @@ _HOPELESS = (WrongMesh, WrongSecret, WrongVersion, Selfie, KeyCopied, Revoked)  
 # its links first, and a dial that comes in between lands in the backlog of a listener that nobody serves any more.
 _HUNG_UP = frozenset((DialFault.TLS.value, HandshakeCut.reason))
 _SILENT = frozenset((DialFault.TIMEOUT.value, HandshakeTimeout.reason))
+_BLOCKED = _SILENT | {DialFault.UNREACHABLE.value}  # by a firewall that drops, or one that rejects
 _OVERHEARD = frozenset(("known", "member", "scout", "mdns"))  # sources of addresses that the program did not give
 
 
@@ -219,6 +220,11 @@ class Dialer:
         """Whether a node may run at a known address, and has not answered yet."""
         addresses = (address for candidate in self._candidates for address in candidate.addresses.values())
         return any(not address.is_failed or address.outcome in _SILENT for address in addresses)
+
+    def has_blocked_node(self) -> bool:
+        """Whether a node has announced itself on the LAN, and cannot be reached at any of its addresses."""
+        announced = (candidate for candidate in self._candidates if not candidate.sources.keys().isdisjoint(LIVE))
+        return any(all(each.outcome in _BLOCKED for each in candidate.addresses.values()) for candidate in announced)
 
     def is_connecting(self) -> bool:
         """Whether a member for which ``connect`` holds has no link yet, and an address that has not failed."""

@@ -15,7 +15,7 @@ from .upkeep import UpkeepCall
 # With all dials busy a mere hint waits so long: as a large mesh starts, most are members by then and need no dial.
 CROWD_NS = 50 * MILLISECOND
 SERVED_NS = 2 * SECOND  # how often it is checked that the member at a given address is still present
-_LIVE = ("scout", "mdns")  # a hint from these was spoken just now
+LIVE = ("scout", "mdns")  # a hint from these was spoken just now
 _LASTING = ("bootstrap", "known")
 
 
@@ -77,7 +77,7 @@ class Schedule:
                     self.start_at(each, now + CROWD_NS, sooner=True)
             else:
                 self.start(candidate)
-        elif source in _LIVE and candidate.rests_until_ns <= now:
+        elif source in LIVE and candidate.rests_until_ns <= now:
             # It was heard just now, so its back-off is out of date; but a hint a packet must not mean a dial a packet.
             self.start_at(candidate, candidate.ended_ns + round(self._config.hint_gap_s * SECOND), sooner=True)
 

@@ -217,7 +217,7 @@ class Context:
 
     def __init__(
         self, node: CoreNode, runtime: Runtime, config: NodeConfig, exits: AsyncExitStack, *,
-        discovers: bool, joins: bool, remembers: bool,
+        discovers: bool, joins: bool, remembers: bool, round_left_s: Callable[[], float],
     ) -> None:  # fmt: skip
         # ``discovers``: the node searches the LAN. ``joins``: it was given addresses of other nodes, or a way to find
         # them. ``remembers``: it has such addresses on its disk.
@@ -241,7 +241,7 @@ class Context:
         self.joining = runtime.joining
         self.restore = runtime.restore  # None unless the data directory has come from a backup
         self.is_copy = self.restore is not None and self.restore.is_copy
-        self.search = Search(runtime, discovers=discovers or remembers, joins=joins)
+        self.search = Search(runtime, discovers=discovers or remembers, joins=joins, round_left_s=round_left_s)
         exits.callback(self.search.close)
         self._peers: dict[NodeId, Peer] | None = None
         self._last_peers: dict[NodeId, Peer] = {}  # only the members that have changed are made anew
@@ -666,8 +666,8 @@ class Context:
         await wait_while(lambda: self.is_new(space))
 
     async def wait_for_mesh(self) -> None:
-        """Return when this node has met the mesh since it started, or has looked for it long enough: ``DISCOVERY_S``
-        by discovery, ``JOIN_S`` at addresses that it was given or is connecting to. While a given address may still
+        """Return when this node has met the mesh since it started, or has looked for it long enough: for a round
+        of discovery, ``JOIN_S`` at addresses that it was given or is connecting to. While a given address may still
         answer, members that are looking too are not the mesh."""
         while (left_s := self.joining.patience_s) > 0:
             met = asyncio.Event()

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from mesh.base.errors import CannotListen, MayNotListen
 from mesh.core.config import PORTS_TRIED
+from mesh.transport.address import ALL_INTERFACES, split_address
 from mesh.transport.base import Conduit, Listener, Transport
 from mesh.transport.system.network import is_port_taken
 
@@ -24,6 +25,16 @@ async def listen(
     except OSError as wrong:
         refused = MayNotListen if isinstance(wrong, PermissionError) else CannotListen
         raise refused(*wrong.args) from wrong
+
+
+def is_listening_at(address: str | None, bound: Sequence[str], host: str) -> bool:
+    """Whether a node that was given ``address``, and has ``bound`` these, accepts connections at its own ``host``."""
+    given = ALL_INTERFACES if address is None else split_address(address)[0]
+    if given == ALL_INTERFACES:
+        return True
+    if given in ("0.0.0.0", "::"):
+        return (":" in host) == (":" in given)
+    return any(split_address(each)[0].partition("%")[0] == host for each in bound)
 
 
 async def _at(transport: Transport, accept: Callable[[Conduit], None], address: str) -> Listener:

@@ -30,7 +30,7 @@ from mesh.core.enrolment import enrol, is_enrolled
 from mesh.core.extension import Context, Extension
 from mesh.core.hand_over import report
 from mesh.core.handles import SharedState
-from mesh.core.listening import listen
+from mesh.core.listening import is_listening_at, listen
 from mesh.core.membership import Membership
 from mesh.core.messenger import Messenger
 from mesh.core.release import Release, keeping_at_start
@@ -49,7 +49,7 @@ from mesh.transport.address import (
     read_addresses,
     split_address,
 )
-from mesh.transport.base import SECOND, Announcement, Discovery, Env, Hint, Listener, Put, Storage, Thread
+from mesh.transport.base import SECOND, Announcement, Discovery, Env, HasRound, Hint, Listener, Put, Storage, Thread
 from mesh.transport.discovery.bootstrap import Bootstrap
 from mesh.transport.identity import Identity, Mesh, NodeId, verify
 from mesh.transport.mesh_keys import admission, undo_code_page
@@ -289,7 +289,8 @@ class CoreNode(SharedState, Messenger, Membership):
         await self._find(opened, env, mesh, identity, runtime, known)
         opened.push_async_callback(runtime.close)  # says goodbye, before the slow farewells of discovery
         if runtime.admission is not None:
-            wait_s = ADMISSION_S if self._bootstrap else DISCOVERY_S if known or len(self._sources) > 1 else 0.0
+            discovery_s = max(DISCOVERY_S, self._round_left_s()) if known or len(self._sources) > 1 else 0.0
+            wait_s = ADMISSION_S if self._bootstrap else discovery_s
             with contextlib.ExitStack() as joining:
                 # Extensions start later, and a new replica has to learn before that whether it is one too many.
                 if self._look_ups and runtime.admission.is_new_replica and not is_copy:
@@ -316,6 +317,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._context = Context(
             self, runtime, self._config, exits,
             discovers=self._discover, joins=self._joins or not self._may_be_alone, remembers=bool(known),
+            round_left_s=self._round_left_s,
         )  # fmt: skip
         self._context.metrics.queue(
             "events",
@@ -487,10 +489,14 @@ class CoreNode(SharedState, Messenger, Membership):
             size=lambda: runtime.stack.overlay.size,
             is_linked=lambda node: node in runtime.neighbours,
             interval_s=self._config.discovery_interval_s,
+            listens_at=partial(is_listening_at, self._listen_at, self.addresses),
         )
         for source in self._sources:
             await source.start(announcement, runtime.hint)
             opened.push_async_callback(source.stop)
+
+    def _round_left_s(self) -> float:
+        return max((source.round_left_s() for source in self._sources if isinstance(source, HasRound)), default=0.0)
 
     def _for_members(self, listening: tuple[str, ...]) -> tuple[str, ...]:
         """The addresses that other members receive: those to advertise, else those at which this node listens."""

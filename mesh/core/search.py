@@ -7,6 +7,7 @@ address that one of them was given may still answer, they ask their neighbours, 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -18,6 +19,7 @@ from mesh.protocol.effects import Slot
 from mesh.protocol.joining import CATCH_UP_S, DISCOVERY_S, JOIN_S, SETTLE_S, TICK_S
 from mesh.protocol.members import Member
 from mesh.transport.base import SECOND, Timer
+from mesh.transport.errors import WrongSecret
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import request_need
 
@@ -28,6 +30,13 @@ SILENT_S = 1.0  # a neighbour that has not asked for this long no longer waits f
 
 NOTE = "mesh/search"
 WAITS, ASKS, ESTABLISHED = b"waits", b"asks", b"established"  # the first also asks, and its sender waits for an address
+
+OTHER_SECRET = (
+    "this node acts as a mesh of its own, but it has found a node with the same mesh name and another secret. If that "
+    "is its mesh, correct the secret. With alone=False, calls fail instead of answering for this node alone"
+)
+
+log = logging.getLogger("gossamer.node")
 
 
 async def wait_while(is_early: Callable[[], object], timeout_s: float | None = None) -> None:
@@ -43,10 +52,12 @@ async def wait_while(is_early: Callable[[], object], timeout_s: float | None = N
 
 class Search:
     """``discovers``: the node searches the LAN, or has addresses on its disk. ``joins``: it was given addresses of
-    other nodes, a way to find them, or the word that they exist."""
+    other nodes, a way to find them, or the word that they exist. ``round_left_s``: see ``Surroundings``."""
 
-    def __init__(self, runtime: Runtime, *, discovers: bool, joins: bool) -> None:
+    def __init__(self, runtime: Runtime, *, discovers: bool, joins: bool, round_left_s: Callable[[], float]) -> None:
         self._runtime = runtime
+        self.round_left_s = round_left_s
+        self._has_found_blocked = False  # during the search. The dialer forgets such a node after a minute
         self._table = runtime.stack.swim.table
         self._joining = runtime.joining
         self._joins = joins
@@ -67,6 +78,8 @@ class Search:
         self._tick()
 
     def close(self) -> None:
+        if self._ticker is not None:
+            self._warn_of_other_secret()
         self._end()
         self._is_established = True
         for timer in filter(None, (self._timer, self._ticker)):
@@ -88,6 +101,16 @@ class Search:
         is_new = self._joining.patience_s or self._joining.has_met_within(CATCH_UP_S)
         self._ticked_ns = env.mono()
         self._ticker = env.call_at(self._ticked_ns + TICK_NS, self._tick) if is_new else None
+        if self._joining.met_at is None:
+            self._has_found_blocked |= self._runtime.dialer.has_blocked_node()
+        if not is_new:
+            self._warn_of_other_secret()
+
+    def _warn_of_other_secret(self) -> None:
+        """It is no error: meshes with one name and different secrets may share a network."""
+        was_refused = WrongSecret.reason in self._runtime.dialer.refused
+        if was_refused and self._joining.met_at is None and self._joining.state == "alone":
+            log.warning(OTHER_SECRET)
 
     def knows_member(self) -> bool:
         return bool(self._hosts()) if self._is_guest else len(self._table) > 1
@@ -115,8 +138,14 @@ class Search:
                 return any(map(spaces.votes, others))
             # Nothing is handed over to a node with ``keeper=False``.
             return bool(others or spaces.former_disks())
-        has_discovered = self._joining.met_at is None and runtime.dialer.has_silent_address()
+        has_discovered = self._joining.met_at is None and self._has_discovered()
         return self._joins or has_discovered or not all(map(spaces.is_retired, disks))
+
+    def _has_discovered(self) -> bool:
+        """Whether a node may run that this one has not reached."""
+        dialer = self._runtime.dialer
+        is_new = self._ticker is not None
+        return self._has_found_blocked or dialer.has_silent_address() or (is_new and dialer.has_blocked_node())
 
     def is_dialing(self) -> bool:
         dialer = self._runtime.dialer

@@ -10,7 +10,7 @@ from mesh.protocol.effects import Slot
 JoinState = Literal["searching", "syncing", "joined", "alone", "unreached"]
 E = TypeVar("E", bound=Exception)
 
-DISCOVERY_S = 1.0  # a new node waits this long for discovery to find a member; it takes 12 ms on a LAN
+DISCOVERY_S = 1.0  # a new node searches at least this long: the scout asks four times, and is answered in 12 ms
 JOIN_S = 10.0  # and this long for an address that it was given, or a first connection that is under way
 TICK_S = 0.25  # so often a new node is asked, at least
 # The next three are times, since no message marks the end of a list of members, or says that no agent will be added.
@@ -42,6 +42,9 @@ class Surroundings(Protocol):
 
     def is_dialing(self) -> bool:
         """Whether it knows an address of an unknown member that has not failed."""
+
+    def round_left_s(self) -> float:
+        """For how long the slowest way of discovery may still get an answer to its first questions."""
 
     def is_linked(self) -> bool:
         """Whether it has a neighbour."""
@@ -112,11 +115,16 @@ class Joining:
         if self.met_at is not None:
             return 0.0
         now = sees.clock()
-        if not self._has_given_up and not sees.knows_member() and now >= self._gives_up_at - TICK_S:
-            if sees.is_dialing():
-                self._gives_up_at = min(now + 2 * TICK_S, self._began + JOIN_S)
+        if not self._has_given_up and not sees.knows_member():
+            if round_left_s := sees.round_left_s():
+                self._wait_until(now + round_left_s)
+            if now >= self._gives_up_at - TICK_S and sees.is_dialing():
+                self._wait_until(now + 2 * TICK_S)
             self._has_given_up = now >= self._gives_up_at
         return max(0.0, self._gives_up_at - now)
+
+    def _wait_until(self, at: float) -> None:
+        self._gives_up_at = max(self._gives_up_at, min(at, self._began + JOIN_S))
 
     def is_in_time(self, at: float) -> bool:
         """Whether a member that is met then is met before this node gives up."""
@@ -128,7 +136,8 @@ class Joining:
     def _is_searching(self, sees: Surroundings) -> bool:
         if not self.patience_s:
             return False
-        return sees.clock() < self._began + DISCOVERY_S or sees.reaches_member() or sees.is_dialing()
+        is_discovering = sees.clock() < self._began + DISCOVERY_S or sees.round_left_s() > 0
+        return is_discovering or sees.reaches_member() or sees.is_dialing()
 
     def _has_fetched(self, sees: Surroundings, stream: str | None) -> bool:
         """Later writes do not count, so this becomes true also in a busy mesh. None stands for all streams."""

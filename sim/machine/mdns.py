@@ -1,8 +1,7 @@
 """Simulated mDNS discovery.
 
-A service is registered 1.2 s after its start (RFC 6762 probes three times before it announces), announced twice, and
-told again to whoever asks, after 20 to 120 ms. A browser asks at once, after 1 s, and then after three times as long
-each time, up to an hour; it tells of a service when it first hears of it. So alone it is slow, and after a cut slower.
+When a node asks and announces is the real one's (``transport.discovery.mdns_core``); here are its sockets, and a
+stand-in for its DNS messages.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from mesh.transport.base import MILLISECOND, SECOND, Announcement, Hint
-from mesh.transport.discovery.lan_multicast_core import is_voice
+from mesh.transport.base import SECOND, Announcement, Hint
+from mesh.transport.discovery.mdns_core import MdnsCore, Send
 from mesh.transport.errors import Misuse
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
@@ -24,27 +23,23 @@ from sim.machine.machine import Process
 if TYPE_CHECKING:
     from sim.machine.network import Network
 
-START_NS = 500 * MILLISECOND  # as the real one, which lets the scout go first
-REREAD_NS = 5 * SECOND
-REGISTER_NS = 1200 * MILLISECOND
-AGAIN_NS = SECOND  # the second announcement
-ANSWER_NS = (20 * MILLISECOND, 100 * MILLISECOND)  # at least, and a draw of so many more
-ASK_SLOWEST_NS = 3600 * SECOND
+
+class Question(msgspec.Struct, frozen=True, array_like=True, tag=0):
+    """Asks for all instances that are not ``known``."""
+
+    known: tuple[str, ...]
 
 
-class Service(msgspec.Struct, frozen=True, array_like=True):
-    """What SRV and TXT records say of one node; ``port`` 0 with an empty node: a question, with the instances whose
-    answers are ``known`` (RFC 6762, section 7.1)."""
+class Service(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """What the records of one node say."""
 
     mesh_tag: bytes
     node: bytes
     port: int
-    instance: bytes
-    known: tuple[bytes, ...] = ()
+    instance: str
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Service).decode
 
 
 class SimMdns:
@@ -55,90 +50,80 @@ class SimMdns:
     def __init__(self, network: Network, process: Process) -> None:
         self._network = network
         self.process = process
-        self._announcement: Announcement | None = None
+        self._own: Service | None = None
+        self._core: MdnsCore | None = None
         self._on_hint: Callable[[Hint], None] = lambda hint: None
-        self._timers: dict[Occurrence, None] = {}
-        self._known: dict[bytes, None] = {}  # instances heard of
-        self._rng = process.stream("mdns")
-        self._instance = b""
-        self._is_registered = False
+        self._timer: Occurrence | None = None
         self._counts = dict.fromkeys(("asked", "answered", "services_heard", "hints"), 0)
 
     async def start(self, announcement: Announcement, on_hint: Callable[[Hint], None]) -> None:
-        if self._announcement is not None:
+        if self._own is not None:
             raise Misuse("this browser is started already")
-        self._announcement, self._on_hint = announcement, on_hint
-        self._instance = self._rng.randbytes(16)  # another one in each life: nobody's cache keeps it from being news
+        rng = self.process.stream("mdns")
+        instance = rng.randbytes(16).hex()  # another one in each life: nobody's cache keeps it from being news
+        self._own = Service(announcement.mesh_tag, bytes(announcement.node), announcement.port, instance)
+        self._on_hint = on_hint
         if not announcement.loopback_only:  # nobody but this machine could reach it
+            self._core = MdnsCore(announcement, rng, self.process.loop.now)
             self._network.responders[self] = None
-            self._after(START_NS, self._begin)
+            self._arm()
 
-    def _begin(self) -> None:
-        """As the real one, which leaves a large mesh to a few."""
-        said = self._announcement
-        if said is None:
-            return
-        if not is_voice(said.node, said.size()):
-            self._after(REREAD_NS, self._begin)
-            return
-        self._after(REGISTER_NS, self._announce)
-        self._after(REGISTER_NS + AGAIN_NS, self._announce)
-        self._ask(SECOND)
+    def round_left_s(self) -> float:
+        return 0.0 if self._core is None else self._core.round_left_ns(self.process.loop.now) / SECOND
 
     def rescan(self) -> None:
-        """A browser asks by itself; asking more often is against RFC 6762."""
+        """Ask as after a start."""
+        if self._core is not None:
+            self._core.restart(self.process.loop.now)
+            self._arm()
 
     def explain(self) -> Mapping[str, Any]:
-        return {"state": "announced" if self._timers else "stopped", **self._counts}
+        return {"state": "stopped" if self._core is None else "announced", **self._counts}
 
     async def stop(self) -> None:
-        self._announcement = None
+        self._own = self._core = None
         self._network.responders.pop(self, None)
-        for timer in self._timers:
-            timer.cancel()
-        self._timers.clear()
+        if self._timer is not None:
+            self._timer.cancel()
 
-    def _after(self, wait: int, act: Callable[[], None]) -> None:
-        def due() -> None:
-            del self._timers[timer]
-            act()
+    def _arm(self) -> None:
+        assert self._core is not None
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self.process.at(max(self.process.loop.now, self._core.next_ns), UpkeepCall(self._act))
 
-        timer = self.process.at(self.process.loop.now + wait, UpkeepCall(due))
-        self._timers[timer] = None
-
-    def _ask(self, wait: int) -> None:
-        self._counts["asked"] += 1
-        self._tell_all(Service(b"", b"", 0, b"", tuple(self._known)))
-        self._after(wait, partial(self._ask, min(ASK_SLOWEST_NS, 3 * wait)))
-
-    def _announce(self) -> None:
-        said = self._announcement
-        if said is not None:
-            self._is_registered = True
-            self._tell_all(Service(said.mesh_tag, bytes(said.node), said.port, self._instance))
-
-    def _tell_all(self, service: Service) -> None:
-        raw, here = _encode(service), self.process.machine
-        others = [other for other in self._network.responders if other is not self]
-        self._network.multicast(
-            self.name, here,
-            [(other.process.machine, partial(other.process.call, other._heard, here.address, raw)) for other in others],
-            raw,
-        )  # fmt: skip
-
-    def _heard(self, host: str, raw: bytes) -> None:
-        own = self._announcement
-        if own is None:
+    def _act(self) -> None:
+        if self._core is None or self._own is None:
             return
-        service = _decode(raw)
-        if not service.node:
-            if not self._is_registered or self._instance in service.known:
-                return
-            self._counts["answered"] += 1
-            self._after(ANSWER_NS[0] + self._rng.randrange(ANSWER_NS[1]), self._announce)
+        for send in self._core.due(self.process.loop.now):
+            if send is Send.QUESTION:
+                self._counts["asked"] += 1
+                self._multicast(Question(tuple(self._core.known)))
+            else:
+                self._multicast(self._own)
+        self._arm()
+
+    def _multicast(self, message: Question | Service) -> None:
+        here = self.process.machine
+        listeners = [
+            (other.process.machine, partial(other.process.call, other._heard, here.address, message))
+            for other in self._network.responders
+            if other is not self
+        ]
+        self._network.multicast(self.name, here, listeners, _encode(message))
+
+    def _heard(self, host: str, message: Question | Service) -> None:
+        core, own = self._core, self._own
+        if core is None or own is None:
+            return
+        if isinstance(message, Question):
+            if core.is_announced and own.instance not in message.known:
+                self._counts["answered"] += 1
+                core.on_question(self.process.loop.now)
+                self._arm()
             return
         self._counts["services_heard"] += 1
-        if service.mesh_tag == own.mesh_tag and service.instance not in self._known:
-            self._known[service.instance] = None
+        core.on_service(message.instance)
+        if message.mesh_tag == own.mesh_tag:
             self._counts["hints"] += 1
-            self._on_hint(Hint(self.name, (f"{host}:{service.port}",), NodeId(service.node)))
+            self._on_hint(Hint(self.name, (f"{host}:{message.port}",), NodeId(message.node)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import random
+import shutil
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random
@@ -26,11 +27,16 @@ from mesh.transport.discovery.lan_multicast_core import (
 )
 from mesh.transport.identity import NodeId
 from mesh.transport.interfaces import Interface
+from mesh.transport.system.network import membership_v4
 from tests import inside
 from tests.fake_env import FakeEnv
 from tests.transport.scouting import announcement, identity, in_namespace
 
 VETH = "ip link add e0 type veth peer name e1; ip addr add 10.9.0.1/24 dev e0; ip link set e0 up; ip link set e1 up"
+TWO_NETWORKS = (
+    f"echo 0 > /proc/sys/net/ipv6/conf/default/accept_dad; {VETH}; "
+    "ip link add e2 type veth peer name e3; ip addr add 172.17.0.1/16 dev e2; ip link set e2 up; ip link set e3 up"
+)
 
 
 def core(number: int, *, tag: bytes = b"mesh-tag", loopback_only: bool = False, now: int = 0) -> ScoutCore:
@@ -233,6 +239,31 @@ def test_a_failing_interface_hurts_no_other() -> None:
 @pytest.mark.lan
 def test_the_reachable_address_is_named() -> None:
     in_namespace("the_reachable_address_is_named", VETH)
+
+
+@pytest.mark.lan
+@pytest.mark.skipif(shutil.which("nft") is None, reason="needs nftables")
+def test_questions_that_do_not_come_back_show_the_own_firewall() -> None:
+    rule = "table inet own { chain input { type filter hook input priority 0; iif e0 drop; }; }"
+    in_namespace("a_firewall_is_noticed", f"{TWO_NETWORKS}; nft '{rule}'")
+
+
+@pytest.mark.lan
+def test_a_node_that_listens_on_one_address_announces_only_that() -> None:
+    in_namespace("one_address_is_announced", TWO_NETWORKS)
+
+
+@pytest.mark.lan
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_a_link_local_address_is_dialled(loop: str) -> None:
+    pytest.importorskip(loop)
+    in_namespace("link_local_is_dialled", "ip addr add fe80::1/64 dev lo nodad", loop)
+
+
+@pytest.mark.parametrize("system", ["darwin", "win32"])
+def test_outside_linux_the_first_eight_bytes_name_the_interface(system: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.platform", system)
+    assert membership_v4("239.255.71.83", "10.0.0.7", 4) == bytes([239, 255, 71, 83, 10, 0, 0, 7])
 
 
 @pytest.mark.parametrize("version", [4, 6])

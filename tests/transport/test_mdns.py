@@ -1,200 +1,156 @@
-"""zeroconf: found over a real link in a namespace, and harmless in every way it can fail."""
+"""mDNS keeps the times and formats of RFC 6762, and finds nodes over real links in a namespace."""
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
-from types import SimpleNamespace
-from typing import Any
+import ipaddress
+from dataclasses import replace
+from itertools import pairwise
+from random import Random
 
 import pytest
-from zeroconf import ServiceStateChange
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from zeroconf import DNSIncoming, DNSOutgoing, DNSRecord
 
-from mesh.transport.base import Hint
-from mesh.transport.discovery import mdns
+from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.discovery.mdns import MulticastDns
+from mesh.transport.discovery.mdns_core import MdnsCore, Send
+from mesh.transport.discovery.mdns_records import INSTANCES_MAX, OwnRecords, Services, decode, question
 from mesh.transport.interfaces import Interface
-from tests import inside
-from tests.transport.scouting import Seeker, announcement, env, identity, in_namespace
+from tests.transport.scouting import announcement, env, eventually, in_namespace
 from tests.transport.sockets import WAIT_S
-from tests.transport.test_lan_multicast import VETH
+from tests.transport.test_lan_multicast import TWO_NETWORKS
 
-LO = Interface("lo", 1, "127.0.0.1", 4)
-
-
-@pytest.fixture(autouse=True)
-def at_once_or_never(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What it need not wait for takes for ever, so that no bound here depends on the machine."""
-    monkeypatch.setattr(mdns, "START_S", 0.0)
-    monkeypatch.setattr(mdns, "CLOSE_S", 3600.0)
+RECORDS = OwnRecords("ann", announcement(1), ["10.0.0.1", "fd00::1"])
 
 
-def service(**told: Any) -> Any:
-    """A stranger's service as zeroconf would give it."""
-    properties = {b"v": b"1", b"m": b"mesh-tag".hex().encode(), b"n": str(identity(2).id).encode()}
-    properties.update({key.encode(): value for key, value in told.items()})
-    hosts = ["10.0.0.2", "fe80::2", "fe80::3%eth0", "fd00::2"]
-    return SimpleNamespace(properties=properties, port=5002, parsed_scoped_addresses=lambda: hosts)
+def sent(core: MdnsCore, until_s: int, questions_at: tuple[int, ...] = ()) -> dict[Send, list[int]]:
+    """When it sends what, if other nodes ask at these times."""
+    times: dict[Send, list[int]] = {send: [] for send in Send}
+    questions = sorted(questions_at, reverse=True)
+    while core.next_ns < until_s * SECOND or questions:
+        if questions and questions[-1] < core.next_ns:
+            core.on_question(questions.pop())
+            continue
+        now = core.next_ns
+        for send in core.due(now):
+            times[send].append(now)
+    return times
 
 
-async def listener(number: int = 1) -> tuple[MulticastDns, list[Hint]]:
-    world = env(list)
-    source, hints = MulticastDns(world, interfaces=world.interfaces), list[Hint]()
-    inside.put(source, announcement=announcement(number), on_hint=hints.append)
-    await world.close()
-    return source, hints
+def response(*records: DNSRecord) -> DNSIncoming:
+    message = DNSOutgoing(0x8400)
+    for record in records:
+        message.add_answer_at_time(record, 0)
+    return DNSIncoming(*message.packets())
 
 
-async def test_a_service_of_this_mesh_is_a_hint_with_every_address_that_can_be_dialled() -> None:
-    source, hints = await listener()
-    inside.on_service(source)(service())
-    assert hints == [Hint("mdns", ("10.0.0.2:5002", "[fe80::3%eth0]:5002", "[fd00::2]:5002"), identity(2).id)]
+def test_it_asks_at_once_announces_twice_and_is_then_silent_for_an_hour() -> None:
+    times = sent(MdnsCore(announcement(1), Random(0), 0), 3600)
+    assert [at / SECOND for at in times[Send.QUESTION]] == [0, 1, 4, 13]
+    assert [at / SECOND for at in times[Send.RECORDS]] == [0.5, 1.5]
 
 
-@pytest.mark.parametrize("told", [{"m": b"00" * 8}, {"m": None}, {"v": b"9"}, {"v": None}])
-async def test_other_meshes_and_versions_are_none(told: dict[str, Any]) -> None:
-    source, hints = await listener()
-    inside.on_service(source)(service(**told))
-    assert hints == [] and source.explain()["other_mesh"] == ("m" in told)
+@given(asked_ms=st.lists(st.integers(0, 6000), max_size=12), seed=st.integers(0, 99))
+def test_each_question_is_answered_within_a_round_and_no_record_twice_a_second(asked_ms: list[int], seed: int) -> None:
+    asked = tuple(ms * MILLISECOND for ms in asked_ms)
+    answers = sent(MdnsCore(announcement(1), Random(seed), 0), 10, asked)[Send.RECORDS]
+    round_ns = MdnsCore(announcement(2), Random(0), 0).round_left_ns(0)
+    assert all(later - earlier >= SECOND for earlier, later in pairwise(answers))
+    assert all(any(at <= answer < at + round_ns for answer in answers) for at in asked)
 
 
-async def test_the_own_service_is_none_and_a_copy_of_the_key_is_one() -> None:
-    source, hints = await listener(2)
-    inside.put(source, instance="own")
-    inside.on_change(source)(None, "", f"own.{mdns.SERVICE}", ServiceStateChange.Added)
-    assert not inside.wanted(source)
-    inside.on_service(source)(service())
-    assert [hint.node for hint in hints] == [identity(2).id]  # the handshake finds out who that is
+def test_a_round_lasts_until_its_second_question_can_be_answered_however_late_that_is() -> None:
+    core = MdnsCore(announcement(1), Random(0), 0)
+    core.due(0)
+    assert core.round_left_ns(5 * SECOND) > 0
+    assert Send.QUESTION in core.due(5 * SECOND)
+    assert core.round_left_ns(5 * SECOND) > 120 * MILLISECOND
+    assert core.round_left_ns(6 * SECOND) == 0
 
 
-async def test_without_an_interface_it_waits_softly_and_stops_at_once() -> None:
-    world = env(list)
+def test_most_nodes_of_a_large_mesh_ask_once_and_do_not_answer() -> None:
+    cores = [MdnsCore(replace(announcement(number), size=lambda: 200), Random(0), 0) for number in range(200)]
+    datagrams = [sum(map(len, sent(core, 60, (20 * SECOND,)).values())) for core in cores]
+    assert 160 < datagrams.count(1) < 195
+
+
+def test_a_question_asks_for_a_multicast_answer() -> None:
+    header = bytes([0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0])
+    assert question([]) == [header + b"\x09_gossamer\x04_tcp\x05local\0" + bytes([0, 12, 0, 1])]
+
+
+def test_a_node_that_is_known_does_not_answer() -> None:
+    assert RECORDS.are_asked_for(DNSIncoming(*question(["bob._gossamer._tcp.local."])))
+    assert not RECORDS.are_asked_for(DNSIncoming(*question([RECORDS.instance])))
+
+
+def test_records_that_come_one_by_one_are_asked_for_once_and_collected() -> None:
+    pointer, _, place, text, address, *_ = DNSIncoming(*RECORDS.announcement()).answers()
+    services = Services()
+    asked = []
+    for record in (pointer, text, place, place):
+        complete, queries = services.read(response(record))
+        assert complete == []
+        assert all(RECORDS.are_asked_for(DNSIncoming(query)) for query in queries)
+        asked.append([each.type for query in queries for each in DNSIncoming(query).questions])
+    assert asked == [[16, 33], [], [1, 28], []]  # TXT and SRV, then A and AAAA
+    (found,), _ = services.read(response(address))
+    assert (found.port, [*found.addresses]) == (5001, [ipaddress.ip_address("10.0.0.1")])
+
+
+def test_a_goodbye_names_no_node_and_a_flood_of_names_is_forgotten() -> None:
+    services = Services()
+    *_, address, _, _ = DNSIncoming(*RECORDS.announcement()).answers()
+    services.read(DNSIncoming(*RECORDS.announcement()))
+    assert services.read(DNSIncoming(*RECORDS.goodbye())) == ([], [])
+    services.read(DNSIncoming(*RECORDS.announcement()))
+    assert services.read(response(address))[0]
+    for number in range(INSTANCES_MAX):
+        services.read(DNSIncoming(*OwnRecords(f"n{number}", announcement(2), ["10.0.0.2"]).announcement()))
+    assert services.read(response(address)) == ([], [])
+
+
+@given(position=st.integers(12, 400), byte=st.integers(0, 255))
+@settings(max_examples=200)
+def test_no_altered_announcement_spoils_the_next_question(position: int, byte: int) -> None:
+    altered = bytearray(*RECORDS.announcement())
+    altered[position % len(altered)] = byte
+    message = decode(bytes(altered))
+    known = [service.instance for service in Services().read(message)[0]] if message else []
+    assert [pointer.alias for pointer in DNSIncoming(*question(known)).answers()] == known
+
+
+@pytest.mark.parametrize(
+    ("interfaces", "state"), [([], "no interface"), ([Interface("ghost0", 999, "10.99.99.99", 4)], "failed")]
+)
+async def test_without_a_usable_interface_the_round_is_over(interfaces: list[Interface], state: str) -> None:
+    world = env(lambda: interfaces)
     source = MulticastDns(world, interfaces=world.interfaces)
     await source.start(announcement(1), lambda _: None)
-    await asyncio.sleep(0)
-    assert source.explain()["state"] == "no interface"
-    source.rescan()
+    assert source.round_left_s() > 0
+    await eventually(lambda: source.explain()["state"] == state)
+    assert source.round_left_s() == 0
+    assert len(source.explain()["errors"]) == len(interfaces)
     await asyncio.wait_for(source.stop(), WAIT_S)
     assert source.explain()["state"] == "stopped"
     await world.close()
 
 
-async def test_a_stop_right_after_the_start_waits_for_nothing() -> None:
-    world = env(list)
-    source = MulticastDns(world, interfaces=world.interfaces)
-    await source.start(announcement(1), lambda _: None)
-    await asyncio.wait_for(source.stop(), WAIT_S)
-    await world.close()
-
-
-async def test_a_stop_while_it_opens_its_sockets_leaves_none(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node that lived for half a second left three: zeroconf cancels what its own close then waits for."""
-    import zeroconf.asyncio
-
-    made: list[Any] = []
-    registers = asyncio.Event()
-
-    class Watched(zeroconf.asyncio.AsyncZeroconf):
-        def __init__(self, **how: Any) -> None:
-            super().__init__(**how)
-            made.append(self.zeroconf.engine)
-
-        async def async_register_service(self, *given: Any, **how: Any) -> Any:
-            registers.set()
-            return await super().async_register_service(*given, **how)
-
-    monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", Watched)
-    world = env(lambda: [LO])
+@pytest.mark.parametrize("steps", range(8))
+async def test_a_stop_right_after_the_start_leaves_no_task(steps: int) -> None:
+    world = env(lambda: [Interface("lo", 1, "127.0.0.1", 4)])
     source = MulticastDns(world, interfaces=world.interfaces)
     await source.start(announcement(1, loopback_only=True), lambda _: None)
-    await asyncio.wait_for(registers.wait(), WAIT_S)
+    for _ in range(steps):
+        await asyncio.sleep(0)
     await asyncio.wait_for(source.stop(), WAIT_S)
-    (engine,) = made
-    assert all(each.transport.is_closing() for each in (*engine.senders, *engine.readers))
-    kept = (inside.listen_socket(engine), *inside.respond_sockets(engine))  # by older ones: closed
-    assert all(each is None or each.fileno() == -1 for each in kept)
-    await world.close()
-
-
-@pytest.mark.parametrize("behaviour", ["raises", "hangs"])
-async def test_a_zeroconf_that_raises_or_hangs_is_a_line_of_explain(
-    monkeypatch: pytest.MonkeyPatch, behaviour: str
-) -> None:
-    import zeroconf.asyncio
-
-    made = 0
-    twice = asyncio.Event()
-
-    class Broken:
-        def __init__(self, **_: Any) -> None:
-            nonlocal made
-            made += 1
-            if made > 1:
-                twice.set()
-            self.zeroconf = SimpleNamespace(engine=SimpleNamespace(close=lambda: None))
-
-        async def async_register_service(self, *_: Any, **__: Any) -> Any:
-            if behaviour == "raises":
-                raise zeroconf.NonUniqueNameException
-            await asyncio.Event().wait()
-
-        async def async_close(self) -> None:
-            await asyncio.Event().wait()
-
-    class Browser:
-        def __init__(self, *_: Any, **__: Any) -> None: ...
-
-        async def async_cancel(self) -> None:
-            raise OSError("no such device")
-
-    monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", Broken)
-    monkeypatch.setattr(zeroconf.asyncio, "AsyncServiceBrowser", Browser)
-    monkeypatch.setattr(mdns, "STEP_S", 0.05)
-    monkeypatch.setattr(mdns, "CLOSE_S", 0.05)
-    monkeypatch.setattr(mdns, "RETRY_S", (0.01, 0.01))
-    world = env(lambda: [LO])
-    source = MulticastDns(world, interfaces=world.interfaces)
-    seeker = await Seeker(source).start(1, loopback_only=True)
-    await asyncio.wait_for(twice.wait(), WAIT_S)  # it tries again
-    expected = "NonUniqueNameException" if behaviour == "raises" else "TimeoutError"
-    assert source.explain()["errors"][0].startswith(expected)
-    await asyncio.wait_for(source.stop(), WAIT_S)
-    assert seeker.hints == []
     await world.close()
     assert asyncio.all_tasks() == {asyncio.current_task()}
 
 
 @pytest.mark.lan
-def test_two_nodes_meet() -> None:
-    in_namespace("mdns_meets", VETH)
-
-
-async def test_a_name_that_did_not_answer_is_asked_for_again_and_many_wait_their_turn(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """It waited until its records ran out, after 2 to 75 minutes; so did whoever came when 32 were being asked."""
-    asked: Counter[str] = Counter()
-    at_once, most, all_found = 0, 0, asyncio.Event()
-
-    class Info(SimpleNamespace):
-        def __init__(self, service_type: str, name: str) -> None:
-            super().__init__(name=name, **vars(service()))
-
-        async def async_request(self, zeroconf: Any, timeout_ms: float) -> bool:
-            nonlocal at_once, most
-            asked[self.name] += 1
-            at_once += 1
-            most = max(most, at_once)
-            await asyncio.sleep(0)
-            at_once -= 1
-            return asked[self.name] > 2  # twice in vain
-
-    monkeypatch.setattr("zeroconf.asyncio.AsyncServiceInfo", Info)
-    source, hints = await listener()
-    inside.put(source, instance="own")
-    names = [f"n{number}" for number in range(3 * mdns.RESOLVING_MAX)]
-    inside.put(source, on_hint=lambda hint: (hints.append(hint), len(hints) == len(names) and all_found.set()))
-    for name in names:
-        inside.on_change(source)(None, "", name, ServiceStateChange.Added)
-    await asyncio.wait_for(all_found.wait(), WAIT_S)
-    assert most == mdns.RESOLVING_MAX and asked == dict.fromkeys(names, 3) and not inside.wanted(source)
+@pytest.mark.parametrize("story", ["mdns_meets", "mdns_meets_zeroconf", "mdns_is_a_good_neighbour"])
+def test_on_real_links(story: str) -> None:
+    in_namespace(story, TWO_NETWORKS)

@@ -1,7 +1,7 @@
 """The decisions of LAN discovery: when to ask, whom to answer. Pure code.
 
 One multicast datagram asks "who is of this mesh?"; who is, answers by unicast. So two nodes know of each other after
-one round trip (measured on Zenoh, which does the like: 3-15 ms; zeroconf needs 1.2 s). Every datagram is
+one round trip (measured on Zenoh, which does the like: 3-15 ms; mDNS needs up to 1.2 s). Every datagram is
 
     array of  body       MessagePack array: version, kind, mesh tag, node key, port, nonce, echo
               signature  the node's, for the purpose "scout", over the body

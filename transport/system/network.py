@@ -41,29 +41,48 @@ def is_port_taken(error: OSError) -> bool:
     return error.errno == errno.EADDRINUSE or (sys.platform == "win32" and isinstance(error, PermissionError))
 
 
-def bind_to_group(receiver: socket.socket, group: str, port: int) -> None:
-    """Bind a UDP socket that will join ``group``, so that every node of this host can do the same."""
+def share_port(udp: socket.socket) -> None:
+    """Let other sockets bind the same port. On Linux, SO_REUSEPORT would bar those of other users."""
+    udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    if sys.platform != "linux" and sys.platform != "win32":
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+
+
+def bind_to_group(receiver: socket.socket, group: str, port: int, index: int = 0) -> None:
+    """Bind a UDP socket that will join ``group``, so that every node of this host can do the same.
+
+    An IPv6 group can be bound only on one interface, whose number is ``index``. Without that, and on Windows, the
+    socket also gets the unicast datagrams to its port.
+    """
     is_v6 = receiver.family == socket.AF_INET6
-    receiver.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    share_port(receiver)
     if sys.platform == "linux":
-        # Deliver only the groups that this socket has joined. SO_REUSEPORT would bar the nodes of other users here.
+        # Deliver only the groups that this socket has joined.
         if is_v6:
             with contextlib.suppress(OSError):  # since Linux 4.20
                 receiver.setsockopt(socket.IPPROTO_IPV6, _IPV6_MULTICAST_ALL, 0)
         else:
             receiver.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)
-    elif sys.platform == "win32":
-        group = ""  # it binds only to its own addresses
+    if sys.platform == "win32" or (is_v6 and not index):  # Windows binds only to its own addresses
+        receiver.bind(("", port))
     else:
-        receiver.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-    receiver.bind(("::" if is_v6 else group, port))
+        receiver.bind((group, port, 0, index) if is_v6 else (group, port))
 
 
 def membership_v4(group: str, host: str, index: int) -> bytes:
-    """The value of IP_ADD_MEMBERSHIP for the interface with this address and number."""
-    if index and sys.platform != "win32":  # by number: the address may be gone when the group is left
+    """The value of IP_ADD_MEMBERSHIP for the interface with this address and number.
+
+    The number is better, since the address may be gone when the group is left. But macOS reads only the first eight
+    bytes, and would join on its default interface.
+    """
+    if index and sys.platform == "linux":
         return socket.inet_aton(group) + bytes(4) + struct.pack("@i", index)
     return socket.inet_aton(group) + socket.inet_aton(host)
+
+
+def needs_permission() -> bool:
+    """Whether the user must allow a program to use the local network. If not allowed, it gets "no route to host"."""
+    return sys.platform == "darwin"
 
 
 def ignore_unreachable(descriptor: int) -> None:
