@@ -2,8 +2,8 @@
 
 ``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain`` and
 ``voters.status``. The rows of ``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older",
-"full", "machine", "clone", "cleanup", "trust" or "adapter"), and what the process has noticed (kind "refused", "clock",
-"clock-unset", "misbehaved").
+"full", "machine", "clone", "cleanup", "trust", "adapter" or "network-permission"), and what the process has noticed
+(kind "refused", "clock", "clock-unset", "misbehaved").
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from mesh.base.sizes import show_size
 from mesh.transport.errors import (
     NO_NODE,
     PROXY_REMEDY,
+    UNKNOWN_NAME,
     BadProof,
     InvitationFull,
     KeyCopied,
@@ -29,6 +30,12 @@ from mesh.transport.errors import (
 Row = Mapping[str, Any]
 
 JOIN = "give the address of a running node: --join HOST:PORT (gossamer status there shows it)"
+CHECK_HOST = "check that the machine is awake and has this address, and that its firewall admits this TCP port"
+OPEN_PORTS = f"let this machine's firewall admit UDP 17471 and 5353, and the node's TCP port, or {JOIN}"
+ALLOW_NETWORK = (
+    "in System Settings, under Privacy & Security and Local Network, allow the app that starts this node, such as its "
+    "terminal"
+)
 NEW_ISSUER = "start a node with the role admin, or invite one: gossamer invite NAME --key FILE --role admin"
 IS_COPY = (
     "this node is a copy from a backup: it meets no member, runs no schedule, and uses no broker, database or etcd"
@@ -40,10 +47,19 @@ LAG_ENTRIES = 1000  # a voter with more entries to apply is reported; a guess, a
 OUTCOMES = {
     "refused": (
         "the host is up, but nothing listens on that port",
-        "check that the node is running, and uses this port",
+        "check that the node is running and uses this port, and that the firewall there does not reject it",
     ),
-    "unreachable": ("there is no route to that host", "check the address, and that both are in one network"),
-    "timeout": ("no answer", "open the node's TCP port in the firewall, and check the address"),
+    "unreachable": ("there is no route to that host, or its firewall rejects the connection", CHECK_HOST),
+    "timeout": ("no answer", CHECK_HOST),
+    # These two replace the last two where more is known: see ``_cause_of_silence``.
+    "blocked": (
+        "it has announced itself on this network, but a firewall blocks connections to it",
+        "open that TCP port in the firewall of its machine",
+    ),
+    "absent": (
+        "this member no longer answers: its machine is probably asleep, off, or on another network",
+        "wake it, or check the network of both machines",
+    ),
     "tls": ("the program there does not use TLS 1.3 as a node does", "check that the port is a node's"),
     "invalid": ("this is not an address", "write HOST:PORT, and IPv6 in brackets"),
     "wrong-mesh": ("it belongs to a mesh with another name or administrator", "use the same --mesh on both sides"),
@@ -93,7 +109,8 @@ REFUSALS = frozenset(
         "needs-upgrade",
     )
 )
-_NOBODY = frozenset(("refused", "unreachable", "timeout"))
+_SILENCE = frozenset(("unreachable", "timeout"))
+_NOBODY = _SILENCE | {"refused"}
 _WITH_DETAIL = frozenset(("tls", "invalid", "malformed", "declined", "wrong-version", "closed"))
 
 
@@ -133,6 +150,7 @@ def diagnose(
         for each in away
     ]
     met = _met(explained, {each["id"]: each["state"] for each in others}, status.get("addresses", ()))
+    findings += [] if alive else _permission(explained)
     findings += _dials(met, explained, {each["id"]: each["name"] for each in others}, found_somebody=bool(alive))
     findings += _sources(explained, found_somebody=bool(others), refused=any(key[1] in REFUSALS for key in met))
     findings += _adapters(status.get("adapters", ()))
@@ -217,6 +235,8 @@ def _met(explained: Sequence[Row], states: Mapping[str, str], own: Sequence[str]
                 continue
             if outcome == "selfie" and each["address"] in own:
                 continue
+            if outcome in _SILENCE:
+                outcome = _cause_of_silence(row, state) or outcome
             meeting = met.setdefault((who, outcome), _Meeting())
             meeting.places[each["address"]] = None
             meeting.detail = meeting.detail or str(each.get("detail") or "")
@@ -235,6 +255,29 @@ def _met(explained: Sequence[Row], states: Mapping[str, str], own: Sequence[str]
             if not meeting.is_dialled:  # where it listens says more than where it came from
                 meeting.places[f"{host}:"] = None
     return met
+
+
+def _cause_of_silence(candidate: Row, state: str | None) -> str | None:
+    """A firewall and a sleeping machine fail a dial alike. ``state`` is None unless the node is a known member."""
+    sources = candidate.get("sources", ())
+    outcomes = {each["outcome"] for each in candidate["addresses"]} - {"not tried"}
+    if not outcomes <= _SILENCE:
+        return None
+    if state is not None:
+        return "absent"
+    if "scout" in sources or "mdns" in sources:
+        return "blocked"
+    return "absent" if "known" in sources and candidate.get("node") else None
+
+
+def _permission(explained: Sequence[Row]) -> Iterator[Finding]:
+    """macOS reports a missing permission as it does a missing route."""
+    if not any(row["kind"] == "network-permission" for row in explained):
+        return
+    cannot_ask = any(row.get("source") == "scout" and row.get("errors") for row in explained)
+    addresses = [each for row in explained if row["kind"] == "candidate" for each in row.get("addresses", ())]
+    if cannot_ask or any(each["outcome"] == "unreachable" for each in addresses):
+        yield Finding("bad", "this program may lack the Local Network permission of macOS", ALLOW_NETWORK)
 
 
 def _dials(
@@ -257,6 +300,8 @@ def _dials(
         if meeting.detail.startswith(NO_NODE):
             means = meeting.detail
             remedy = f"check the port; {PROXY_REMEDY}"
+        elif meeting.detail.startswith(UNKNOWN_NAME):
+            means, remedy = UNKNOWN_NAME, "check its spelling, or use the machine's IP address"
         detail = f" ({meeting.detail})" if meeting.detail and outcome in _WITH_DETAIL else ""
         named = meeting.is_named and outcome in REFUSALS
         # one's own address that comes back as a hint is no fault, nor is a link that was not wanted twice
@@ -278,7 +323,8 @@ def _sources(explained: Sequence[Row], *, found_somebody: bool, refused: bool) -
         return
     if scout := sources.get("scout"):
         others = int(scout.get("other_mesh", 0)) + int(sources.get("mdns", {}).get("other_mesh", 0))
-        yield from _scout({**scout, "other_mesh": others}, found_somebody=found_somebody, refused=refused)
+        row = {**scout, "other_mesh": others, "mdns_hints": sources.get("mdns", {}).get("hints", 0)}
+        yield from _scout(row, found_somebody=found_somebody, refused=refused)
     if mdns := sources.get("mdns"):
         for error in _errors(mdns.get("errors")):
             yield Finding("note", f"mDNS: {error}", "other ways of discovery continue")
@@ -308,9 +354,15 @@ def _scout(row: Row, *, found_somebody: bool, refused: bool) -> Iterator[Finding
             yield Finding("bad", text, remedy)
     heard = sum(int(row.get(key, 0)) for key in ("answers_heard", "asks_heard"))
     others = heard + strangers + sum(int(row.get(key, 0)) for key in ("other_mesh", "other_version", "not_loopback"))
-    if row.get("sent") and not (others or found_somebody or refused):
-        interfaces = row.get("interfaces", ())
-        wide = [each for each in interfaces if not each.startswith(("fe80:", "127.", "::1"))]
+    is_unanswered = bool(row.get("sent")) and not (others or found_somebody or refused)
+    interfaces = row.get("interfaces", ())
+    wide = [each for each in interfaces if not each.startswith(("fe80:", "127.", "::1"))]
+    filtered = row.get("filtered", ())
+    is_deaf = bool(filtered) and all(each.endswith(tuple(f"({name})" for name in filtered)) for each in wide)
+    if filtered:
+        text = f"this machine's firewall drops incoming multicast on {', '.join(filtered)}, even the node's own"
+        yield Finding("bad" if is_deaf and is_unanswered else "note", text, OPEN_PORTS)
+    if is_unanswered and not (is_deaf or row["mdns_hints"]):
         where = ", ".join(wide or interfaces)
         text = f"asked {row['sent']} times by multicast on {where}; no node answered"
         own = "" if row.get("own") else ", and even its own questions did not come back"

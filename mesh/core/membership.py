@@ -28,6 +28,7 @@ from mesh.state.members.majority import shortfall
 from mesh.transport.base import Discovery
 from mesh.transport.errors import PROXY_REMEDY, KeyCopied, WrongVersion
 from mesh.transport.identity import NodeId
+from mesh.transport.system.network import needs_permission
 
 
 @dataclass(frozen=True, slots=True)
@@ -271,7 +272,8 @@ class Membership:
         listed = set(listed_spaces(runtime))
         delays = [{**row, "spaces": sorted(listed.intersection(row["spaces"]))} for row in runtime.spaces.delays()]
         members = [*_limited_members(runtime), *_shared_machines(runtime)]
-        return [*sources, *candidates, *copies, *disk, *trust, *members, *delays]
+        permission = [{"kind": "network-permission"}] if needs_permission() else []
+        return [*sources, *candidates, *permission, *copies, *disk, *trust, *members, *delays]
 
     def chaos_cut(self, nodes: Iterable[NodeId]) -> None:
         """For demos and tests: close the links to ``nodes`` and refuse new ones, until ``chaos_heal``."""

@@ -46,6 +46,11 @@ def test_all_is_well() -> None:
         ({"kind": "source", "source": "bootstrap", **Bootstrap(()).explain()}, "discovery is off", "--join"),
         (candidate("refused"), "nothing listens on that port", "check that the node is running"),
         (candidate("timeout"), "no answer", "firewall"),
+        (candidate("unreachable"), "its firewall rejects", "awake"),
+        (candidate("unreachable", node="new", sources=["mdns"]), "a firewall blocks", "open that TCP port"),
+        (candidate("timeout", node="new", sources=["known", "scout"]), "a firewall blocks", "open that TCP port"),
+        (candidate("timeout", node="old", sources=["known"]), "probably asleep", "wake it"),
+        (QUIET | {"filtered": ["eth0"]}, "this machine's firewall drops incoming multicast on eth0", "UDP 17471"),
         (candidate("wrong-secret"), "another secret", "secret file"),
         (candidate("wrong-version"), "another version", "upgrade"),
         (candidate("linked", denied=True), "on purpose", "--chaos"),
@@ -56,6 +61,32 @@ def test_a_cause_is_named_with_its_remedy(row: dict[str, Any], words: str, remed
     found = [each for each in bad(row) if words in each.text]
     assert found, bad(row)
     assert remedy in found[0].remedy
+
+
+@pytest.mark.parametrize("outcome", ["timeout", "unreachable"])
+def test_a_laptop_that_sleeps_is_not_blamed_on_a_firewall(outcome: str) -> None:
+    findings = bad(QUIET, candidate(outcome, node="bob-id", sources=["scout"]), members=(ME, BOB | {"state": "down"}))
+    assert "asleep" in findings[-1].text
+    assert "firewall" not in str(findings)
+
+
+@pytest.mark.parametrize(
+    "rows", [[QUIET | {"filtered": ["eth0"]}], [QUIET, {"kind": "source", "source": "mdns", "hints": 1}]]
+)
+def test_the_network_is_not_blamed_if_the_firewall_drops_multicast_or_mdns_works(rows: list[dict[str, Any]]) -> None:
+    assert "the network drops" not in str(bad(*rows))
+
+
+def test_a_firewall_on_another_interface_is_not_the_cause() -> None:
+    _, cause = bad(QUIET | {"filtered": ["docker0"]})
+    assert "no node answered" in cause.text
+
+
+@pytest.mark.parametrize("row", [QUIET | {"errors": {"10.0.0.1 (en0)": "No route to host"}}, candidate("unreachable")])
+def test_on_macos_a_missing_route_names_the_permission_first(row: dict[str, Any]) -> None:
+    macos = {"kind": "network-permission"}
+    assert "Local Network" in bad(row, macos)[1].text
+    assert "Local Network" not in str([bad(row), bad(QUIET, macos), bad(row, macos, members=(ME, BOB))])
 
 
 @pytest.mark.parametrize("has_secret_file", [False, True])
