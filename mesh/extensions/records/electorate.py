@@ -14,13 +14,13 @@ from mesh.extensions.records.members import COPIES
 ABSENT_S = 300.0  # of running time; a guess that outlasts a reboot, and the staggered start of a site
 
 
-def electors(context: Context) -> list[bytes]:
-    """Return the members with a disk that vote, and have not left. One that is absent counts for ``ABSENT_S``.
+def electors(context: Context, absent_s: float = ABSENT_S) -> list[bytes]:
+    """Return the members with a disk that vote, and have not left. One that is absent counts for ``absent_s``.
 
     On a node that may not be alone, it counts until it is retired.
     """
     present = [peer.id for peer in context.peers.values() if peer.is_present and peer.has_disk]
-    absent = [node for node, seconds in context.absences().items() if seconds < ABSENT_S or not context.may_be_alone]
+    absent = [node for node, seconds in context.absences().items() if seconds < absent_s or not context.may_be_alone]
     return [bytes(node) for node in dict.fromkeys(present + absent) if context.may_keep(node) and context.votes(node)]
 
 

@@ -28,6 +28,7 @@ from mesh.extensions.records.unique import shows_unused
 from mesh.extensions.records.watches import Watches
 from mesh.extensions.records.wire import (
     CREATED,
+    FIND_NOTHING,
     LINE_OVERHEAD_BYTES,
     NOTES_BYTES_MAX,
     PAGE_BYTES_MAX,
@@ -109,6 +110,7 @@ class Keeper:
         self.on_status: Callable[[str], object] = lambda key: None  # a copy was loaded, or may have been verified
         self.on_behind: Compare = lambda key, members=(), is_new=False: None  # a copy is missing, or may lack lines
         self.on_learner: Callable[[str], object] = lambda key: None  # this node will become a keeper of its copy
+        self.describe: Callable[[Answer, bytes], Answer] = lambda answer, asker: answer  # see ``survivor``
         self.unverified: set[str] = set()
         self.doubted: set[str] = set()  # see ``log.is_doubted``
         self.damaged: dict[str, int] = {}  # by key, the number of a line that cannot be read
@@ -202,6 +204,8 @@ class Keeper:
                 return REFUSED if self._is_stopping() else DONE
             case Lacks():
                 return await self._on_lacks(question)
+            case Find(FIND_NOTHING.id):
+                return self.describe(await self._on_find(question.id), bytes(asker))
             case Find():
                 return await self._on_find(question.id)
             case Survey():

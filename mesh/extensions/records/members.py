@@ -55,16 +55,17 @@ class Members:
         for woken in self._waiting:
             _wake(woken)
 
-    async def changed(self, timeout: float, woken: asyncio.Future[None] | None = None) -> None:
+    async def changed(self, timeout: float | None, woken: asyncio.Future[None] | None = None) -> None:
         """Return when a member has changed, after ``timeout`` seconds, or when the future ``woken`` is done."""
         loop = asyncio.get_running_loop()
         woken = woken or loop.create_future()
-        timer = loop.call_later(timeout, _wake, woken)
+        timer = None if timeout is None else loop.call_later(timeout, _wake, woken)
         self._waiting[woken] = None
         try:
             await woken
         finally:
-            timer.cancel()
+            if timer is not None:
+                timer.cancel()
             del self._waiting[woken]
 
     def peer(self, member: bytes) -> Peer | None:

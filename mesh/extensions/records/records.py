@@ -43,6 +43,7 @@ from mesh.extensions.records.members import COPIES, Members
 from mesh.extensions.records.reader import Reader
 from mesh.extensions.records.repair import Repair
 from mesh.extensions.records.rights import WRITE_RECORDS
+from mesh.extensions.records.survivor import Survivor
 from mesh.extensions.records.unique import create_in_turn
 from mesh.extensions.records.watches import Watches
 from mesh.extensions.records.wire import (
@@ -145,6 +146,7 @@ class Records:
         self.repair = Repair(context, self._client, self.keeper, self._watches, self.writer)
         self.clock = SharedClock(context, self._client)
         self.repair.on_tick = self.clock.check
+        self.survivor = Survivor(context, self._client, self.keeper)
         self.duplicates = DuplicateCheck(context, self._client)
         self.on_change = Callbacks[Callable[[str], object]]()  # the copy under a key changed, was verified or removed
         self.keeper.on_change = self._on_change
@@ -155,6 +157,7 @@ class Records:
             context.spawn(self.keeper.store.buffer.run(), "disk of records"),
             context.spawn(self.repair.run(), "records"),
             context.spawn(self._wait_for_successors(), "successors of records"),
+            context.spawn(self.survivor.run(), "pair of keepers"),
         ]
 
     def close(self) -> None:

@@ -386,6 +386,8 @@ class Answer(Struct, array_like=True, frozen=True, gc=False):
     lacking: tuple[Number, ...] = ()  # for ``Lacks``: positions in its names
     results: tuple[int, ...] = ()  # for ``Survey`` and ``Many``: one for each mark
     tails: tuple[Tail, ...] = ()
+    shares_all: bool | None = None  # for ``FIND_NOTHING``: this node and the asker are the keepers of all its records
+    survives: Member | None = None  # for ``FIND_NOTHING``: the member without which it decides; see ``survivor``
 
 
 encode = msgspec.msgpack.Encoder().encode

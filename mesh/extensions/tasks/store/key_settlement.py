@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from mesh.core.extension import UNREACHED, Context
-from mesh.extensions.records.electorate import ABSENT_S, awaited, electors, silent_max
+from mesh.extensions.records.electorate import ABSENT_S, awaited, electors
 from mesh.extensions.records.errors import NotWritten
 from mesh.extensions.records.events import TaskDuplicated
 from mesh.extensions.records.log import stamp_of
@@ -91,7 +91,7 @@ class KeySettlement:
         own = self._journal.header
         if last_disks := members.last_disks():
             return self._describe(last_disks, has_limit=False)
-        electorate = electors(self._context)
+        electorate = await self._records.survivor.electors()
         missing = awaited(electorate, members.present())
         # Going on without the only members that can know the key would repeat every ``once`` that is submitted again.
         needs_successors = self._journal.status.task.key_search is KeySearch.WITHOUT_SUCCESSORS
@@ -105,9 +105,7 @@ class KeySettlement:
                 return "another task has the same key, and one of the two is being dropped"
         if census.missing:
             return self._describe(census.missing, has_limit=self._context.may_be_alone and not needs_successors)
-        # Members with a full disk answer searches, but would never take a copy.
-        able = sum(map(members.is_able, electorate))
-        if census.copies < min(silent_max(electorate) + 1, able):
+        if census.copies < self._records.survivor.copies_needed(electorate):
             await self._replace_unusable_keepers()
             return "too few members have a copy of the task yet"
         return ""
