@@ -38,7 +38,8 @@ class Writer(Tree):
 
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
     ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
-    ``write_weakly``, ``has_emptied``, ``conflicts_below``, ``pager``, ``has_paged_maps``, ``before_write``.
+    ``write_weakly``, ``has_emptied``, ``conflicts_below``, ``pager``, ``has_paged_maps``, ``before_write``,
+    ``deleting``, ``is_deleting``.
     """
 
     def __init__(
@@ -49,6 +50,7 @@ class Writer(Tree):
         self.hlc: Final = Hlc(clock_ms)
         self.on_change = on_change
         self.guard: Callable[[], None] | None = None
+        self.is_deleting = False  # for the guard: the change that begins only deletes
         self.check_op: Callable[[Op], None] | None = None  # rejects a local operation by raising
         self.actor_of: Callable[[str], str] = check_actor
         self._clock: list[int] = []  # operations seen, by actor number
@@ -216,6 +218,15 @@ class Writer(Tree):
             yield
         finally:
             self.guard = guard
+
+    @contextmanager
+    def deleting(self) -> Iterator[None]:
+        """For handles: the changes in the block only delete, which a guard may allow on a full disk."""
+        before, self.is_deleting = self.is_deleting, True
+        try:
+            yield
+        finally:
+            self.is_deleting = before
 
     def reconcile(self, *, is_local: bool = False) -> None:
         """Write what keeps the defaults right after the latest changes. ``is_local``: this document made them."""

@@ -214,7 +214,7 @@ class Table(Mapping[str, Record], Generic[Record]):
     def clear(self) -> None:
         """Delete all records, also the invalid ones, each as one change."""
         ids = [id for id in ids_in(self._doc, self._key) if id in self]
-        with self._doc.bulk():
+        with self._doc.deleting(), self._doc.bulk():
             for id in ids:
                 delete_record(self._doc, self._key, id)
 

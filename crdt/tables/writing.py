@@ -25,7 +25,7 @@ from crdt.types.register import RegisterStore, assign, is_weak
 
 
 def delete_record(doc: Writer, key: str, id: str) -> None:
-    with doc.together():
+    with doc.deleting(), doc.together():
         remove_remnants(doc, key, id)
         assign(doc, (TABLE_MARKS + key, RECORDS, id), None)
 

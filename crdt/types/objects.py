@@ -103,7 +103,8 @@ class Objects(Places[str]):
 
     def delete(self, key: str) -> None:
         """Remove the object at ``key``, whatever its type. Concurrent writes to it survive."""
-        delete(self._doc, self._at(key))
+        with self._doc.deleting():
+            delete(self._doc, self._at(key))
 
     def _at(self, key: str) -> tuple[Step, ...]:
         return self._below(check_key(key))
@@ -171,10 +172,11 @@ class Map(Objects, Container):
 
     def clear(self) -> None:
         """Remove all keys, as one change."""
-        if not empty(self._doc, self._path, self._store):
-            with self._doc.together():
-                for key in self.keys():
-                    self.delete(key)
+        with self._doc.deleting():
+            if not empty(self._doc, self._path, self._store):
+                with self._doc.together():
+                    for key in self.keys():
+                        self.delete(key)
 
     def __or__(self, other: dict[str, Value] | Map) -> dict[str, Value]:
         plain = shown(other)

@@ -1,12 +1,16 @@
-"""Announces the status "full" while writing to disk fails, so that the members choose other keepers."""
+"""Logs when writing to disk fails, and announces the status "full", so that the members choose other keepers."""
 
 from __future__ import annotations
+
+import logging
 
 from mesh.protocol.effects import Announce
 from mesh.state.base.services import Services
 from mesh.transport.base import SECOND, Timer
 
 PERIOD_NS = 5 * SECOND  # guess: a shorter fault is not worth moving spaces, and each change goes to all members
+
+log = logging.getLogger("gossamer.node")
 
 
 class DiskStatus:
@@ -24,7 +28,12 @@ class DiskStatus:
     def _on_fault(self) -> None:
         if self._timer is not None:
             self._has_recurred = True
-        elif not self._services.journal.is_closed:
+        else:
+            log.warning("this node is read-only because writing to disk failed: %s", self._services.journal.fault)
+            self._check_later()
+
+    def _check_later(self) -> None:
+        if not self._services.journal.is_closed:
             self._timer = self._services.env.call_at(self._services.env.mono() + PERIOD_NS, self._check)
 
     def _check(self) -> None:
@@ -36,7 +45,9 @@ class DiskStatus:
             self._is_announced = is_full
             services.feed(Announce("full" if is_full else ""))
         if is_full:
-            self._on_fault()
+            self._check_later()
+        else:
+            log.warning("writing to disk works again, and this node accepts writes")
 
     def close(self) -> None:
         if self._timer is not None:

@@ -44,6 +44,7 @@ from mesh.state.replica.held_logs import HeldLogs
 from mesh.state.replica.joining import join
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.retirement import retire
+from mesh.state.replica.shrinking import shrink
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.stored_blocks import copy_blocks
 from mesh.state.replica.writer import closed
@@ -142,7 +143,7 @@ class Spaces:
         services.before_seal = self._batch.commit
         self.commit: Commit = self._batch.add  # another room's records, in one commit with all that spaces wrote so far
         self.journal.on_recovered, self.journal.on_room = self._on_recovered, self._on_room
-        self.journal.on_volume_full = self._decisions.look  # another member's drop cannot reach this disk first
+        self.journal.on_volume_full = self._on_volume_full
         self._disk_status = DiskStatus(services)
         self.handles: Handled = {
             SnapshotPart: self._transfers.take, Durable: self._on_report, DurableAsk: self._on_report_wanted,
@@ -623,6 +624,11 @@ class Spaces:
         for replica in self._replicas.values():
             replica.go_on_soon()
         self._verifier.wake()
+
+    def _on_volume_full(self) -> None:
+        self._decisions.look()  # another member's drop cannot reach this disk first
+        for replica in list(self._replicas.values()):
+            replica.perform(shrink(replica.state))
 
     def _on_recovered(self) -> None:
         for replica in self._replicas.values():

@@ -99,8 +99,8 @@ class Journal:
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_backoff", "_batch", "_calm_until", "_committed", "_company", "_config", "_env", "_has_haste",
-        "_queue", "_retry", "_run", "_storage", "_together", "_unasked", "_unasked_max", "backlog", "company_ns",
-        "fault", "is_closed", "on_fault", "on_recovered", "on_room", "on_volume_full",
+        "_is_hurried", "_queue", "_retry", "_run", "_storage", "_together", "_unasked", "_unasked_max", "backlog",
+        "company_ns", "fault", "is_closed", "is_full", "on_fault", "on_recovered", "on_room", "on_volume_full",
     )  # fmt: skip
 
     def __init__(self, env: Env, storage: Storage, config: StateConfig) -> None:
@@ -120,6 +120,9 @@ class Journal:
         self._unasked = 0  # of it, what can wait
         self._unasked_max = min(UNASKED_BYTES_MAX, config.backlog_bytes_max // 2)
         self.fault: StorageFault | None = None
+        # From a commit that did not fit until all that waited is on disk. ``fault`` may end earlier: a probe is small.
+        self.is_full = False
+        self._is_hurried = False  # the next retry was brought forward
         self.on_fault: Callable[[], None] = nothing  # a commit has failed
         self.on_recovered: Callable[[], None] = nothing
         self.on_volume_full: Callable[[], None] = nothing  # before each retry: it may append what frees space
@@ -282,6 +285,7 @@ class Journal:
                 self.on_room()
             return
         fault = self.fault = _as_fault(outcome)
+        self.is_full = isinstance(fault, VolumeFull)
         is_bug = fault is not outcome
         kept = [entry for entry in batch if entry.lost is None and not (is_bug and entry.is_suspect)]
         for entry in kept:
@@ -302,8 +306,18 @@ class Journal:
         if not self.is_closed:
             self._retry = self._env.call_at(self._env.mono() + int(self._backoff.next_s() * SECOND), self._try_again)
 
+    def retry_soon(self) -> None:
+        """What was just appended may free a full volume."""
+        self._backoff.reset()
+        if self._retry is not None and not self._is_hurried:
+            self._is_hurried = True
+            self._retry.cancel()
+            self._schedule_retry()
+
     def _try_again(self) -> None:
         """On a full volume the queue may wait for space that a later entry frees, so try both as one commit."""
+        self._retry = None
+        self._is_hurried = False
         entries = []
         if isinstance(self.fault, VolumeFull):
             self.on_volume_full()
@@ -341,11 +355,17 @@ class Journal:
             return
         self.fault = None
         self._backoff.reset()
+        self.is_full &= bool(self._queue)
         if not self.is_closed:
+            if self.is_full:
+                self.append([], saved=self._on_caught_up, lost=lambda fault: None)
             self.on_recovered()
             if self._queue and not self._batch:
                 self._commit()
             self.on_room()
+
+    def _on_caught_up(self) -> None:
+        self.is_full = False
 
     def close(self) -> None:
         """No more attempts. The owner has waited until it was idle, if it cares."""

@@ -28,6 +28,8 @@ NEAR_BYTES = 4 * UNMEASURED_BYTES  # above the headroom
 START_COMMITS = 32
 SHRINK_PAGES = 64  # moved in one commit, whose log has to fit into the reserve
 SHRINK_STEPS = 128  # after one commit, since the next one waits
+AMPLE_UNUSED_PAGES = 4096  # 16 MiB; fewer are kept for later writes where space is ample
+AMPLE_SHRINK_PAGES = 512  # moved in one commit there
 INCREMENTAL = 2  # a value of ``PRAGMA auto_vacuum``
 REMEDY = "Free space there, enlarge the volume, or remove blobs, spaces or finished tasks: `gossamer doctor` shows how"
 
@@ -67,6 +69,14 @@ class SpaceBudget:
             return False
         self._unmeasured = left
         return True
+
+    def after_cuts(self, writer: sqlite3.Connection) -> None:
+        """On a volume with ample space, return the unused pages once they are most of the file."""
+        if self._unused_max is not None:
+            return
+        with suppress(sqlite3.Error):  # the commit is durable, and the next one tries again
+            if pragma(writer, "freelist_count") >= AMPLE_UNUSED_PAGES:
+                _shrink(writer, _pages_bytes(writer)[0], AMPLE_SHRINK_PAGES)
 
     def on_failure(self, error: Exception) -> None:
         """A commit has failed, so measure before the next one. Raises ``VolumeFull`` if that was the cause."""
@@ -131,7 +141,7 @@ class SpaceBudget:
         if spare > 0:
             self._start_commits = 0
             self._reserve.grow_to(min(space.reserve, spare))
-        # Later writes use free pages again, so returning them pays only where the space is scarce.
+        # Later writes use free pages again, so returning a few pays only where the space is scarce.
         if free >= LOW_BYTES_MAX:
             self._unused_max = None
         else:
@@ -167,14 +177,14 @@ def _pages_bytes(connection: sqlite3.Connection) -> tuple[int, int]:
     return (pragma(connection, "page_count") - unused) * page_bytes, unused * page_bytes
 
 
-def _shrink(writer: sqlite3.Connection, unused_max: int) -> None:
+def _shrink(writer: sqlite3.Connection, unused_max: int, step_pages: int = SHRINK_PAGES) -> None:
     """Return unused pages to the volume. A file that was created before format 4 can only use them again."""
     if _pages_bytes(writer)[1] <= unused_max or pragma(writer, "auto_vacuum") != INCREMENTAL:
         return
     for _ in range(SHRINK_STEPS):
-        if pragma(writer, "freelist_count") < SHRINK_PAGES:
+        if pragma(writer, "freelist_count") < step_pages:
             return
-        writer.executescript(f"PRAGMA incremental_vacuum({SHRINK_PAGES})")
+        writer.executescript(f"PRAGMA incremental_vacuum({step_pages})")
         _, logged, moved = writer.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
         if moved < logged:  # a reader holds the log, which would grow with each step
             return

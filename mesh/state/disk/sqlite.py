@@ -274,6 +274,8 @@ class SqliteStorage:
         except (sqlite3.Error, OSError) as refused:
             self._budget.on_failure(refused)
             raise self.fault("write", refused) from refused
+        if cuts:
+            self._budget.after_cuts(self._writer)
         if self._damaged:
             self._forget_damage(puts, cuts)
 

@@ -176,6 +176,7 @@ class Keep(NamedTuple):
     """Go on when these are on disk. One that refuses them gets them again."""
 
     puts: Sequence[Put]
+    cuts: Sequence[Cut] = ()
 
 
 Action: TypeAlias = (

@@ -3,21 +3,26 @@
 A new one is written beside the old one, piece by piece if it is large, so that others commit in between. It counts with
 its last record, its head. The blocks of its large maps are records of their own, which it shares with the old one
 where they are equal (``stored_blocks.py``).
+
+A full volume has no space for both. There a much smaller one is written *in place*: in one commit with the removal of
+all that it replaces. It counts at once, and waits in the journal until the disk takes it.
 """
 
 from __future__ import annotations
 
 import contextlib
 import dataclasses
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from typing import NamedTuple
 
-from crdt.engine.paging import Maps, maps_in
+from crdt.engine.paging import Maps, blocks_in, maps_in
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
 from mesh.state.disk import pieces
+from mesh.state.disk.volume import disk_space
 from mesh.state.replica import pruning
 from mesh.state.replica.actions import (
     Actions,
@@ -33,7 +38,7 @@ from mesh.state.replica.actions import (
     Work,
     Write,
 )
-from mesh.state.replica.log import BOTTOM, UNKNOWN_HASH
+from mesh.state.replica.log import BOTTOM, UNKNOWN_HASH, Log
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.state.replica.stored_blocks import BlockDamaged
@@ -54,6 +59,7 @@ class NewBase(NamedTuple):
     head: Put
     size: int  # without compression
     trunk_size: int
+    is_in_place: bool = False
 
 
 def read(state: SpaceState) -> Snapshot | None:
@@ -140,6 +146,8 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None]) -> Deciding[New
         state.base.is_held = False
         yield Bridge()
         return None
+    if not state.base.is_outdated and _goes_in_place(state, new):
+        return new._replace(is_in_place=True)
     with contextlib.suppress(StorageFault):
         for puts in new.commits:
             if state.base.is_outdated:
@@ -150,6 +158,28 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None]) -> Deciding[New
             return new
     yield from drop(state, new)
     return None
+
+
+def _goes_in_place(state: SpaceState, new: NewBase) -> bool:
+    """Whether the volume is almost full, ``new`` frees a good deal, and the log of that commit still fits."""
+    old_blocks = {block.digest: block.size for block in blocks_in(state.base.blocks.maps)}
+    new_blocks = {block.digest: block.size for block in blocks_in(new.snapshot.maps)}
+    added = len(new.raw) + sum(new_blocks[digest] for digest in new_blocks.keys() - old_blocks.keys())
+    freed = float(state.base.size)
+    for origin, floor in heads_in(state, new.snapshot).items():
+        if (log := state.logs.get(origin)) is not None and floor.seq > log.floor.seq:
+            freed += log.bytes * (1 - _share_above(log, floor))
+    if _may_remove_blocks(state):
+        freed += sum(old_blocks[digest] for digest in old_blocks.keys() - new_blocks.keys())
+    if 2 * added > freed or (space := disk_space(state.disk)) is None:
+        return False
+    is_scarce = state.journal.is_full or space.free - 2 * added < 2 * space.headroom
+    return is_scarce and 2 * added <= space.free + space.reserve
+
+
+def _share_above(log: Log, floor: Head) -> float:
+    """The part of the frames of ``log`` that stay if it begins at ``floor``."""
+    return max(0, log.head.seq - floor.seq) / max(1, log.head.seq - log.floor.seq)
 
 
 def _sealed(state: SpaceState, work: Callable[[], Snapshot | None], prunes: bool) -> NewBase | None:
@@ -200,7 +230,8 @@ def drop(state: SpaceState, new: NewBase) -> Actions:
 def place(state: SpaceState, new: NewBase, puts: Sequence[Put] = (), *, is_joined: bool = False) -> Actions:
     """Let what ``make`` made count, in one commit with ``puts``."""
     state.base.is_held = False
-    yield from _place(state, new, [*puts, new.head], is_joined)
+    unwritten = chain.from_iterable(new.commits) if new.is_in_place else ()
+    yield from _place(state, new, [*unwritten, *puts, new.head], is_joined)
 
 
 def replace(state: SpaceState, snapshot: Snapshot, *, is_joined: bool = False) -> Actions:
@@ -208,6 +239,7 @@ def replace(state: SpaceState, snapshot: Snapshot, *, is_joined: bool = False) -
     commit: what is written from now on may rest on it. It has no blocks."""
     state.base.is_outdated = True
     new = _seal(state, snapshot, state.prunes)
+    new = new._replace(is_in_place=_goes_in_place(state, new))
     yield from _place(state, new, [*chain.from_iterable(new.commits), new.head], is_joined)
 
 
@@ -232,7 +264,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
         log = state.log(origin)
         if floor.seq <= log.floor.seq:
             continue
-        share = max(0, log.head.seq - floor.seq) / max(1, log.head.seq - log.floor.seq)
+        share = _share_above(log, floor)
         log.frames, log.bytes = int(log.frames * share), int(log.bytes * share)
         stub = new.snapshot.stubs.get(origin)
         log.floor = floor
@@ -247,9 +279,15 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     base.signature = bytes(new.raw[-SIGNATURE_BYTES:])
     base.blocks.maps = new.snapshot.maps
     base.flat = state.checkpoint = None
+    cuts: list[Cut] = []
+    if new.is_in_place:
+        base.blocks.on_queued(puts)
+        cuts = [each for each in swept if not base.lent[each]]
+        if _may_remove_blocks(state):
+            cuts += base.blocks.remove_unused(maps_in(state.doc), sys.maxsize)
     puts = [*base.blocks.spare_record(new.snapshot.maps), *puts]
     try:
-        yield Keep(puts) if is_joined else Save(puts)
+        yield Keep(puts, cuts) if is_joined or new.is_in_place else Save(puts)
     except StorageFault:
         yield Sweep(pieces.named(*new.head))
         if base.unsaved is new.raw:  # else what was joined since has this in it, and waits for the disk
@@ -262,6 +300,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
         return
     if base.unsaved is new.raw:
         base.unsaved = None
+        base.blocks.unsaved.clear()
         yield from pruning.forget(state)
     yield Sweep([each for each in swept if not base.lent[each]])
     yield Start(sweep_blocks(state))
@@ -270,16 +309,21 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
 def sweep_blocks(state: SpaceState) -> Actions:
     """Remove the blocks that are not needed any more.
 
-    It goes through the journal, since a later base may write the same block again. A base that is being made, a
-    snapshot that is to be joined, and a comparison of documents count on all blocks that are stored.
+    It goes through the journal, since a later base may write the same block again. A base that is being made counts on
+    all blocks that are stored.
     """
-    while state.base.is_free and not (state.joining or state.next_snapshot or state.base.comparisons):
+    while state.base.is_free and _may_remove_blocks(state):
         cuts = state.base.blocks.remove_unused(maps_in(state.doc), SWEPT_BLOCKS)
         if cuts:
             yield Write([], cuts)
         if len(cuts) < SWEPT_BLOCKS:
             return
         yield Keep([])
+
+
+def _may_remove_blocks(state: SpaceState) -> bool:
+    """A snapshot that is to be joined, and a comparison of documents, count on all blocks that are stored."""
+    return not (state.joining or state.next_snapshot or state.base.comparisons)
 
 
 def end_loan(state: SpaceState, maps: Maps) -> Actions:

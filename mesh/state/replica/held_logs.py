@@ -117,5 +117,8 @@ class HeldLogs:
         return offers.blocks(replica.state, message.signature, message.wanted, replica.perform)
 
     def _vouches(self, replica: Replica) -> bool:
+        own = replica.state.own
+        if own.saved.seq < own.floor.seq:  # the base has deletes that a crash would still lose
+            return False
         rights = self._services.rights
         return rights is None or rights.vouches(replica.state.node, replica.title)

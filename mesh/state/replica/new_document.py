@@ -69,7 +69,7 @@ class NewDocument:
         for slot, saved, unsaved in self._logs:
             after = base.stubs[slot.origin].last if slot.origin in base.stubs else base.pruned.get(str(slot.origin), 0)
             yield from ((slot.origin, raw) for raw in read_frames(there, slot, after, saved))
-            yield from ((slot.origin, frame.raw) for frame in unsaved)
+            yield from ((slot.origin, frame.raw) for frame in unsaved if frame.last > after)
 
     def read(self, there: Records) -> None:
         """Make it of what this node holds. What cannot be read is missing in it, and comes back from peers."""

@@ -11,7 +11,7 @@ from mesh.state.disk.journal import nothing
 from mesh.state.replica import actions as do
 from mesh.state.replica import bridge, rebuilding, revocation
 from mesh.state.replica.actions import Action, Actions
-from mesh.transport.base import Put, Thread
+from mesh.transport.base import Cut, Put, Thread
 
 if TYPE_CHECKING:
     from mesh.state.replica.replica import Replica
@@ -107,8 +107,8 @@ class Performer:
             case do.Save(puts):
                 self._save(puts, partial(self._go_on, actions))
                 return False
-            case do.Keep(puts):
-                self._keep(puts, partial(self._go_on, actions))
+            case do.Keep(puts, cuts):
+                self._keep(puts, cuts, partial(self._go_on, actions))
                 return False
             case _:
                 assert_never(action)
@@ -117,5 +117,7 @@ class Performer:
     def _save(self, puts: Sequence[Put], go_on: Callable[..., None]) -> None:
         self._services.journal.append(puts, saved=go_on, lost=go_on)
 
-    def _keep(self, puts: Sequence[Put], go_on: Callable[..., None]) -> None:
-        self._services.journal.append(puts, saved=go_on)
+    def _keep(self, puts: Sequence[Put], cuts: Sequence[Cut], go_on: Callable[..., None]) -> None:
+        self._services.journal.append(puts, cuts, saved=go_on)
+        if cuts:
+            self._services.journal.retry_soon()

@@ -98,6 +98,7 @@ class SpaceState:
         "asked",
         "awaited",
         "awaits_answer",
+        "awaits_shrink",
         "base",
         "bytes",
         "cache",
@@ -125,6 +126,7 @@ class SpaceState:
         "is_unheard",
         "joining",
         "journal",
+        "keeps_writes",
         "key",
         "load",
         "logs",
@@ -142,6 +144,7 @@ class SpaceState:
         "restore",
         "rights",
         "seqs",
+        "shrunk_at",
         "spool",
         "title",
         "visitor_logs",
@@ -173,6 +176,9 @@ class SpaceState:
         self.checkpoint: PendingFold | None = None
         self.frames = self.bytes = 0  # above the floors, about
         self.fault: SpaceReadOnly | None = None  # why the space takes no writes at present
+        self.keeps_writes = False  # its unsaved writes are deletes, which wait for a full volume and are not undone
+        self.awaits_shrink = False  # see ``shrinking.py``; meanwhile it takes only deletes
+        self.shrunk_at = 0  # the sum of its heads at the last attempt
 
         self.logs: dict[Origin, Log] = {}
         self.visitor_logs: dict[Origin, Log] = {}  # those of them that may be pruned one day

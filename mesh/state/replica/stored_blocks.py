@@ -6,7 +6,7 @@ A block is written before the first base that names it, and removed once no base
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
 
@@ -41,6 +41,7 @@ class StoredBlocks:
         self._stored: set[bytes] = set()
         self._doubtful: set[bytes] = set()  # the last life may have stored them, or removed them
         self._loans: list[Maps] = []
+        self.unsaved: dict[bytes, bytes] = {}  # blocks that count already, and still wait in the journal
 
     def open(self, maps: Maps) -> None:
         """The base on disk has ``maps``. Raises ``StorageFault``."""
@@ -51,7 +52,7 @@ class StoredBlocks:
 
     def read(self, digest: bytes) -> bytes:
         """It may be called on any thread. Raises ``StorageFault``."""
-        raw = self._disk().get(records.BLOCKS, self._key + digest)
+        raw = self.unsaved.get(digest) or self._disk().get(records.BLOCKS, self._key + digest)
         if raw is not None:
             return raw
         if digest not in self._stored:
@@ -65,7 +66,7 @@ class StoredBlocks:
 
     def scrub(self, maps: Maps) -> None:
         """Find all damaged blocks of ``maps``. It reads them all, so call it away from the loop."""
-        keys = (self._key + block.digest for block in blocks_in(maps))
+        keys = (self._key + block.digest for block in blocks_in(maps) if block.digest not in self.unsaved)
         self._damaged.update([key for key in keys if self._disk().get(records.BLOCKS, key) is None])
 
     def is_damaged(self, digest: bytes) -> bool:
@@ -94,6 +95,11 @@ class StoredBlocks:
                 self._stored.add(key[-DIGEST_BYTES:])
                 self._doubtful.discard(key[-DIGEST_BYTES:])
                 self._damaged.discard(key)
+
+    def on_queued(self, puts: Sequence[Put]) -> None:
+        """These are read from memory until the base that names them is on disk."""
+        self.unsaved.update((key[-DIGEST_BYTES:], raw) for table, key, raw in puts if table == records.BLOCKS)
+        self.on_saved(puts)
 
     def spare_record(self, maps: Maps, coming: Iterable[bytes] = ()) -> list[Put]:
         """The record ``spare`` for a base with ``maps``, while the blocks ``coming`` are written, if any."""
@@ -124,6 +130,8 @@ class StoredBlocks:
         removed = sorted(unused)[:count_max]
         self._stored.difference_update(removed)
         self._doubtful.difference_update(removed)
+        for digest in self.unsaved.keys() & removed:
+            del self.unsaved[digest]
         keys = [self._key + digest for digest in removed]
         self._damaged.difference_update(keys)
         return [(records.BLOCKS, key, key + b"\0") for key in keys]

@@ -37,6 +37,7 @@ from mesh.trust.statements import is_own_space
 if TYPE_CHECKING:
     from mesh.state.replica.replica import Replica
 
+DELETE_S = 8.0  # guess: a flush waits this long for deletes to free a full volume
 BUNDLE_AFTER_NS = 100 * MILLISECOND  # guess: by then all that was written at the same time has crossed a LAN
 
 
@@ -126,6 +127,8 @@ class Writer:
             raise Closed(f"space {self._replica.title!r}", "its node is stopping, and hands it over")
         if self._services.is_clone() and not is_own_space(self._replica.title):
             raise read_only_clone(self._replica.title)
+        if (journal.is_full or self._state.keeps_writes or self._state.awaits_shrink) and self._admit_delete():
+            return
         if journal.fault is None and self._state.fault is None and journal.has_room and not self.is_closed:
             return
         self.check_open()
@@ -135,6 +138,24 @@ class Writer:
             raise self._state.fault or SpaceReadOnly(self._replica.title, str(journal.fault))
         if not journal.has_room:
             raise BacklogFull(self._replica.title, journal.backlog, self._services.config.backlog_bytes_max)
+
+    def _admit_delete(self) -> bool:
+        """On a full volume: return whether the write is a delete that may wait for the disk (``shrinking.py``).
+
+        Raises ``SpaceReadOnly`` for a write behind such deletes, which could not be taken back without them.
+        """
+        self.check_open()
+        state = self._state
+        has_unsaved = bool(self._sealer.items or self.own.unsaved)
+        state.keeps_writes &= has_unsaved
+        is_blocked = state.keeps_writes or state.awaits_shrink
+        is_full = is_blocked or self._services.journal.is_full
+        if is_full and state.doc.is_deleting and not state.is_stale and (state.keeps_writes or not has_unsaved):
+            state.keeps_writes = True
+            return True
+        if is_blocked:
+            raise SpaceReadOnly(self._replica.title, "the disk is full")
+        return False
 
     @contextlib.contextmanager
     def resumed(self) -> Iterator[None]:
@@ -184,7 +205,10 @@ class Writer:
         if log.unchecked:
             puts += log.unchecked.on_write()
         self._state.seqs[log.actor] = self._replica.grow(log, frame).seq
-        services.journal.append(puts, saved=partial(self._on_own_saved, log, frame), lost=self._on_own_lost)
+        lost = None if self._state.keeps_writes else self._on_own_lost
+        services.journal.append(puts, saved=partial(self._on_own_saved, log, frame), lost=lost)
+        if lost is None:
+            services.journal.retry_soon()
         may_be_many = first == 1 or len(self._state.logs) > CAUSES_FEW  # all may write for the first time at once
         if may_be_many and self._bundling is None:
             self._bundling = services.env.call_at(services.env.mono() + BUNDLE_AFTER_NS, self._bundle)
@@ -271,15 +295,29 @@ class Writer:
         """Return when all local writes so far are on disk. Raises ``SpaceReadOnly`` when they were taken back."""
         self.check_home()
         self.seal()
+        if self._state.keeps_writes and self.own.unsaved:
+            await self._wait_for_deletes()
+            return
         if self._services.journal.fault is not None:
             raise self._state.fault or SpaceReadOnly(self._replica.title, str(self._services.journal.fault))
         is_restoring = self._state.fault is not None and self._state.is_rebuilding
         if self.own.saved.seq < self.own.head.seq or is_restoring:
-            flush: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._flushes.append((self.own.head.seq, flush))
-            await flush
+            await self._saved()
             return
         try:
             await self._services.journal.write([])  # is the disk still there, with all that it took before?
         except StorageFault as fault:
             raise SpaceReadOnly(self._replica.name, str(fault)) from fault
+
+    def _saved(self) -> asyncio.Future[None]:
+        flush: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._flushes.append((self.own.head.seq, flush))
+        return flush
+
+    async def _wait_for_deletes(self) -> None:
+        try:
+            async with asyncio.timeout(DELETE_S):
+                await self._saved()
+        except TimeoutError:
+            reason = "the disk is still full. The delete is stored once more is deleted, unless the node stops first"
+            raise SpaceReadOnly(self._replica.title, reason) from None

@@ -9,7 +9,7 @@ import shutil
 import sqlite3
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
 
@@ -17,13 +17,26 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossamer import Agent, MeshError, NodeConfig, StateConfig, StorageFault, TaskContext, create_backup
+from gossamer import (
+    Agent,
+    MeshError,
+    Node,
+    NodeConfig,
+    SpaceReadOnly,
+    StateConfig,
+    StorageFault,
+    TaskContext,
+    create_backup,
+)
 from mesh.core.diagnosis import diagnose
 from mesh.extensions.records import retention
 from mesh.extensions.records.extension import RecordsExtension
+from mesh.state import disk_status
+from mesh.state.disk import space_budget
 from mesh.state.disk.journal import Entry, merged, nothing
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.sqlite import SqliteStorage
+from mesh.state.replica import writer
 from tests.lan.lan import NEVER_S
 from tests.lan.test_kills import small_disk as small_disk
 from tests.mesh.extensions.backup.test_files import node_in
@@ -44,6 +57,12 @@ async def succeeds(attempt: Callable[[], Awaitable[object]]) -> None:
                 await attempt()
                 return
             await asyncio.sleep(0.01)
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(NEVER_S):
+        while not condition():  # noqa: ASYNC110 - the conditions are on disks and in logs
+            await asyncio.sleep(0.02)
 
 
 @pytest.mark.parametrize("is_old", [False, True])
@@ -136,6 +155,94 @@ async def test_a_space_is_dropped_while_more_of_it_waits_for_the_disk(
             await succeeds(write)
         await succeeds(write)  # the removal is on disk before this
         assert shutil.disk_usage(small_disk).free > 7 << 20
+
+
+@dataclass
+class Photo:
+    data: bytes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("through", ["full", "other", "restarted"])
+@pytest.mark.parametrize("kind", ["map", "table"])
+async def test_deleted_keys_free_a_volume_that_another_member_has_filled(
+    small_disk: Path, tmp_path: Path, kind: str, through: str, caplog: pytest.LogCaptureFixture, monkeypatch
+) -> None:
+    """The table is in blocks, and some of its records stay."""
+    monkeypatch.setattr(disk_status, "PERIOD_NS", 100_000_000)
+    count, size = (90, 200_000) if kind == "map" else (1500, 12_000)
+    kept = {} if kind == "map" else {str(number): Photo(bytes(number)) for number in range(20)}
+
+    def photos(node: Node):
+        return node.map("photos") if kind == "map" else node.table("photos", Photo)
+
+    def delete(node: Node) -> None:
+        if kind == "map":
+            node.space().delete("photos")
+        for id in set(photos(node)) - kept.keys():
+            del photos(node)[id]
+
+    async def write() -> None:
+        full.map("notes")["new"] = os.urandom(200_000)
+        await full.space().flush()
+
+    async with node_in(tmp_path / "b") as other:
+        full = node_in(small_disk / "a", config=CONFIG, bootstrap=other.addresses)
+        async with full:
+            full.register("keep").set("me")
+            await other.wait_for_members(2)
+            await full.space().confirm("all")
+            for id in map(str, range(count)):
+                photos(other)[id] = os.urandom(size) if kind == "map" else kept.get(id) or Photo(os.urandom(size))
+                if int(id) % (count // 30) == 0:
+                    await other.space().flush()
+            await until(lambda: len(photos(full)) == count and "is read-only" in caplog.text)
+            with pytest.raises(SpaceReadOnly):
+                await write()
+            if through == "restarted":
+                await full.stop()
+                await full.start()
+                await until(lambda: len(photos(full)) == count)
+            if through == "full":
+                await succeeds(lambda: asyncio.sleep(0, delete(full)))
+                await full.space().flush()
+            else:
+                delete(other)
+            await succeeds(write)
+            await until(lambda: shutil.disk_usage(small_disk).free > 7 << 20 and len(photos(other)) == len(kept))
+            await until(lambda: "accepts writes" in caplog.text)
+    async with node_in(small_disk / "a") as alone:
+        assert (dict(photos(alone).items()), alone.register("keep").value) == (kept, "me")
+    assert "damaged" not in caplog.text
+
+
+async def test_a_delete_that_frees_too_little_waits_for_the_next_one(small_disk: Path, tmp_path: Path, monkeypatch):
+    async with (
+        node_in(tmp_path / "b") as other,
+        node_in(small_disk / "a", config=CONFIG, bootstrap=other.addresses) as full,
+    ):
+        await other.wait_for_members(2)
+        for number in range(90):
+            other.map("photos")[str(number)] = os.urandom(200_000)
+            await other.space().flush()
+        await until(lambda: len(full.map("photos")) == 90 and any(row["kind"] == "disk" for row in full.explain()))
+        del full.map("photos")["0"]
+        with monkeypatch.context() as patch, pytest.raises(SpaceReadOnly, match="still full"):
+            patch.setattr(writer, "DELETE_S", 0.2)
+            await full.space().flush()
+        assert "0" in other.map("photos")
+        full.map("photos").clear()
+        await full.space().confirm("all")
+        assert not other.map("photos")
+
+
+def test_an_ample_volume_gets_the_space_of_a_large_delete_back(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(space_budget, "LOW_BYTES_MAX", 0)
+    with closing(SqliteStorage(str(tmp_path))) as storage:
+        for number in range(40):
+            storage.commit([("t", bytes([number]), bytes(1 << 20))])
+        storage.commit([], [("t", b"", b"\xff")])
+        assert (tmp_path / "state.db").stat().st_size < 4 << 20
 
 
 @pytest.mark.slow
