@@ -59,6 +59,14 @@ def member_of(view: MemberView) -> Member:
     )
 
 
+def _remembered(runtime: Runtime) -> list[Member]:
+    """The members that count, and of which this node has not heard since its start. At first they may be running."""
+    if runtime.joining.unheard_wait_s > 0:
+        return []
+    unheard = (node for node in runtime.spaces.unheard() if node not in runtime.stack.swim.table)
+    return [Member(node, runtime.spaces.remembered_name(node), "down", (), 0, None, has_disk=True) for node in unheard]
+
+
 def _limited_members(runtime: Runtime) -> Iterator[dict[str, Any]]:
     """Rows of ``explain`` for nodes that are refused as outdated, and for members with a full disk."""
 
@@ -150,7 +158,11 @@ class Membership:
 
     def members(self) -> list[Member]:
         """All known members, including this node and those that are down or have left."""
-        return [*map(member_of, self._running("node.members()").stack.members())]
+        runtime = self._running("node.members()")
+        members = [*map(member_of, runtime.stack.members())]
+        if remembered := _remembered(runtime):
+            members = sorted([*members, *remembered], key=lambda member: (member.name, member.id))
+        return members
 
     async def wait_for_members(self, count: int, timeout: float | timedelta | None = None) -> list[Member]:
         """Wait until ``count`` members are alive, including this node, and return all members. Raises

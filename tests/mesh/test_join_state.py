@@ -309,3 +309,20 @@ def test_confirm_counts_a_newcomer_that_already_lists_this_node(seed, level):
         first.node.counter("n").increment()
         world.run_in(first, first.node.space().confirm(level))
         assert second.node.counter("n").value == 1
+
+
+def test_a_restarted_node_lists_the_absent_member_that_it_waits_for(world):
+    desk, laptop = world.spawn(names=["desk", "laptop"])
+    world.run_for(10)
+
+    def states():
+        return [(member.name, member.state) for member in desk.node.members()]
+
+    laptop.crash()
+    world.run_for(30)
+    desk.stop()
+    desk.restart()
+    world.run_for(30)
+    assert states() == [("desk", "alive"), ("laptop", "down")]
+    laptop.restart()
+    world.run_until(lambda: states() == [("desk", "alive"), ("laptop", "alive")], within=60)

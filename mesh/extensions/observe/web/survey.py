@@ -59,8 +59,8 @@ class Survey:
             {
                 **each.as_dict(),
                 "has_disk": each.has_disk,
-                "status": peers[each.id].status,
-                "for_s": now - peers[each.id].since,
+                "status": peers[each.id].status if each.id in peers else "",
+                "for_s": now - peers[each.id].since if each.id in peers else context.absences().get(each.id, 0.0),
                 "is_retired": context.is_retired(each.id),
                 **({} if context.trust is None else _rights(context.trust, each.id)),
             }
