@@ -63,6 +63,7 @@ class Owner(Protocol):
     def spelled(self, path: Iterable[Step]) -> tuple[WireStep, ...]:
         """Steps in the shape they travel in, for the operation about to be written."""
 
+    def deleting(self) -> AbstractContextManager[None]: ...
     def together(self) -> AbstractContextManager[None]:
         """What is written inside is kept whole or not at all."""
 
