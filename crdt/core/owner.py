@@ -63,7 +63,9 @@ class Owner(Protocol):
     def spelled(self, path: Iterable[Step]) -> tuple[WireStep, ...]:
         """Steps in the shape they travel in, for the operation about to be written."""
 
-    def deleting(self) -> AbstractContextManager[None]: ...
+    def deleting(self) -> AbstractContextManager[None]:
+        """What is written inside only deletes."""
+
     def together(self) -> AbstractContextManager[None]:
         """What is written inside is kept whole or not at all."""
 

@@ -17,6 +17,8 @@ __all__ = ["ERROR", "NO_HEADERS", "RECEIVE_S", "Broker", "Record", "RecordsRefus
 ERROR = "gossamer-error"  # the header of a dead letter that has the cause
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 READ_AHEAD_BYTES = 16 << 20  # four of the largest calls; a delivery makes several copies of a body
+ID = "message.id"  # the header in which a sender names its message, where the broker has no field for that
+ID_CHARS_MAX = 256  # a longer one is ignored
 RECEIVE_S = 1.0  # how long ``receive`` waits for a record; well below the socket timeouts of the clients
 
 
@@ -26,7 +28,8 @@ class Record(msgspec.Struct, gc=False):
     - ``body``: its bytes. A message that consists of named fields, such as a Redis stream entry, has a dict of them.
     - ``id``: of a received record, the same at each delivery to any node, and never that of another record: not in
       another queue, on another server, or after the queue was created again. It is "" if the broker has nothing to
-      make it from. Of a record to send, the id that readers see, where the broker has a place for it.
+      make it from. A sender's repeats under one id are the same record. Of a record to send, the id that readers see,
+      where the broker has a place for it.
     - ``partition``: records with the same value are in order.
     - ``subject``: the routing key, channel or topic. A record to send has the mesh's topic here, or "".
     - ``key``: what the broker chooses a partition by.
@@ -160,3 +163,14 @@ def starts_at_newest(url: Url, default: str = "oldest") -> bool:
     if start not in ("oldest", "newest"):
         raise url.invalid("has an invalid start=", "Give oldest or newest")
     return start == "newest"
+
+
+def use_senders_id(record: Record, prefix: str, *, may_be_redelivered: bool) -> None:
+    """Name a record by the id in its header, if it has one. A sender that repeats a message writes a second record.
+
+    An earlier receiver may have known it only by its place in the log, and have created a task for that.
+    """
+    id = record.headers.get(ID, "")
+    if 0 < len(id) <= ID_CHARS_MAX:
+        record.former_ids = [record.id] if may_be_redelivered else ()
+        record.id = f"{prefix}id/{id}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from bisect import bisect_left
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import groupby, repeat
@@ -15,7 +15,16 @@ from confluent_kafka import OFFSET_END, Consumer, KafkaError, KafkaException, Me
 
 from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
-from mesh.extensions.brokers.broker import NO_HEADERS, Broker, Record, RecordsRefused, read_ahead_of, starts_at_newest
+from mesh.extensions.brokers.broker import (
+    ID,
+    NO_HEADERS,
+    Broker,
+    Record,
+    RecordsRefused,
+    read_ahead_of,
+    starts_at_newest,
+    use_senders_id,
+)
 from mesh.extensions.connections.worker import Worker
 from mesh.transport.address import join_address
 
@@ -84,6 +93,9 @@ class KafkaBroker(Broker):
         self._generation = 0  # each rebalance takes all partitions; a receipt has this number and the offset
         self._paused: set[int] = set()
         self._next: dict[int, int] = {}  # by partition, the offset that is expected
+        self._committed: dict[int, int] = {}  # by partition, the last offset that this member has committed
+        self._read = Counter[int]()  # by partition, the records since it was assigned
+        self._start: list[Any] = []  # where a new group begins, until that is known to be committed
         self._polled_at = 0.0
 
     async def __aenter__(self) -> Self:
@@ -112,6 +124,7 @@ class KafkaBroker(Broker):
             raise RecordsRefused(refused)
 
     async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
+        self._unacknowledged_max = unacknowledged_max
         self._group = self._url.options.get("group") or group
         settings = {
             "group.id": self._group,
@@ -150,6 +163,7 @@ class KafkaBroker(Broker):
         ]
         if offsets:
             self._client.commit(offsets=offsets, asynchronous=True)  # closing waits for it
+            self._committed.update((place.partition, place.offset) for place in offsets)
 
     def is_still_assigned(self, record: Record) -> bool:
         generation, _ = record.receipt
@@ -236,8 +250,30 @@ class KafkaBroker(Broker):
     def _skip_if_new(self, partitions: Iterable[int]) -> None:
         """Let a group without offsets begin at the end. ``auto.offset.reset`` would also skip at each later start."""
         ends = [TopicPartition(self._topic, partition, OFFSET_END) for partition in partitions]
-        if all(place.offset < 0 for place in self._client.committed(ends, ASK_S[-1])):
-            self._client.commit(offsets=self._client.offsets_for_times(ends, ASK_S[-1]), asynchronous=False)
+        if not self._is_new(ends):
+            return
+        start = self._client.offsets_for_times(ends, ASK_S[-1])
+        try:
+            self._client.commit(offsets=start, asynchronous=False)
+        except KafkaException as failed:
+            if failed.args[0].code() not in REBALANCING:
+                raise
+            # A group with members, such as the route of another topic, takes commits only from a member.
+            self._start = start
+
+    def _is_new(self, places: Sequence[Any]) -> bool:
+        """Whether the group has no offset in any of these partitions."""
+        asked = [TopicPartition(self._topic, place.partition) for place in places]
+        return all(place.offset < 0 for place in self._client.committed(asked, ASK_S[-1]))
+
+    def _commit_markers(self) -> None:
+        """Commit the markers that end transactions. They have offsets and are no records, so they would stay as lag."""
+        finished = [each for each in self._assigned if self._next.get(each, 0) <= self._committed.get(each, 0)]
+        positions = self._client.position([TopicPartition(self._topic, each) for each in finished]) if finished else ()
+        ahead = [place for place in positions if place.offset > self._committed.get(place.partition, 0)]
+        if ahead:
+            self._client.commit(offsets=ahead, asynchronous=True)
+            self._committed.update((place.partition, place.offset) for place in ahead)
 
     def _lag(self) -> int | None:
         client = self._client
@@ -268,6 +304,8 @@ class KafkaBroker(Broker):
                     client.resume([TopicPartition(self._topic, each) for each in self._paused])
                     self._paused.clear()
                 self._keep(client.consume(limit, 0) or client.consume(1, POLL_S))  # it would wait until it has all
+                if self._failure is None:  # else the client may be past records that were never kept
+                    self._commit_markers()
         except Exception as failed:
             self._failure = ConnectionError(failed.args[0].str()) if isinstance(failed, KafkaException) else failed
             raise self._failure from failed
@@ -284,6 +322,7 @@ class KafkaBroker(Broker):
             # The time distinguishes a record from that of an earlier topic with the same name.
             prefix, times = f"{self._origin}/{partition}/", map(Message.timestamp, some)
             headers = [*map(Message.headers, some)]
+            first = len(records)
             records += map(
                 Record,
                 [each or b"" for each in map(Message.value, some)],
@@ -295,6 +334,10 @@ class KafkaBroker(Broker):
                 zip(repeat(self._generation), offsets),
                 headers,
             )
+            if any(headers):
+                for number, record in enumerate(records[first:], self._read[partition]):
+                    use_senders_id(record, f"{self._origin}/", may_be_redelivered=number < self._unacknowledged_max)
+            self._read[partition] += len(some)
         self._fetched += records
 
     def _count_deleted(self, partition: int, offsets: Sequence[int]) -> None:
@@ -313,6 +356,15 @@ class KafkaBroker(Broker):
     def _on_assign(self, _: Any, partitions: Sequence[Any]) -> None:
         self._assigned = {each.partition for each in partitions}
         self._next.clear()
+        self._committed.clear()
+        self._read.clear()
+        if self._start and self._is_new(self._start):
+            # All partitions are committed, since a later member skips nothing once the group has any offset.
+            self._client.commit(offsets=self._start, asynchronous=True)
+            start = {place.partition: place for place in self._start}
+            self._client.assign([start.get(place.partition, place) for place in partitions])
+        else:
+            self._start = []
 
     def _on_revoke(self, *_: Any) -> None:
         self._assigned = set()
@@ -354,7 +406,7 @@ def _as_text(headers: Sequence[tuple[str, bytes | None]]) -> dict[str, str]:
 
 def _headers_to_send(record: Record) -> list[tuple[str, bytes | None]]:
     """Those that the route has not changed are sent as they were received. The client would cut a str at NUL."""
-    texts = {"message.id": record.id, **record.headers} if record.id else record.headers
+    texts = {ID: record.id, **record.headers} if record.id else record.headers
     received = _as_text(raw := record.raw_headers or ())
     kept = [(name, value) for name, value in raw if texts.get(name) == received[name]]
     return [*kept, *((name, text.encode()) for name, text in texts.items() if text != received.get(name))]

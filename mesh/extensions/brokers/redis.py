@@ -23,6 +23,7 @@ from mesh.base.urls.url import Url
 from mesh.extensions.brokers import redis_scripts
 from mesh.extensions.brokers.broker import (
     ERROR,
+    ID,
     NO_HEADERS,
     RECEIVE_S,
     Broker,
@@ -30,6 +31,7 @@ from mesh.extensions.brokers.broker import (
     RecordsRefused,
     read_ahead_of,
     starts_at_newest,
+    use_senders_id,
 )
 from mesh.extensions.brokers.read_ahead import USUAL_DELIVERIES
 from mesh.extensions.connections.redis_url import OPTIONS, RedisUrl
@@ -42,7 +44,7 @@ MESSAGE_BYTES = 200  # what such a message weighs beside its body
 PING_S, SILENCE_S = 5.0, 15.0  # of a subscription
 
 BODY, HEADER = b"body", b"header."
-ID, SUBJECT = "message.id", "message.subject"
+SUBJECT = "message.subject"
 TRACE = (b"traceparent", b"tracestate")
 PLAIN_HEADERS = frozenset((*TRACE, b"content-type", b"via", ID.encode(), SUBJECT.encode()))
 HEADERS_CHANNEL = "gossamer.headers:"
@@ -198,7 +200,7 @@ class RedisStream(_Redis):
     async def _read(self, bounds: Sequence[int]) -> tuple[list[Record], bytes]:
         lost, entries, last_id = await _ask(self._reader, self._script(redis_scripts.READ, *bounds))
         self.lost += lost
-        return self._hold(entries), last_id
+        return self._hold(entries, are_claimed=False), last_id
 
     async def _has_entry_after(self, id: bytes) -> bool:
         """Wait for one, which a script cannot do."""
@@ -212,7 +214,7 @@ class RedisStream(_Redis):
         self.lost += lost
         self._is_claiming = bool(lost or entries)
         deliveries = {id: count for (id, _), count in zip(entries, counts, strict=True)}
-        records = self._hold([entry for entry in entries if entry[0] not in self._held])
+        records = self._hold([entry for entry in entries if entry[0] not in self._held], are_claimed=True)
         for record in records:
             record.deliveries = deliveries[record.receipt]
         return records
@@ -232,15 +234,19 @@ class RedisStream(_Redis):
     async def _renew(self, *options: str | int) -> None:
         await self._run(self._script(redis_scripts.RENEW, len(self._held), *options, "JUSTID"))
 
-    def _hold(self, entries: list[Any]) -> list[Record]:
+    def _hold(self, entries: list[Any], *, are_claimed: bool) -> list[Record]:
         self._held.update(dict.fromkeys([id for id, _ in entries], self._clock()))
         prefix, stream = self._prefix, self._stream
-        return [
+        records = [
             Record(fields[1], prefix + id.decode(), 0, stream, None, NO_HEADERS, id)
             if type(fields) is list and len(fields) == 2 and fields[0] == BODY
             else _record_of(fields, prefix + id.decode(), stream, id)
             for id, fields in entries
         ]
+        for record in records:
+            if record.headers:
+                use_senders_id(record, prefix, may_be_redelivered=are_claimed)
+        return records
 
     async def acknowledge(self, records: Sequence[Record]) -> None:
         if ids := [each.receipt for each in records]:

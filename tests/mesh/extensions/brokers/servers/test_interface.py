@@ -90,6 +90,14 @@ async def test_what_is_not_acknowledged_comes_again_with_its_id(place: Place) ->
     assert len({each.id for each in first} - {""}) == 10
 
 
+@kinds("redis", "rabbitmq", "kafka")
+async def test_a_message_that_its_sender_repeats_has_one_id(place: Place) -> None:
+    await place.send([Record(b"{}", id, key=b"same") for id in ("tea", "tea", "cake")])
+    async with place.receiver() as receiver:
+        tea, again, cake = await take(receiver, 3)
+    assert tea.id == again.id != cake.id
+
+
 @durable
 async def test_the_same_records_in_another_place_have_other_ids(place: Place, kind: str, server: Any) -> None:
     ids = set()

@@ -230,3 +230,49 @@ async def test_records_from_before_a_rebalance_are_no_longer_assigned(place: Pla
             await until(has_lost_it)
             await first.acknowledge([record])
     assert await place.plain.unacknowledged() == 1
+
+
+async def test_a_second_topic_of_a_group_starts_at_its_newest_record(place: Place, kafka: Kafka) -> None:
+    async def has_joined() -> bool:
+        await other.receive(1)
+        received.extend(await receiver.receive(10))
+        return bool(received)
+
+    received: list[Record] = []
+    await place.send([Record(b"old", key=b"%d" % number) for number in range(8)])
+    place.plain.producer.produce(f"{place.plain.name}-other", b"other")
+    await place.plain.put([])
+    url, options = f"kafka://{kafka.address}/{place.plain.name}", f"group={place.plain.name}&session=3"
+    async with driver(f"{url}-other?{options}") as other, driver(f"{url}?{options}&start=newest") as receiver:
+        await other.subscribe(10)
+        await take(other, 1)
+        await receiver.subscribe(10)
+        await place.send([Record(b"new")])
+        await until(has_joined)
+    await place.send([Record(b"later")])
+    async with driver(f"{url}?{options}&start=newest") as receiver:
+        await receiver.subscribe(10)
+        assert (bodies(received), {*bodies(await take(receiver, 2))}) == ([b"new"], {b"new", b"later"})
+
+
+async def test_the_marker_of_a_transaction_is_committed_after_its_records(place: Place, kafka: Kafka) -> None:
+    from confluent_kafka import Producer
+
+    def send() -> None:
+        producer = Producer({"bootstrap.servers": kafka.address, "transactional.id": place.plain.name})
+        producer.init_transactions(30)
+        producer.begin_transaction()
+        producer.produce(place.plain.name, b"paid")
+        producer.commit_transaction(30)
+
+    async def has_no_lag() -> bool:
+        assert not await receiver.receive(1)
+        return await place.plain.unacknowledged() == 0 == await receiver.measure_lag()
+
+    await asyncio.to_thread(send)
+    async with place.receiver() as receiver:
+        records = await take(receiver, 1)
+        assert not await receiver.receive(1)
+        assert await place.plain.unacknowledged() > 0
+        await receiver.acknowledge(records)
+        await until(has_no_lag)
