@@ -20,6 +20,7 @@ from mesh.state.base.rights import WriteRights
 from mesh.state.disk.journal import Journal
 from mesh.state.disk.restore_mark import RestoreMark
 from mesh.state.disk.sweeper import Sweeper
+from mesh.state.disk.volume import disk_space
 from mesh.transport.base import SECOND, Env, Storage
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 from mesh.trust.trust import Trust
@@ -102,6 +103,13 @@ class Services:
     def is_revoked(self) -> bool:
         """Whether this node has the statement that revokes it."""
         return self.trust is not None and self.trust.is_revoked(self.identity.id)
+
+    def in_place_bytes_max(self) -> int:
+        """How large a base may be that is written in place of the old one. 0 unless the volume is almost full."""
+        space = disk_space(self.storage)
+        if space is None or not (self.journal.is_full or space.free < 4 * space.headroom):
+            return 0
+        return min((space.free + space.reserve) // 2, self.config.backlog_bytes_max)
 
     def later(self, call: Callable[[], None]) -> None:
         """Call at the next turn of the loop."""

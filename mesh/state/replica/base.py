@@ -22,7 +22,6 @@ from crdt.engine.paging import Maps, blocks_in, maps_in
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
 from mesh.state.disk import pieces
-from mesh.state.disk.volume import disk_space
 from mesh.state.replica import pruning
 from mesh.state.replica.actions import (
     Actions,
@@ -162,6 +161,8 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None]) -> Deciding[New
 
 def _goes_in_place(state: SpaceState, new: NewBase) -> bool:
     """Whether the volume is almost full, ``new`` frees a good deal, and the log of that commit still fits."""
+    if not (added_max := state.in_place_bytes_max()):
+        return False
     old_blocks = {block.digest: block.size for block in blocks_in(state.base.blocks.maps)}
     new_blocks = {block.digest: block.size for block in blocks_in(new.snapshot.maps)}
     added = len(new.raw) + sum(new_blocks[digest] for digest in new_blocks.keys() - old_blocks.keys())
@@ -171,10 +172,7 @@ def _goes_in_place(state: SpaceState, new: NewBase) -> bool:
             freed += log.bytes * (1 - _share_above(log, floor))
     if _may_remove_blocks(state):
         freed += sum(old_blocks[digest] for digest in old_blocks.keys() - new_blocks.keys())
-    if 2 * added > freed or (space := disk_space(state.disk)) is None:
-        return False
-    is_scarce = state.journal.is_full or space.free - 2 * added < 2 * space.headroom
-    return is_scarce and 2 * added <= space.free + space.reserve
+    return added <= min(added_max, freed / 2)
 
 
 def _share_above(log: Log, floor: Head) -> float:
@@ -337,5 +335,6 @@ def lend_no_more(state: SpaceState, cuts: list[Cut]) -> Actions:
     """Pieces that were being sent are not any more: remove them if another base has taken their place."""
     state.base.lent.subtract(cuts)
     state.base.lent = +state.base.lent
-    if cuts != state.base.pieces and not state.base.lent[cuts[0]]:
+    # Until the other base is on disk, a start still needs them.
+    if cuts != state.base.pieces and not state.base.lent[cuts[0]] and state.base.unsaved is None:
         yield Sweep(cuts)

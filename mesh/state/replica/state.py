@@ -117,6 +117,7 @@ class SpaceState:
         "handed_back",
         "has_ended",
         "identity",
+        "in_place_bytes_max",
         "is_bridging",
         "is_readable",
         "is_rebuilding",
@@ -173,6 +174,7 @@ class SpaceState:
         self.early = EarlyFrames(services.early)
         self.base = Base(StoredBlocks(name, lambda: self.disk, services.damaged_blocks))
         self.cache = services.cache
+        self.in_place_bytes_max = services.in_place_bytes_max
         self.checkpoint: PendingFold | None = None
         self.frames = self.bytes = 0  # above the floors, about
         self.fault: SpaceReadOnly | None = None  # why the space takes no writes at present

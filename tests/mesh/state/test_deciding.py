@@ -59,7 +59,7 @@ def making(state: Any) -> tuple[Actions, list[base.NewBase | None]]:
 
 
 def test_a_new_base_is_written_piece_by_piece() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=empty_base())
+    state: Any = SimpleNamespace(prunes=False, base=empty_base(), in_place_bytes_max=lambda: 0)
     actions, results = making(state)
     new = made(state)
     assert actions.send(new) == Save(new.commits[0])
@@ -70,7 +70,7 @@ def test_a_new_base_is_written_piece_by_piece() -> None:
 
 
 def test_a_new_base_is_dropped_when_the_old_one_was_replaced_meanwhile() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=empty_base())
+    state: Any = SimpleNamespace(prunes=False, base=empty_base(), in_place_bytes_max=lambda: 0)
     actions, results = making(state)
     actions.send(made(state))
     state.base.is_outdated = True
@@ -82,7 +82,7 @@ def test_a_new_base_is_dropped_when_the_old_one_was_replaced_meanwhile() -> None
 
 
 def test_a_new_base_is_dropped_when_the_disk_refuses_it() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=empty_base())
+    state: Any = SimpleNamespace(prunes=False, base=empty_base(), in_place_bytes_max=lambda: 0)
     actions, results = making(state)
     actions.send(made(state))
     assert isinstance(actions.throw(StorageFault("full")), Sweep)
@@ -93,14 +93,14 @@ def test_a_new_base_is_dropped_when_the_disk_refuses_it() -> None:
 
 
 def test_a_damaged_base_is_replaced_by_the_document() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=empty_base())
+    state: Any = SimpleNamespace(prunes=False, base=empty_base(), in_place_bytes_max=lambda: 0)
     actions, _ = making(state)
     assert actions.send(None) == Bridge()
     assert state.base.is_free
 
 
 def test_what_failed_on_a_thread_leaves_the_base_free() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=empty_base())
+    state: Any = SimpleNamespace(prunes=False, base=empty_base(), in_place_bytes_max=lambda: 0)
     actions, _ = making(state)
     with pytest.raises(MemoryError):
         actions.throw(MemoryError())
