@@ -64,7 +64,8 @@ def _remembered(runtime: Runtime) -> list[Member]:
     if runtime.joining.unheard_wait_s > 0:
         return []
     unheard = (node for node in runtime.spaces.unheard() if node not in runtime.stack.swim.table)
-    return [Member(node, runtime.spaces.remembered_name(node), "down", (), 0, None, has_disk=True) for node in unheard]
+    name_of = runtime.spaces.remembered_name
+    return [Member(node, name_of(node), "down", (), 0, None, has_disk=True, machine=str(node)) for node in unheard]
 
 
 def _limited_members(runtime: Runtime) -> Iterator[dict[str, Any]]:
