@@ -38,6 +38,21 @@ def test_a_script_never_takes_itself_for_the_mesh(seed, firewalled, pauses_s, de
         assert server.node.counter("runs").value == 2
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_a_script_whose_first_question_is_lost_waits_for_the_answer_to_its_second(seed):
+    with World(seed=seed) as world:
+        world.firewall("server")
+        (server,) = world.spawn(names=["server"])
+        server.node.register("price").set(5)
+        world.run_for(20)
+        with world.partition(["script"], ["server"]):
+            (script,) = world.spawn(names=["script"], data=None)
+            sale = world.start_in(script, sell(script.node))
+            world.run_for(0.9)
+        world.run_until(sale.done)
+        assert sale.result() == 5
+
+
 def test_a_script_that_cannot_connect_to_the_node_it_has_found_confirms_nothing():
     with World(seed=1) as world:
         world.firewall(["server", "script"])
