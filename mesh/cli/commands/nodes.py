@@ -106,7 +106,7 @@ def up(is_checked: bool, **given: Any) -> None:
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
     Without --secret-file, --invite, --pair or --open it uses the secret of its last start, and without one it listens
-    on this machine only. NAME defaults to the name in the invitation, else to the host's name.
+    on this machine only. NAME defaults to the name in the invitation, else to the host's name at the first start.
 
     When it stops, running steps of tasks may finish, and other members take over its tasks. A second Ctrl-C or SIGTERM
     stops it at once.

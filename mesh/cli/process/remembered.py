@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 import msgspec
 
+from mesh.base.machines import machine_from
 from mesh.cli.output.printer import complain
 from mesh.control.connection import is_running
 from mesh.control.data_directories import used_directories
 from mesh.control.errors import Misused
 from mesh.transport.system.files import remove, replace, sync_folder
+from mesh.transport.system.machine_ids import machine_ids
 from mesh.transport.system.private_files import create_private
 
 FILE = "up.json"
@@ -27,6 +31,7 @@ class Remembered(msgspec.Struct, frozen=True, omit_defaults=True):
     mesh: str = ""
     name: str = ""
     is_paired: bool = False
+    named_after: str | None = None  # ``this_machine``, if the directory has got its name from that host
 
 
 def recall(data: Path) -> Remembered:
@@ -58,6 +63,23 @@ def find_paired(data: Path | None, mesh: str | None, name: str | None) -> Path |
     if len(found) > 1 and "default" not in found:
         raise Misused(f"this machine was paired with several meshes: {', '.join(found)}", "choose one with --mesh")
     return found.get("default") or next(iter(found.values()), None)
+
+
+def this_machine() -> str:
+    """A hash of this machine's ids, or "" if it has none."""
+    return machine_from(machine_ids(), FILE.encode())
+
+
+def first_host_name(mesh: str) -> str:
+    """The name that this host had when a node of ``mesh`` was first named after it. macOS changes it with the network.
+
+    A directory of another machine does not count: a clone that gets a new host name has to become a new member.
+    """
+    machine = this_machine()
+    for directory in used_directories(mesh):
+        if recall(directory).named_after == machine:
+            return unquote(directory.name)
+    return socket.gethostname()
 
 
 def remember(data: Path, **changes: Any) -> None:

@@ -29,7 +29,7 @@ from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.output.values import show
 from mesh.cli.process.plugin import Plugin
 from mesh.cli.process.remembered import FILE as REMEMBERED
-from mesh.cli.process.remembered import find_paired, recall, recall_secret_file, remember
+from mesh.cli.process.remembered import find_paired, first_host_name, recall, recall_secret_file, remember, this_machine
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals, stop_timeout_s
 from mesh.control import data_directories
@@ -108,6 +108,11 @@ class UpOptions:
         """The node's settings, with those that are also options."""
         config: NodeConfig = replace(self.settings["node"], grace_s=self.grace_s)
         return config
+
+    @property
+    def is_named_by_host(self) -> bool:
+        """Whether its name and its data directory follow the host's name."""
+        return not (self.name or self.data or self.beside)
 
     @property
     def recalls(self) -> bool:
@@ -194,7 +199,7 @@ def candidates(options: UpOptions) -> Iterator[tuple[str, Path]]:
         name = options.name or next(data_directories.names_after(socket.gethostname()))
         yield name, options.data or data_directories.data_directory(options.mesh, name)
         return
-    for name in data_directories.names_after(options.beside or socket.gethostname()):
+    for name in data_directories.names_after(options.beside or first_host_name(options.mesh)):
         yield name, data_directories.data_directory(options.mesh, name)
 
 
@@ -239,7 +244,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
         try:
             for plugin in options.plugins:
                 await plugin.prepare_directory(options, name, data)
-            is_new = not (options.name or options.data or options.beside) and not (data / KEY_FILE).exists()
+            is_new = options.is_named_by_host and not (data / KEY_FILE).exists()
             make_private_folder(data)
             node = build_node(options, secret or read_remembered_secret(options, data), name, data)
             await node.start()
@@ -289,6 +294,8 @@ def _remember_start(options: UpOptions, data: Path) -> None:
         if not options.recalls:
             # A pipe, as from `<(…)`, cannot be read again.
             remember(data, secret_file=str(given.absolute()) if given and given.is_file() else None)
+        if options.is_named_by_host and data == next(candidates(options))[1]:
+            remember(data, named_after=this_machine())
     except OSError as failed:
         complain(f"cannot write {data / REMEMBERED}: {failed.strerror}", "give the same options at the next start")
 

@@ -36,10 +36,12 @@ def home(tmp_path: Path) -> dict[str, str]:
 
 
 @contextmanager
-def up(home: dict[str, str], *arguments: str) -> Iterator[tuple[subprocess.Popen[str], dict[str, Any]]]:
+def up(
+    home: dict[str, str], *arguments: str, program: tuple[str, ...] = ("-m", "mesh.cli")
+) -> Iterator[tuple[subprocess.Popen[str], dict[str, Any]]]:
     """A running node, alone on its mesh, and its ready event."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "mesh.cli", "up", "--json", "--no-discovery", *arguments], env=home, text=True,
+        [sys.executable, *program, "up", "--json", "--no-discovery", *arguments], env=home, text=True,
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
     )  # fmt: skip
     try:
@@ -132,6 +134,30 @@ def test_without_a_name_the_second_node_gets_the_next(home: dict[str, str]) -> N
         assert told.returncode == 3
         assert "2 nodes run here" in told.stderr
         assert "already" in refused(home, base)
+
+
+ON_HOST = """
+import socket, sys
+from mesh.transport.system import machine_ids
+host, machine = sys.argv.pop(1), sys.argv.pop(1)
+socket.gethostname = lambda: host
+machine_ids.machine_ids = lambda: [machine]
+from mesh.cli.__main__ import main
+main()
+"""
+
+
+@pytest.mark.slow
+def test_a_renamed_host_keeps_its_nodes_and_a_renamed_clone_does_not(home: dict[str, str]) -> None:
+    def two_nodes(host: str, machine: str) -> list[tuple[str, str]]:
+        program = ("-c", ON_HOST, host, machine)
+        with up(home, program=program) as (_, first), up(home, program=program) as (_, second):
+            return [(ready["name"], ready["id"]) for ready in (first, second)]
+
+    before = two_nodes("büro.local", "first machine")
+    assert [name for name, _ in before] == ["büro", "büro-2"]
+    assert two_nodes("dhcp-17.example.org", "first machine") == before
+    assert [name for name, _ in two_nodes("till", "second machine")] == ["till", "till-2"]
 
 
 @pytest.mark.slow
