@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from mesh.core.control_request import ControlStream, NotSo
 from mesh.core.extension import Context, Extension
+from mesh.core.listening import is_listening_at
 from mesh.core.node import CoreNode
 from mesh.transport.address import host_of, split_address
 from mesh.transport.base import Conduit, Discovery, Hint, Timer
@@ -109,19 +110,21 @@ class Pairing(Extension):
 
     async def _announce(self) -> None:
         context = self.context
-        sources: list[Discovery] = []
+        node = context.node
+        scouts: list[Discovery] = []
 
         def on_hint(hint: Hint) -> None:
-            # The new node's firewall may drop an answer to its question, and still admit a question by multicast.
-            for source in sources:
-                if source.name == hint.source:
-                    source.rescan()
+            # The new node's firewall may drop the scout's answer, which is unicast, and still admit its questions.
+            for scout in scouts:
+                scout.rescan()
 
-        _, port = split_address(context.node.addresses[0])
+        _, port = split_address(node.addresses[0])
+        listens_at = partial(is_listening_at, node._listen_at, node.addresses)
         async with searching(
-            context._env, context.identity, port, on_hint, is_member=True, loopback_only=context.node.is_loopback_only
-        ) as started:
-            sources += started
+            context._env, context.identity, port, on_hint, is_member=True, loopback_only=node.is_loopback_only,
+            listens_at=listens_at,
+        ) as sources:  # fmt: skip
+            scouts += (source for source in sources if source.name == "scout")
             await asyncio.Future()
 
     def _stop_announcing(self) -> None:

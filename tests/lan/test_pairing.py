@@ -23,6 +23,7 @@ UFW = """table inet ufw { chain input { type filter hook input priority 0; polic
     iif lo accept; ct state established,related accept; meta l4proto { icmp, ipv6-icmp } accept
     ip daddr 224.0.0.251 udp dport 5353 accept; ip6 daddr ff02::fb udp dport 5353 accept
     tcp dport 17470 accept; udp dport 17471 accept; }; }"""
+WITHOUT = "table inet without {{ chain input {{ type filter hook input priority -1; udp dport {port} drop; }}; }}"
 
 # The command on a host of that name. It records what it sends inside TLS, and has slept once the file `slept` exists.
 GOSSAMER = """
@@ -95,6 +96,10 @@ def first_line(process: subprocess.Popen[str]) -> str:
     return line
 
 
+def firewall(host: Host, rules: str) -> None:
+    subprocess.run(["ip", "netns", "exec", host.space, "nft", "-f", "-"], input=rules, text=True, check=True)
+
+
 @pytest.fixture
 def users(tmp_path: Path) -> Iterator[list[User]]:
     """Three hosts behind firewalls. The first runs a member of the mesh "shop"."""
@@ -102,7 +107,7 @@ def users(tmp_path: Path) -> Iterator[list[User]]:
         pytest.skip("there is no nft command (nftables)")
     with lan_of(3, tmp_path) as lan, ExitStack() as cleanup:
         for host in lan.hosts:
-            subprocess.run(["ip", "netns", "exec", host.space, "nft", "-f", "-"], input=UFW, text=True, check=True)
+            firewall(host, UFW)
         names = ("desktop", "laptop", "late")
         users = [User(host, tmp_path / name, cleanup) for host, name in zip(lan.hosts, names, strict=True)]
         users[0].up("--mesh", "shop", "--secret-file", str(lan.secret_file))
@@ -116,6 +121,9 @@ def test_a_host_joins_with_the_code_and_after_a_reboot_without_it(users: list[Us
     wrong = f"{(int(code) + 1) % 10**8:08}"
     printed = late.refused("--pair", wrong)
     assert "the code is wrong" in printed and "tries left: 2" in printed
+
+    findings = json.loads(desktop.run("doctor", "--json")[1])["findings"]
+    assert not [finding for finding in findings if "other names" in finding["what"]]
 
     node, paired = laptop.up("--pair", code)
     assert (paired["name"], paired["mesh"]) == ("laptop", "shop")
@@ -144,3 +152,21 @@ def test_a_code_expires_also_while_its_machine_sleeps(users: list[User]) -> None
     assert pairing.wait(NEVER_S) == 1
     assert "has expired" in pairing.communicate()[1]
     assert "has expired after ten minutes" in laptop.refused("--pair", code)
+
+
+@pytest.mark.parametrize("port", [5353, 17471])
+def test_either_way_of_discovery_finds_the_member(users: list[User], port: int) -> None:
+    desktop, laptop, _ = users
+    for user in (desktop, laptop):
+        firewall(user.host, WITHOUT.format(port=port))
+    _, code = desktop.pair()
+    assert laptop.up("--pair", code)[1]["mesh"] == "shop"
+
+
+def test_a_host_joins_by_address_without_multicast(users: list[User]) -> None:
+    desktop, laptop, late = users
+    for port in (5353, 17471):
+        firewall(laptop.host, WITHOUT.format(port=port))
+    _, code = desktop.pair()
+    assert laptop.up("--pair", code, "--join", desktop.host.address)[1]["mesh"] == "shop"
+    assert "already used" in late.refused("--pair", code, "--join", desktop.host.address)

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 from ..address import join_address
-from ..base import Announcement, Env, Hint, Timer
+from ..base import PAIRING_TAG, Announcement, Env, Hint, Timer
 from ..identity import NodeId
 from ..interfaces import Interface
 from . import mdns_records
@@ -133,7 +133,8 @@ class MdnsLink:
         if properties.get(b"v") != mdns_records.VERSION:
             return None
         if properties.get(b"m") != self._mesh_tag:
-            self._counts["other_mesh"] += 1
+            is_pairing = properties.get(b"m") == PAIRING_TAG.hex().encode()
+            self._counts["pairing" if is_pairing else "other_mesh"] += 1
             return None
         node = NodeId.parse(properties.get(b"n", b"").decode())
         hosts = self._hosts_of(service)

@@ -19,7 +19,14 @@ _MEMBER, _JOINER = b"pairing member", b"pairing joiner"
 
 @asynccontextmanager
 async def searching(
-    env: Env, identity: Identity, port: int, on_hint: Callable[[Hint], None], *, is_member: bool, loopback_only: bool
+    env: Env,
+    identity: Identity,
+    port: int,
+    on_hint: Callable[[Hint], None],
+    *,
+    is_member: bool,
+    loopback_only: bool,
+    listens_at: Callable[[str], bool] = lambda host: True,
 ) -> AsyncIterator[Sequence[Discovery]]:
     """Within the block, announce ``identity`` at ``port``, and look for the other side. Yields the sources."""
     own, other = (_MEMBER, _JOINER) if is_member else (_JOINER, _MEMBER)
@@ -30,6 +37,7 @@ async def searching(
         sign=partial(identity.sign, own, PAIRING_TAG),
         verify=lambda node, datagram, signature: verify(env.suite, node, other, PAIRING_TAG, datagram, signature),
         loopback_only=loopback_only,
+        listens_at=listens_at,
     )
     sources = env.discoveries()
     async with AsyncExitStack() as started:
