@@ -157,8 +157,8 @@ def read_options(
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, grace_s=grace,
         invite=invite, profile=profile, alone=not not_alone, settings=settings or DEFAULTS,
         pair_code=pair_code, remembers=True, is_mesh_given=_is_given("mesh"),
+        machine=machine, keeper=not no_keeper if _is_given("no_keeper") else None,
     )  # fmt: skip
-    options = options.with_arguments(machine=machine, keeper=not no_keeper)
     return options.with_plugins(installed_plugins(), of_plugins)
 
 

@@ -27,6 +27,7 @@ from mesh.cli.process.up import (
     secret_file_of,
     with_invitation,
     with_pairing,
+    with_role,
 )
 from mesh.control.errors import Misused
 from mesh.core.config import with_profile
@@ -55,6 +56,8 @@ def check(options: UpOptions) -> None:
     values = {key: given[str(option.name)] for key, option in configuration.options.items()}
     values |= {"name": None if options.is_named_by_key else name, "mesh": options.mesh, "data": data}
     values["secret_file"] = secret_file_of(options, data)
+    role = with_role(options, data)
+    values |= {"machine": role.machine, "no_keeper": not role.keeper}
     values |= _settings(options)
     shown = {key: _without_secrets(value) for key, value in values.items()}
     Output(json=options.json).value(shown, "\n".join(_as_toml(shown, configuration)))

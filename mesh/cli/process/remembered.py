@@ -31,6 +31,8 @@ class Remembered(msgspec.Struct, frozen=True, omit_defaults=True):
     mesh: str = ""
     name: str = ""
     is_paired: bool = False
+    machine: str | None = None
+    keeper: bool = True
     named_after: str | None = None  # ``this_machine``, if the directory has got its name from that host
 
 

@@ -29,7 +29,15 @@ from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.output.values import show
 from mesh.cli.process.plugin import Plugin
 from mesh.cli.process.remembered import FILE as REMEMBERED
-from mesh.cli.process.remembered import find_paired, first_host_name, recall, recall_secret_file, remember, this_machine
+from mesh.cli.process.remembered import (
+    Remembered,
+    find_paired,
+    first_host_name,
+    recall,
+    recall_secret_file,
+    remember,
+    this_machine,
+)
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals, stop_timeout_s
 from mesh.control import data_directories
@@ -97,6 +105,8 @@ class UpOptions:
     pair_code: str | None = field(default=None, repr=False)
     remembers: bool = False  # its directory keeps how it was started: only for ``up`` and ``run``
     is_mesh_given: bool = True  # else a paired node is in the mesh that it was paired with
+    machine: str | None = None  # this and the next are None unless they are given
+    keeper: bool | None = None
     profile: Profile = "default"
     alone: bool = True
     settings: Settings = field(default_factory=lambda: DEFAULTS)
@@ -190,6 +200,13 @@ def with_pairing(options: UpOptions) -> UpOptions:
     return replace(options, mesh=paired.mesh, name=options.name or paired.name, data=data)
 
 
+def with_role(options: UpOptions, data: Path) -> UpOptions:
+    """``options`` with the machine and the keeper flag that apply. A plain start continues with the last ones."""
+    last = recall(data) if options.recalls else Remembered()
+    keeper = last.keeper if options.keeper is None else options.keeper
+    return replace(options, machine=options.machine or last.machine, keeper=keeper)
+
+
 def candidates(options: UpOptions) -> Iterator[tuple[str, Path]]:
     """Yield the names and data directories to try.
 
@@ -220,12 +237,13 @@ def with_invitation(options: UpOptions) -> UpOptions:
 
 def build_node(options: UpOptions, secret: str | None, name: str, data: Path) -> Node:
     """The node with its agents, not yet started. This writes nothing."""
+    role = with_role(options, data)
     node = Node(
         None if options.is_named_by_key else options.name_prefix + name,
         mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
         advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
         config=options.node_config, profile=options.profile, alone=options.alone, invite=options.invite,
-        **options.node_arguments,
+        machine=role.machine, keeper=bool(role.keeper), **options.node_arguments,
     )  # fmt: skip
     for agent in options.agents:
         node.add(agent)
@@ -290,7 +308,9 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
 def _remember_start(options: UpOptions, data: Path) -> None:
     """Let the next start without options continue as this one."""
     given = options.secret_file
+    role = with_role(options, data)
     try:
+        remember(data, machine=role.machine, keeper=role.keeper)
         if not options.recalls:
             # A pipe, as from `<(…)`, cannot be read again.
             remember(data, secret_file=str(given.absolute()) if given and given.is_file() else None)

@@ -251,6 +251,21 @@ def test_a_directory_remembers_its_secret_file_until_another_option_is_given(
         assert node.stderr is not None and ">" not in node.stderr.readline()
 
 
+@pytest.mark.slow
+def test_a_plain_start_stays_a_laptop_on_its_machine(laptop: dict[str, str], secret_file: Path) -> None:
+    def role(*arguments: str) -> tuple[bool, str | None]:
+        shown = json.loads(process(laptop, "up", "--check", "--json", *arguments).stdout)
+        return shown["no_keeper"], shown["machine"]
+
+    with up(laptop, "--secret-file", str(secret_file), "--no-keeper", "--machine", "bag", *LOCAL):
+        pass
+    with up(laptop, *LOCAL):
+        pass
+    assert role() == (True, "bag")
+    assert role("--set", "keeper=true") == (False, "bag")
+    assert role("--secret-file", str(secret_file)) == (False, None)
+
+
 def test_no_advice_overwrites_a_secret_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "short").write_text("short")
     read_secret(tmp_path / "short")
