@@ -1,4 +1,7 @@
-"""Chooses the keepers of a blob among the online members."""
+"""Chooses the keepers of a blob among the online members.
+
+Rendezvous hashing places the copies, so repair and hand-over need no agreement.
+"""
 
 from __future__ import annotations
 
