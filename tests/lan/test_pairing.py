@@ -170,3 +170,14 @@ def test_a_host_joins_by_address_without_multicast(users: list[User]) -> None:
     _, code = desktop.pair()
     assert laptop.up("--pair", code, "--join", desktop.host.address)[1]["mesh"] == "shop"
     assert "already used" in late.refused("--pair", code, "--join", desktop.host.address)
+
+
+def test_a_machines_node_warns_if_another_program_has_its_port(users: list[User]) -> None:
+    desktop, laptop, _ = users
+    other = (
+        "import socket, time; s = socket.create_server(('', 17470)); print('listening', flush=True); time.sleep(600)"
+    )
+    assert first_line(laptop.spawn(other)) == "listening\n"
+    node, _ = laptop.up("--pair", desktop.pair()[1])
+    node.terminate()
+    assert "listens on 17471" in node.communicate()[1]

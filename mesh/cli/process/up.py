@@ -46,6 +46,7 @@ from mesh.control.errors import ControlError, Misused
 from mesh.control.server import ControlServer
 from mesh.core.config import DEFAULT, NodeConfig, Profile
 from mesh.core.node import HAND_OVER_S
+from mesh.transport.address import is_loopback, split_address
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe, TransportError
 from mesh.transport.keyfile import KEY_FILE
@@ -301,6 +302,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             )
         if options.remembers:
             _remember_start(options, data)
+            _warn_of_other_port(options, node, data)
         return node, data
     raise ControlError(f"a node is already running with the data directory {taken}", "use another NAME, or --data")
 
@@ -318,6 +320,18 @@ def _remember_start(options: UpOptions, data: Path) -> None:
             remember(data, named_after=this_machine())
     except OSError as failed:
         complain(f"cannot write {data / REMEMBERED}: {failed.strerror}", "give the same options at the next start")
+
+
+def _warn_of_other_port(options: UpOptions, node: Node, data: Path) -> None:
+    """A firewall may admit only the usual port. Further nodes of a machine are expected to take the next ones."""
+    is_first = (options.is_named_by_host or recall(data).is_paired) and data == next(candidates(options))[1]
+    usual = options.node_config.port
+    ports = {split_address(address)[1] for address in node.addresses if not is_loopback(address)}
+    if is_first and options.listen is None and usual and ports and usual not in ports:
+        complain(
+            f"another program has the port {usual}, so this node listens on {min(ports)}",
+            "let this machine's firewall admit that port too, or start this node before that program",
+        )
 
 
 def _how_to_reach_others(mesh: str) -> str:
