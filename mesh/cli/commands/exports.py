@@ -15,7 +15,7 @@ import click
 from click.core import ParameterSource
 
 from mesh.base.escaping import escape
-from mesh.cli.commands.state import Done, confirmation_of, level_of
+from mesh.cli.commands.state import Done, client_for_write, confirmation_of, level_of
 from mesh.cli.input.options import PathName, client_of, command, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
 from mesh.cli.output.progress import ProgressLine
@@ -123,7 +123,7 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
     if click.get_current_context().get_parameter_source("space") is ParameterSource.DEFAULT:
         del fields["space"]
     size = 0 if str(file) == "-" else file.stat().st_size  # that of a pipe is unknown
-    with click.open_file(str(file), "rb") as source, client_of(done["data"], done["mesh"]) as client:
+    with click.open_file(str(file), "rb") as source, client_for_write(done) as client:
         try:
             losses, restored = _import(client, source, size, fields)
         except Refused as refused:

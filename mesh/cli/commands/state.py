@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import signal
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, TypedDict, Unpack
 
@@ -12,6 +13,7 @@ import click
 from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
 from mesh.cli.input.options import client_of, command, complete_key, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
+from mesh.control.errors import Refused, UnknownRequest
 
 
 @command()
@@ -46,8 +48,24 @@ def confirmation_of(done: Done) -> str | dict[str, Any] | None:
     return {"level": level_of(done), "disks": done["disks"]} if done["disks"] else done["confirm"]
 
 
-def _write(do: str, key: str, done: Done, **fields: Any) -> Any:
+@contextmanager
+def client_for_write(done: Done) -> Iterator[Any]:
+    """Like ``client_of``. A node that does not know ``--disks`` only calls the request invalid, so this asks why."""
     with client_of(done["data"], done["mesh"]) as client:
+        try:
+            yield client
+        except Refused as refused:
+            if done["disks"] and refused.kind == "ValueError" and not _knows_machines(client):
+                raise UnknownRequest("the running node does not know --disks, so nothing was written") from None
+            raise
+
+
+def _knows_machines(client: Any) -> bool:
+    return all("machine" in member for member in client.ask("members"))
+
+
+def _write(do: str, key: str, done: Done, **fields: Any) -> Any:
+    with client_for_write(done) as client:
         return client.ask(
             do, wait=done["timeout"] + 30, key=key, space=done["space"], confirm=confirmation_of(done),
             timeout=done["timeout"], **fields,
