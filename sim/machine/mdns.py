@@ -28,6 +28,7 @@ class Question(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """Asks for all instances that are not ``known``."""
 
     known: tuple[str, ...]
+    is_probe: bool
 
 
 class Service(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -96,11 +97,11 @@ class SimMdns:
         if self._core is None or self._own is None:
             return
         for send in self._core.due(self.process.loop.now):
-            if send is Send.QUESTION:
-                self._counts["asked"] += 1
-                self._multicast(Question(tuple(self._core.known)))
-            else:
+            if send is Send.RECORDS:
                 self._multicast(self._own)
+            else:
+                self._counts["asked"] += 1
+                self._multicast(Question(tuple(self._core.known), send is Send.PROBE))
         self._arm()
 
     def _multicast(self, message: Question | Service) -> None:
@@ -119,7 +120,7 @@ class SimMdns:
         if isinstance(message, Question):
             if core.is_announced and own.instance not in message.known:
                 self._counts["answered"] += 1
-                core.on_question(self.process.loop.now)
+                core.on_question(self.process.loop.now, is_probe=message.is_probe)
                 self._arm()
             return
         self._counts["services_heard"] += 1

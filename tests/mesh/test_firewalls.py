@@ -39,7 +39,7 @@ def test_a_script_never_takes_itself_for_the_mesh(seed, firewalled, pauses_s, de
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_script_whose_first_question_is_lost_waits_for_the_answer_to_its_second(seed):
+def test_a_script_whose_first_two_questions_are_lost_gets_the_answer_to_its_third(seed):
     with World(seed=seed) as world:
         world.firewall("server")
         (server,) = world.spawn(names=["server"])
@@ -48,7 +48,7 @@ def test_a_script_whose_first_question_is_lost_waits_for_the_answer_to_its_secon
         with world.partition(["script"], ["server"]):
             (script,) = world.spawn(names=["script"], data=None)
             sale = world.start_in(script, sell(script.node))
-            world.run_for(0.9)
+            world.run_for(0.45)
         world.run_until(sale.done)
         assert sale.result() == 5
 
@@ -75,9 +75,10 @@ def test_a_script_with_the_wrong_secret_is_warned_once(caplog):
     assert caplog.text.count("the same mesh name and another secret") == 1
 
 
-def test_a_lone_node_is_ready_within_two_seconds():
+def test_a_lone_node_searches_for_one_second():
+    """Programs have timeouts that rely on it."""
     with World(seed=1) as world:
         (lone,) = world.spawn(1, data=None)
         began = world.now
-        world.run_in(lone, lone.node.space().ready())
-        assert world.now - began < 2
+        world.run_in(lone, lone.node.space().ready(timeout=1))
+        assert world.now - began <= 1.01

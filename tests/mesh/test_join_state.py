@@ -258,7 +258,7 @@ def test_a_script_that_has_met_only_another_script_warns_of_its_lost_writes(worl
 
 
 @pytest.mark.parametrize("name", ["request", "stream"])
-@pytest.mark.parametrize(("discovery", "search_s"), [(False, 0.0), (True, 1.5)])
+@pytest.mark.parametrize(("discovery", "search_s"), [(False, 0.0), (True, 1.0)])
 def test_a_single_node_waits_for_an_unknown_name_only_while_it_searches(world, name, discovery, search_s):
     call, _, error = CALLS[name]
     (single,) = world.spawn(1, discovery=discovery)

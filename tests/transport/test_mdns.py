@@ -25,13 +25,15 @@ from tests.transport.test_lan_multicast import TWO_NETWORKS
 RECORDS = OwnRecords("ann", announcement(1), ["10.0.0.1", "fd00::1"])
 
 
-def sent(core: MdnsCore, until_s: int, questions_at: tuple[int, ...] = ()) -> dict[Send, list[int]]:
+def sent(
+    core: MdnsCore, until_s: int, questions_at: tuple[int, ...] = (), *, is_probe: bool = False
+) -> dict[Send, list[int]]:
     """When it sends what, if other nodes ask at these times."""
     times: dict[Send, list[int]] = {send: [] for send in Send}
     questions = sorted(questions_at, reverse=True)
     while core.next_ns < until_s * SECOND or questions:
         if questions and questions[-1] < core.next_ns:
-            core.on_question(questions.pop())
+            core.on_question(questions.pop(), is_probe=is_probe)
             continue
         now = core.next_ns
         for send in core.due(now):
@@ -48,26 +50,38 @@ def response(*records: DNSRecord) -> DNSIncoming:
 
 def test_it_asks_at_once_announces_twice_and_is_then_silent_for_an_hour() -> None:
     times = sent(MdnsCore(announcement(1), Random(0), 0), 3600)
-    assert [at / SECOND for at in times[Send.QUESTION]] == [0, 1, 4, 13]
+    assert [at / SECOND for at in times[Send.PROBE]] == [0, 0.25, 0.5]
+    assert [at / SECOND for at in times[Send.QUESTION]] == [1.5, 4.5, 13.5]
     assert [at / SECOND for at in times[Send.RECORDS]] == [0.5, 1.5]
 
 
-@given(asked_ms=st.lists(st.integers(0, 6000), max_size=12), seed=st.integers(0, 99))
-def test_each_question_is_answered_within_a_round_and_no_record_twice_a_second(asked_ms: list[int], seed: int) -> None:
+@pytest.mark.parametrize(("is_probe", "gap_ms"), [(False, 1000), (True, 250)])  # section 6
+@given(asked_ms=st.lists(st.integers(500, 6000), max_size=12), seed=st.integers(0, 99))
+def test_each_question_is_answered_as_soon_as_the_records_may_be_repeated(
+    is_probe: bool, gap_ms: int, asked_ms: list[int], seed: int
+) -> None:
     asked = tuple(ms * MILLISECOND for ms in asked_ms)
-    answers = sent(MdnsCore(announcement(1), Random(seed), 0), 10, asked)[Send.RECORDS]
-    round_ns = MdnsCore(announcement(2), Random(0), 0).round_left_ns(0)
-    assert all(later - earlier >= SECOND for earlier, later in pairwise(answers))
-    assert all(any(at <= answer < at + round_ns for answer in answers) for at in asked)
+    gap_ns = gap_ms * MILLISECOND
+    answers = sent(MdnsCore(announcement(1), Random(seed), 0), 10, asked, is_probe=is_probe)[Send.RECORDS]
+    assert all(later - earlier >= gap_ns for earlier, later in pairwise(answers))
+    assert all(any(at <= answer <= at + gap_ns for answer in answers) for at in asked)
 
 
-def test_a_round_lasts_until_its_second_question_can_be_answered_however_late_that_is() -> None:
+def test_a_round_lasts_until_its_second_probe_can_be_answered_however_late_that_is() -> None:
     core = MdnsCore(announcement(1), Random(0), 0)
     core.due(0)
-    assert core.round_left_ns(5 * SECOND) > 0
-    assert Send.QUESTION in core.due(5 * SECOND)
-    assert core.round_left_ns(5 * SECOND) > 120 * MILLISECOND
+    assert Send.PROBE in core.due(5 * SECOND)
+    assert core.round_left_ns(5 * SECOND) == 250 * MILLISECOND
+    assert core.round_left_ns(6 * SECOND) > 0
+    assert Send.PROBE in core.due(6 * SECOND)
     assert core.round_left_ns(6 * SECOND) == 0
+
+
+def test_a_probe_is_one_for_zeroconf_and_is_answered_by_other_nodes() -> None:
+    own = "bob._gossamer._tcp.local."
+    probe = DNSIncoming(*question([own], proposed=own))
+    assert probe.is_probe() and RECORDS.are_asked_for(probe)
+    assert not DNSIncoming(*question([own])).is_probe()
 
 
 def test_most_nodes_of_a_large_mesh_ask_once_and_do_not_answer() -> None:

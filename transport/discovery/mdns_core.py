@@ -1,7 +1,10 @@
 """The decisions of mDNS on one interface: when to ask, and when to announce (RFC 6762). Pure code.
 
-A node's records are few, so it always sends all of them, and an answer is the same as an announcement. Its name is
-random, so it does not probe for it (section 8.1).
+A node's records are few, so it always sends all of them, and an answer is the same as an announcement.
+
+Its first questions are probes (section 8.1), as python-zeroconf sends them. An ordinary question may be repeated only
+after a second, and its answer may take as long, which is more than a new node searches. Its name is random, so it
+announces without waiting for a conflict.
 """
 
 from __future__ import annotations
@@ -12,13 +15,15 @@ from random import Random
 from ..base import MILLISECOND, SECOND, Announcement
 from .lan_multicast_core import is_voice
 
-ASK_AGAIN_NS = (SECOND, 3 * SECOND, 9 * SECOND)  # after the first questions; each at least doubles (section 5.2)
+PROBES = 3
+PROBE_NS = 250 * MILLISECOND  # between probes (section 8.1), and between the answers to them (section 6)
+ASK_AGAIN_NS = (SECOND, 3 * SECOND, 9 * SECOND)  # after the last probe; each at least doubles (section 5.2)
 ASK_SLOWEST_NS = 3600 * SECOND
 ANSWER_NS = (20 * MILLISECOND, 120 * MILLISECOND)  # a random delay, since many nodes answer (section 6)
-REPEAT_NS = SECOND  # a record is sent at most this often (section 6)
-ANSWERS_NS = 500 * MILLISECOND  # a responder may collect its answers for this long (section 6.4)
-# A round has two questions. That covers a lost datagram, and a responder that had just answered another node.
-ROUND_NS = ASK_AGAIN_NS[0] + ANSWERS_NS
+REPEAT_NS = SECOND  # otherwise a record is sent at most this often (section 6)
+# A round ends with the last probe. That covers a lost datagram, and a responder that had just answered another node.
+# The search lasts longer, and so gets the answers to that probe too, unless mDNS has started late.
+ROUND_NS = (PROBES - 1) * PROBE_NS
 ANNOUNCE_NS = 500 * MILLISECOND  # by then a new node knows whether its mesh is so large that it can be silent
 SILENT_NS = 5 * SECOND  # so often a silent node checks whether the mesh has shrunk
 ANNOUNCEMENTS = 2  # without a question (section 8.3)
@@ -28,6 +33,7 @@ KNOWN_MAX = 24  # names in a question, which then fits in one datagram
 class Send(enum.Enum):
     """What to multicast."""
 
+    PROBE = "probe"  # a question that also proposes this node's name
     QUESTION = "question"  # with the names in ``known``
     RECORDS = "records"
 
@@ -42,7 +48,7 @@ class MdnsCore:
         self._rng = rng
         self._asked = 0
         self._ask_at = now
-        self._round_ends_at: int | None = None  # known once the second question is sent
+        self._probes_left = PROBES
         self._announcements_left = ANNOUNCEMENTS
         self._announce_at = now + ANNOUNCE_NS if announces else None
         self._announced_at = now - REPEAT_NS
@@ -54,23 +60,28 @@ class MdnsCore:
 
     def round_left_ns(self, now: int) -> int:
         """For how long an answer to the first questions may still come."""
-        if self._round_ends_at is not None:
-            return max(0, self._round_ends_at - now)
-        return ROUND_NS if self._asked == 0 else max(0, self._ask_at - now) + ANSWERS_NS
+        if not self._probes_left:
+            return 0
+        until_next_ns = max(1, self._ask_at - now)  # the round is not over while a probe is overdue
+        return until_next_ns + (self._probes_left - 1) * PROBE_NS
 
     def due(self, now: int) -> list[Send]:
         """What to send now."""
         sends = []
-        if now >= self._ask_at and self._ask(now):
-            sends.append(Send.QUESTION)
+        if now >= self._ask_at:
+            sends += self._probe(now) if self._probes_left else self._ask(now)
         if self._announce_at is not None and now >= self._announce_at and self._announce(now):
             sends.append(Send.RECORDS)
         return sends
 
-    def on_question(self, now: int) -> None:
+    def on_question(self, now: int, *, is_probe: bool = False) -> None:
         """A node has asked for records of this one that it lacks."""
-        if self.is_announced and self._announce_at is None:
-            self._announce_at = max(now + self._rng.randint(*ANSWER_NS), self._announced_at + REPEAT_NS)
+        if not self.is_announced:
+            return
+        allowed_at = self._announced_at + (PROBE_NS if is_probe else REPEAT_NS)
+        answer_at = max(now + self._rng.randint(*ANSWER_NS), allowed_at)
+        if self._announce_at is None or answer_at < self._announce_at:
+            self._announce_at = answer_at
 
     def on_service(self, instance: str) -> None:
         """All records of ``instance`` have arrived."""
@@ -79,7 +90,7 @@ class MdnsCore:
 
     def restart(self, now: int) -> None:
         """Ask and announce as after a start: the machine has slept, or may be on another network (section 8)."""
-        if self._round_ends_at is None:
+        if self._probes_left:
             return
         self.known.clear()
         self._asked = 0
@@ -88,17 +99,22 @@ class MdnsCore:
             self._announcements_left = ANNOUNCEMENTS
             self.on_question(now)
 
-    def _ask(self, now: int) -> bool:
+    def _probe(self, now: int) -> list[Send]:
+        is_first = self._probes_left == PROBES
+        self._probes_left -= 1
+        self._asked = 1  # together they are the first question
+        self._ask_at = now + (PROBE_NS if self._probes_left else ASK_AGAIN_NS[0])
+        return [Send.PROBE] if is_first or self._is_voice() else []
+
+    def _ask(self, now: int) -> list[Send]:
         self._asked += 1
-        if self._asked == 2 and self._round_ends_at is None:
-            self._round_ends_at = now + ANSWERS_NS
         if self._asked <= len(ASK_AGAIN_NS):
             self._ask_at = now + ASK_AGAIN_NS[self._asked - 1]
         else:
             self._ask_at = now + ASK_SLOWEST_NS
         if self._asked > len(ASK_AGAIN_NS) + 1:
             self.known.clear()  # more than half of their lifetime is over
-        return self._asked == 1 or self._is_voice()
+        return [Send.QUESTION] if self._asked == 1 or self._is_voice() else []
 
     def _announce(self, now: int) -> bool:
         if not self._is_voice():

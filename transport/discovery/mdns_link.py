@@ -82,11 +82,13 @@ class MdnsLink:
 
     def _act(self) -> None:
         for send in self._core.due(self._env.mono()):
-            if send is Send.QUESTION:
-                # The question comes back to this node, which must not answer it.
-                self._multicast(mdns_records.question([self.instance, *self._core.known]))
-            else:
+            if send is Send.RECORDS:
                 self._multicast(self._own.announcement())
+            else:
+                # The question comes back to this node, which must not answer it.
+                known = [self.instance, *self._core.known]
+                proposed = self.instance if send is Send.PROBE else None
+                self._multicast(mdns_records.question(known, proposed=proposed))
         self._arm()
 
     def _arm(self) -> None:
@@ -113,7 +115,7 @@ class MdnsLink:
             if not (self.is_announced and self._own.are_asked_for(message)):
                 return []
             if is_from_mdns:
-                self._core.on_question(self._env.mono())
+                self._core.on_question(self._env.mono(), is_probe=message.is_probe())
                 self._arm()
             else:
                 self._send(socket, self._own.legacy_answer(message), source)

@@ -43,12 +43,14 @@ def decode(datagram: bytes) -> DNSIncoming | None:
     return message if message.valid else None
 
 
-def question(known: Iterable[str]) -> list[bytes]:
-    """Ask for all nodes except the instances in ``known``."""
+def question(known: Iterable[str], *, proposed: str | None = None) -> list[bytes]:
+    """Ask for all nodes except the instances in ``known``. With a ``proposed`` instance, it is a probe."""
     message = DNSOutgoing(_QUERY)
     message.add_question(DNSQuestion(SERVICE, _PTR, _IN))
     for instance in known:
         message.add_answer_at_time(DNSPointer(SERVICE, _PTR, _IN, OTHER_TTL_S, instance), 0)
+    if proposed is not None:
+        message.add_authorative_answer(DNSPointer(SERVICE, _PTR, _IN, OTHER_TTL_S, proposed))
     return message.packets()
 
 
