@@ -158,9 +158,10 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
     def __init__(
         self, space: str, level: str, needed: int, having: Sequence[NodeId], missing: Sequence[NodeId],
         name_of: NameOf | None = None, *, is_revoked: bool = False, is_alone: bool = True, is_syncing: bool = False,
-        has_disk: bool = True, machines: tuple[int, int] | None = None,
+        has_disk: bool = True, machines: tuple[int, int] | None = None, is_limited: bool = False,
     ) -> None:  # fmt: skip
         # ``machines``: how many have the writes on disk and how many have to, if only that is missing.
+        # ``is_limited``: only some members hold the space.
         no_others = "there is no other member yet" if is_alone else "no other holder is online with a disk that works"
         others = f"no answer from {names_of(missing, name_of)}" if missing else no_others
         if is_syncing:
@@ -178,7 +179,12 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
         count = f"{len(having)} of {needed} required members have it {place} ({names_of(having, name_of)})"
         if machines is not None:
             count = f"{machines[0]} of {machines[1]} required machines have it on disk"
-            if not missing:
+            if not missing and is_limited:
+                others = (
+                    "no further machine has a holder of this space with a disk. A partial space needs at least as "
+                    "many replicas as disks (`gossamer members --json` shows the machines)"
+                )
+            elif not missing:
                 others = "no further machine has a member with a disk (`gossamer members --json` shows the machines)"
         super().__init__(f"space {space!r} was not confirmed at level {level!r}: {count}; {others}. {remedy}")
         self.space, self.level, self.needed = space, level, needed

@@ -2,7 +2,7 @@
 
 Nodes that know the same members get the same keepers, by rendezvous hashing. When a member joins or leaves, only the
 data that it keeps changes its place. Callers pass only the members that have the right to their data.
-Tasks and blobs go to different machines first.
+Tasks, blobs and partial spaces go to different machines first.
 
 Source: Thaler and Ravishankar 1998, "Using name-based mappings to increase hit rates".
 """
@@ -72,14 +72,16 @@ def spread(order: Iterable[N], machines: Mapping[NodeId, str]) -> list[N]:
     return sorted(nodes, key=turns.__getitem__)
 
 
-def choose(id: str, count: int, has_disk: Mapping[NodeId, bool], keepers: Collection[NodeId]) -> list[NodeId]:
+def choose(
+    id: str, count: int, has_disk: Mapping[NodeId, bool], keepers: Collection[NodeId], machines: Mapping[NodeId, str]
+) -> list[NodeId]:
     """Return ``count`` of the nodes in ``has_disk`` for data that is costly to move.
 
-    Those with a disk come first, and of each kind the present ``keepers``: so a member that joins displaces none.
-    All members must choose alike, whatever their version.
+    Those with a disk come first, and of each kind the present ``keepers``: so a member that joins displaces one
+    only if it adds a disk or a machine. All members must choose alike, whatever their version.
     """
     order = sorted(rank(id, has_disk), key=lambda node: (not has_disk[node], node not in keepers))
-    return order[:count]
+    return sorted(spread(order, machines), key=lambda node: not has_disk[node])[:count]
 
 
 def tier(member: Candidate) -> tuple[bool, bool]:

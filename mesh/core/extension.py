@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
@@ -40,7 +39,7 @@ from mesh.protocol.joining import JOIN_S as JOIN_S
 from mesh.protocol.joining import UNKNOWN_MEMBERS as UNKNOWN_MEMBERS
 from mesh.protocol.joining import UNREACHED as UNREACHED
 from mesh.protocol.members import MemberState
-from mesh.protocol.record import MACHINES_VERSION, Keeping, Status
+from mesh.protocol.record import Keeping, Status
 from mesh.state.base import records
 from mesh.state.disk.volume import disk_space
 from mesh.state.members.majority import shortfall
@@ -533,15 +532,8 @@ class Context:
         return self._peers
 
     def shared_machines(self) -> dict[NodeId, str]:
-        """The machine of each member that shares it with another one, for ``placement.spread``.
-
-        It is empty while a member is present that places data without them, since all have to choose alike.
-        """
-        peers = self.peers.values()
-        if any(peer.is_present and peer.version < MACHINES_VERSION for peer in peers):
-            return {}
-        counts = Counter(peer.machine for peer in peers)
-        return {peer.id: peer.machine for peer in peers if counts[peer.machine] > 1}
+        """See ``MemberTable.shared_machines``."""
+        return self._runtime.stack.swim.table.shared_machines()
 
     def member(self, id: NodeId) -> Member | None:
         """One of ``node.members()``."""

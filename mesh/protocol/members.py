@@ -8,6 +8,7 @@ permanent, so a split must heal. Alive and left are the member's own signed word
 from __future__ import annotations
 
 import enum
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from operator import attrgetter
@@ -15,7 +16,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
-from mesh.protocol.record import MemberRecord
+from mesh.protocol.record import MACHINES_VERSION, MemberRecord
 from mesh.transport.identity import NodeId, fingerprint
 
 MEMBERS_FEW = 32  # above so many, news and frames come in bursts, and are gathered
@@ -169,6 +170,17 @@ class MemberTable:
     def standings(self) -> list[tuple[NodeId, MemberState, bool, int]]:
         """Of each member: its key, its state, whether it has a disk, and since when it is in that state."""
         return [(each.record.node, _WORDS[each.state], each.record.durable, each.since) for each in self.by_name()]
+
+    def shared_machines(self) -> dict[NodeId, str]:
+        """The machine of each member that shares it with another one, for ``placement.spread``.
+
+        It is empty while a member is present that places data without them, since all have to choose alike.
+        """
+        if any(member.state.is_present and member.record.version < MACHINES_VERSION for member in self):
+            return {}
+        machines = {node: member.record.machine for node, member in self._members.items()}
+        counts = Counter(machines.values())
+        return {node: machine for node, machine in machines.items() if counts[machine] > 1}
 
     def digest(self) -> bytes:
         """16 bytes that stand for the records and states of all members but the former ones."""

@@ -9,6 +9,7 @@ from gossamer import Agent, Node, NotConfirmed, SpaceNotReady, TaskContext
 from gossamer.sim import World
 from mesh.base.machines import machine_from
 from mesh.base.placement import rank
+from mesh.control.node_requests import Status
 from mesh.core.diagnosis import diagnose
 from mesh.extensions.blobs.extension import BlobsExtension
 from mesh.protocol import record
@@ -119,6 +120,45 @@ def test_the_loss_of_a_machine_with_a_crew_loses_no_blob_and_no_task(world, begi
     assert set(paid.values()) == {1}
 
 
+@pytest.mark.parametrize("begins_alone", [False, True])
+def test_the_loss_of_a_machine_with_a_crew_loses_no_partial_space(world, begins_alone):
+    async def write(node, name):
+        space = node.space(name, replicas=2)
+        await space.ready()
+        space.register("price").set(5)
+        await space.confirm(disks=1 if begins_alone else 2)
+
+    async def read(node, name):
+        space = node.space(name, replicas=2)
+        await space.ready()
+        return space.register("price").value
+
+    names = [f"shop{number}" for number in range(8)]
+    crew = world.spawn(4, machine="a")
+    others = [] if begins_alone else world.spawn(1, machine="b")
+    world.run_for(5)
+    for name in names:
+        world.run_in(crew[0], write(crew[0].node, name))
+    (survivor,) = others or world.spawn(1, machine="b")
+    world.run_for(5)
+    for member in crew:
+        member.crash()
+    world.run_for(30)
+    assert [world.run_in(survivor, read(survivor.node, name)) for name in names] == [5] * len(names)
+
+
+def test_confirm_says_that_a_partial_space_has_too_few_replicas_for_its_disks(world):
+    async def write(node):
+        space = node.space("shop", replicas=2)
+        await space.ready()
+        space.register("price").set(5)
+        await space.confirm(disks=4, timeout=5)
+
+    writer, *_ = world.spawn(4)
+    with pytest.raises(NotConfirmed, match="as many replicas as disks"):
+        world.run_in(writer, write(writer.node))
+
+
 def test_confirm_counts_each_machine_with_a_disk_once(world):
     crew, (other,) = crews(world, [3, 1])
     world.spawn(names=["display"], data=None)
@@ -185,6 +225,18 @@ def test_machines_are_ignored_while_a_member_of_protocol_3_is_present(world, mon
             member.node.id for member in crew + others if str(blob) in BlobsExtension.of(member.node).shard.store.sizes
         ]
         assert set(holders) == set(rank(str(blob), ids)[:2])
+
+    async def open_spaces():
+        for number in range(10):
+            await node.space(f"shop{number}", replicas=2).ready()
+
+    world.run_in(crew[0], open_spaces())
+    world.run_for(5)
+    spaces = world.run_in(crew[0], Status().answer(node))["spaces"]
+    assert len(spaces) == 10
+    for space in spaces:
+        keepers = {holder["id"] for holder in space["holders"] if holder["role"] == "keeper"}
+        assert keepers == set(map(str, rank(space["name"], ids)[:2]))
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh import NodeId
-from mesh.base.placement import eligible, rank, spread
+from mesh.base.placement import choose, eligible, rank, spread
 
 NODES = [NodeId(bytes([each]) * 32) for each in range(12)]
 members = st.lists(st.tuples(st.sampled_from(NODES), st.booleans()), unique_by=lambda each: each[0], min_size=1)
@@ -54,6 +54,23 @@ def test_copies_are_on_as_many_machines_as_possible(id: str, machines: dict[Node
     order = spread(rank(id, machines), machines)
     assert sorted(order) == sorted(machines) and order[0] == rank(id, machines)[0]
     assert len({machines[node] for node in order[:copies]}) == min(copies, len(set(machines.values())))
+
+
+@given(
+    ids,
+    st.dictionaries(st.sampled_from(NODES), st.tuples(st.booleans(), st.sampled_from("abcd")), min_size=1),
+    st.sets(st.sampled_from(NODES)),
+    st.integers(1, 5),
+)
+def test_costly_data_goes_to_disks_on_as_many_machines_as_possible_and_stays(id: str, known, keepers, copies) -> None:
+    has_disk = {node: disk for node, (disk, _) in known.items()}
+    machines = {node: machine for node, (_, machine) in known.items()}
+    disks = {node for node in known if has_disk[node]}
+    chosen = set(choose(id, copies, has_disk, keepers, machines))
+    assert len(chosen) == min(copies, len(known))
+    assert len(chosen & disks) == min(copies, len(disks))
+    assert len({machines[node] for node in chosen & disks}) == min(copies, len({machines[node] for node in disks}))
+    assert set(choose(id, copies, has_disk, chosen, machines)) == chosen
 
 
 def test_all_have_the_same_share() -> None:

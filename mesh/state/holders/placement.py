@@ -15,10 +15,11 @@ from mesh.transport.identity import NodeId
 def choose_keepers(
     stream: str, replicas: int, keepers: Collection[NodeId], table: MemberTable, may_keep: Callable[[NodeId], bool]
 ) -> list[NodeId]:
-    """At most ``replicas`` online members: first those with a disk, of these first the present ``keepers``.
+    """At most ``replicas`` online members: first those with a disk, on different machines, and the present ``keepers``.
 
     Members with ``keeper=False`` are chosen only while no other one with a disk is present.
-    Nodes with the same arguments get the same result. It takes O(members) only while a keeper with a disk is missing.
+    Nodes with the same arguments get the same result. It takes O(members) unless exactly ``replicas`` keepers have a
+    disk, each on a machine of its own.
     """
 
     def is_able(member: Member) -> bool:
@@ -30,12 +31,15 @@ def choose_keepers(
         return member.record.durable and member.record.keeping == "yes"
 
     able = [each for node in keepers if (each := table.get(node)) is not None and is_reliable(each) and is_able(each)]
-    if len(able) < replicas:
+    machines: dict[NodeId, str] = {}
+    is_settled = len(able) == len({member.record.machine for member in able}) == replicas
+    if not is_settled:
+        machines = table.shared_machines()
         able = [*filter(is_able, table)]
         if any(is_reliable(member) and member.state.is_present and may_keep(member.record.node) for member in table):
             able = [member for member in able if member.record.keeping == "yes"]
     has_disk = {member.record.node: member.record.durable for member in able}
-    return choose(stream, replicas, has_disk, keepers)
+    return choose(stream, replicas, has_disk, keepers, machines)
 
 
 def keeper_of(holder: NodeId, keepers: list[NodeId]) -> NodeId:

@@ -194,6 +194,7 @@ class Confirmations:
             is_revoked=is_revoked,
             is_alone=is_alone,
             machines=machines,
+            is_limited=self._is_limited(stream),
             has_disk=self._services.has_disk,
         )
 
