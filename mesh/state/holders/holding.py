@@ -26,6 +26,7 @@ from mesh.state.replica.replica import Replica
 from mesh.transport.base import MILLISECOND, SECOND, Timer
 from mesh.transport.identity import NodeId, Origin
 from mesh.transport.upkeep import UpkeepCall, next_of
+from mesh.trust.statements import is_own_space
 
 GATHER_NS = 20 * MILLISECOND  # changes of members and failed pushes come in bursts
 BUSY_NS = 250 * MILLISECOND  # between steps while something is awaited
@@ -264,7 +265,9 @@ class Holding:
 
     def stop(self) -> None:
         """The node stops. It hands over what it has now, so the program's later writes are refused."""
-        self.is_stopping, self.replica.writer.is_stopping = True, may_be_partial(self.stream)
+        self.is_stopping = True
+        # The mesh's own spaces stay writable, also in a private namespace: a quota is handed over by writing to one.
+        self.replica.writer.is_stopping = may_be_partial(self.stream) and not is_own_space(self.replica.title)
         self.replica.writer.seal()
 
     def awaited(self) -> list[NodeId]:
