@@ -257,8 +257,9 @@ class Node(CoreNode, Work):
         ``progress(stage, done, total)`` receives numbers of bytes. See also ``verify_backup`` and ``restore_backup``.
 
         Raises ``BackupError``, also if a member is offline or refuses, unless ``skip`` has its name or id. The other
-        members are then in FILE.partial. One that has left after handing over all its data is not needed. With
-        invitations, ``all`` raises ``AccessDenied`` unless this node has the role admin.
+        members are then in FILE.partial. One that has left after handing over all its data is not needed. If
+        ``file`` has that member, it is kept as FILE.previous. With invitations, ``all`` raises ``AccessDenied``
+        unless this node has the role admin.
         """
         require("backup", "node.backup()")
         from mesh.extensions.backup.collect import write_backup

@@ -2,6 +2,9 @@
 
 Only the member that leaves knows whether its disk keeps something of its own, so it sends a note to the others. A note
 can be lost. The member then counts as missing, which is the safe side.
+
+A note describes the moment of the stop. The member may run again without reaching another, so a backup never claims to
+have all of its data, and keeps the last file that has the member.
 """
 
 from __future__ import annotations

@@ -37,6 +37,7 @@ TRAILER = b"\ngossamer backup sha256 "
 TRAILER_BYTES = len(TRAILER) + 64 + 1
 BLOCK_BYTES = 1 << 20
 PARTIAL = ".partial"
+PREVIOUS = ".previous"
 SCRATCH_PREFIX = ".gossamer-backup-"
 
 log = escaping_logger("gossamer.backup")
@@ -68,7 +69,7 @@ class Backup(msgspec.Struct, frozen=True):
     """The manifest of a backup. ``version`` is that of the gossamer that wrote it, and ``format`` that of the file.
 
     A backup of all members lacks those that the caller has ``skipped``, those that are ``diskless``, and those that
-    have ``left`` after handing over all their data. ``missing`` is empty unless the backup is partial. It then has
+    have ``left`` in order and were not seen since. ``missing`` is empty unless the backup is partial. It then has
     a sentence for each member that could not be copied.
     """
 
@@ -147,7 +148,8 @@ class BackupWriter:
     """Call ``begin``, ``write`` the files in the order of the manifest, ``finish``, and always ``close``.
 
     ``path`` changes only in ``finish``. Until then the data is in ``scratch``, a private folder beside it. If members
-    are missing, ``path`` stays as it is: ``finish`` writes PATH.partial, and raises ``BackupError``.
+    are missing, ``path`` stays as it is: ``finish`` writes PATH.partial, and raises ``BackupError``. If ``path`` has a
+    member that has left since, it becomes PATH.previous.
     """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
@@ -195,11 +197,29 @@ class BackupWriter:
         self._file.close()
         missing = self._backup.missing
         target = self._path.with_name(self._path.name + PARTIAL) if missing else self._path
+        if not missing:
+            self._keep_previous()
         replace(self._draft, target)
         sync_folder(target.parent)
         if missing:
             saved = ", ".join(member.name for member in self._backup.members)
             raise incomplete(missing, f"{target} has the other members: {saved}. ")
+
+    def _keep_previous(self) -> None:
+        """A member that has left may have run since without reaching the others. No node can know that, so the last
+        file that has the member is not destroyed."""
+        left = self._backup.left
+        included = {member.id for member in self._backup.members}
+        earlier = _members_in(self._path) if left else ()
+        if omitted := [member.name for member in earlier if member.name in left and member.id not in included]:
+            previous = self._path.with_name(self._path.name + PREVIOUS)
+            replace(self._path, previous)
+            log.warning(
+                "this backup lacks members that the previous one has, since they have left: %s. That file is now %s. "
+                "If one of them has run since it left, start it, and back up again",
+                ", ".join(omitted),
+                previous,
+            )
 
     def close(self) -> None:
         with suppress(OSError):  # a full disk fails again, and the draft is discarded anyway
@@ -265,6 +285,15 @@ def is_valid(member: BackupMember) -> bool:
     """Whether it has the files of a data directory, and no other. So no name can lead out of a directory."""
     names = {name for name in member.files if not NOTE.fullmatch(name)}
     return set(REQUIRED_FILES) <= names <= set(FILES) and min(member.files.values()) > 0
+
+
+def _members_in(path: Path) -> tuple[BackupMember, ...]:
+    """Those that the manifest lists, without a check of their data. Empty if ``path`` is no backup."""
+    try:
+        with zipfile.ZipFile(path) as archive, archive.open(MANIFEST) as entry:
+            return msgspec.json.decode(entry.read(MANIFEST_BYTES_MAX), type=Backup).members
+    except (FileNotFoundError, zipfile.BadZipFile, KeyError, msgspec.MsgspecError):
+        return ()
 
 
 def _entries(backup: Backup) -> dict[str, int]:

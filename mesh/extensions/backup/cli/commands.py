@@ -39,7 +39,8 @@ def backup(
     a crew, --data means all its nodes. A temporary copy of the data is beside FILE or, with --all, on each member.
 
     If a member with a disk is offline or refuses, --all writes the others to FILE.partial, and fails. A member that
-    has left after handing over all its data is not needed. With invitations, use a node with the role admin.
+    has left after handing over all its data is not needed. If FILE has that member, it is kept as FILE.previous. With
+    invitations, use a node with the role admin.
 
     --verify also fails if records were already damaged on a node's disk. The others can still be restored.
 
@@ -186,7 +187,7 @@ def _show(manifest: Backup, outcome: str, out: Output) -> None:
     omitted = {
         "skipped": manifest.skipped,
         "no disk": manifest.diskless,
-        "left, and handed over its data": manifest.left,
+        "left in order, and not seen since": manifest.left,
         "missing, so this backup is partial": manifest.missing,
     }
     for why, names in omitted.items():

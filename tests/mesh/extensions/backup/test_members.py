@@ -161,6 +161,28 @@ async def test_a_member_that_has_left_is_needed_only_for_what_it_keeps(tmp_path:
                 await a.backup(tmp_path / "file", all=True)
 
 
+async def test_the_last_file_with_a_member_that_has_left_is_kept(tmp_path: Path, caplog) -> None:
+    """The member then runs alone, of which no other can know."""
+    file, previous = tmp_path / "file", tmp_path / "file.previous"
+    async with node_in(tmp_path / "a") as a:
+        async with node_in(tmp_path / "b", bootstrap=a.addresses) as b:
+            await asyncio.gather(a.wait_for_members(2), b.wait_for_members(2))
+            await a.backup(file, all=True)
+            await a.backup(file, all=True)
+            assert not previous.exists()
+            events = a.events()
+        await anext(event async for event in events if event.name == "member.down")
+    async with node_in(tmp_path / "b") as b:
+        b.register("only on b").set(1)
+    with_b = file.read_bytes()
+    async with node_in(tmp_path / "a") as a:
+        for _ in range(2):
+            assert (await a.backup(file, all=True)).left == ("b",)
+            assert previous.read_bytes() == with_b
+    (warning,) = [message for message in caplog.messages if str(previous) in message]
+    assert "they have left: b." in warning
+
+
 async def test_a_command_that_knows_no_partial_backups_gets_none(tmp_path: Path) -> None:
     config = NodeConfig(serve_backups=False)
     async with node_in(tmp_path / "a") as a, node_in(tmp_path / "b", bootstrap=a.addresses, config=config):
