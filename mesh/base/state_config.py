@@ -82,7 +82,8 @@ class StateConfig:
     # Bytes of blobs that this node stores for the mesh. The default is an estimate: a tenth of a small disk.
     blob_bytes_max: int = 4 << 30
     # Bytes of the blobs that this node has stored or read lately, and can read offline. They are in memory and on its
-    # disk. The least recently used are dropped first. 0 keeps none. The default is an estimate.
+    # disk. The least recently used are dropped first, and all if the disk is full. 0 keeps none. The default is an
+    # estimate.
     blob_cache_bytes_max: int = 32 << 20
     # Bytes of finished tasks on this node's disk; without `data=` at most 64 MiB. Beyond that, the oldest are removed
     # before their `keep` is over, and `TasksEvicted` reports it. The default holds about 750,000 small tasks.

@@ -41,6 +41,7 @@ from mesh.protocol.joining import UNREACHED as UNREACHED
 from mesh.protocol.members import MemberState
 from mesh.protocol.record import Keeping, Status
 from mesh.state.base import records
+from mesh.state.disk.volume import CACHE_STORE as CACHE_STORE
 from mesh.state.disk.volume import disk_space
 from mesh.state.members.majority import shortfall
 from mesh.state.space import Space
@@ -609,10 +610,10 @@ class Context:
         known = dict.fromkeys([*self.absences(), *self.former_disks()])
         return [member for member in known if self.votes(member) and self.may_keep(member)]
 
-    def is_disk_low(self) -> bool:
-        """Whether this node's volume is almost full."""
+    def is_disk_low(self, more_bytes: int = 0) -> bool:
+        """Whether this node's volume is almost full, or would be with ``more_bytes``."""
         space = disk_space(self._runtime.storage)
-        return space is not None and space.is_low
+        return space is not None and space._replace(free=space.free - more_bytes).is_low
 
     def former_disks(self) -> dict[NodeId, str]:
         """The names of the members with a disk that no longer count and are not retired, over all runs of this node."""

@@ -3,29 +3,31 @@
 A name is the hash of the content, so the data of an entry is never stale. But the blob may have been deleted. So a
 reader asks the keepers first, and relies on the cache alone only if none of them answers.
 
-    b/ID        the size of a blob, when it expires, and its place in the order of writing
-    p/ID/INDEX  a part
+    NAMESPACE/b/ID        the size of a blob, when it expires, its place in the order of writing, and if it has parts
+    NAMESPACE/p/ID/INDEX  a part
 
-The first is written first and removed last, so a crash leaves no part that nothing refers to.
+The first is written with each part and removed last, so a crash leaves no part that nothing refers to. A blob of which
+this node is a keeper has no parts here until that copy moves away. On a full volume, the storage removes all records.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from mesh.base.errors import Closed, StorageFault
-from mesh.core.extension import Context
-from mesh.extensions.blobs.chunks import CHUNK_BYTES, Fingerprint
-from mesh.extensions.blobs.log import SLACK_MS
+from mesh.core.extension import CACHE_STORE, Context
+from mesh.extensions.blobs.chunks import CHUNK_BYTES, Fingerprint, unpack
+from mesh.extensions.blobs.log import SLACK_MS, is_complete
+from mesh.extensions.blobs.record_store import RecordStore
 
-STORE = "mesh.blob-cache"
 ENTRY_BYTES = 512  # what a blob counts beside its data
 WRITES_MAX = 6  # parts in one commit, which has at most 1 MiB
 REMOVALS_MAX = 4096  # keys in one commit
+FIRST_PART_SEQ = 2  # the record of a blob begins with an empty entry
 
 
 @dataclass(eq=False, slots=True)
@@ -37,6 +39,7 @@ class Entry:
     until_ms: int
     parts: list[bytes] | None = None
     number: int = 0  # its place in the order of writing; 0 if it is not on disk
+    has_stored_parts: bool = False  # in the cache; else they are only in the copy that this node keeps
     was_downloaded: bool = False  # since the start
 
     @property
@@ -44,21 +47,23 @@ class Entry:
         return self.size + ENTRY_BYTES
 
     @property
-    def keys(self) -> list[str]:
-        """Those of its parts."""
-        return [f"p/{self.id}/{index}" for index in range(-(-self.size // CHUNK_BYTES))]
+    def part_count(self) -> int:
+        return -(-self.size // CHUNK_BYTES)
 
 
 class BlobCache:
     """Holds at most ``blob_cache_bytes_max``. The blob that was not used for longest is dropped first.
 
     After a restart, the order is that in which they were written. While the disk is almost full or fails, new blobs
-    stay only in memory. No call raises because of the disk.
+    stay only in memory. No call raises because of the disk. ``copies`` returns the blobs that this node keeps.
     """
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, copies: Callable[[], RecordStore]) -> None:
         self._context = context
-        self._store = context.store(STORE)
+        self._copies = copies
+        self._store = context.root.store(CACHE_STORE)
+        self._heads = f"{context.namespace or ''}/b/"
+        self._parts = f"{context.namespace or ''}/p/"
         self._bytes_max = context.config.state.blob_cache_bytes_max
         self._entries: OrderedDict[str, Entry] = OrderedDict()
         self._size = 0
@@ -133,6 +138,15 @@ class BlobCache:
         if self._dropped:
             await self._save()
 
+    async def take_over(self, id: str) -> None:
+        """This node is about to remove the copy that it keeps, so store the parts of a blob that relies on that."""
+        await self._load()
+        entry = self._entries.get(id)
+        if entry is not None and not entry.has_stored_parts:
+            entry.parts = entry.parts or await self._read(entry)
+            if entry.parts is not None:
+                await self._save(entry, may_rely_on_copy=False)
+
     def _release(self, entry: Entry) -> bool:
         """Whether it still had its space."""
         if entry not in self._coming:
@@ -160,12 +174,12 @@ class BlobCache:
             if self._is_loaded:
                 return
             found = []
-            scan = self._store.scan("b/")
+            scan = self._store.scan(self._heads)
             with suppress(StorageFault):
-                async for key, (size, until_ms, number) in scan:
-                    found.append(Entry(key.removeprefix("b/"), size, until_ms, None, number))
+                async for key, (size, until_ms, number, has_stored_parts) in scan:
+                    found.append(Entry(key.removeprefix(self._heads), size, until_ms, None, number, has_stored_parts))
             for key in scan.damaged:  # its size is unknown, so this removes as many parts as it can have
-                self._dropped.append(Entry(key.removeprefix("b/"), self._bytes_max, 0))
+                self._dropped.append(Entry(key.removeprefix(self._heads), self._bytes_max, 0))
             for entry in sorted(found, key=lambda entry: entry.number):
                 self._entries[entry.id] = entry
                 self._size += entry.weight
@@ -178,36 +192,60 @@ class BlobCache:
     async def _read(self, entry: Entry) -> list[bytes] | None:
         """Return the parts, or None if one is damaged or was never written."""
         parts, name = [], Fingerprint()
-        with suppress(StorageFault):
-            for key in entry.keys:
-                parts.append(await self._store.get(key, b""))
-                name.add(parts[-1])
+        with suppress(StorageFault, ValueError):
+            for index, key in enumerate(self._keys(entry)):
+                if entry.has_stored_parts:
+                    part = await self._store.get(key, b"")
+                else:
+                    part = await self._read_kept(entry.id, index)
+                parts.append(part)
+                name.add(part)
                 await asyncio.sleep(0)
         return parts if str(name) == entry.id else None
 
-    async def _save(self, entry: Entry | None = None) -> None:
+    async def _read_kept(self, id: str, index: int) -> bytes:
+        """Return a part of the copy that this node keeps, or nothing. Raises ``ValueError`` if it is damaged."""
+        if not await self._is_kept(id):
+            return b""
+        line = await self._copies().find_line(id, FIRST_PART_SEQ + index)
+        return b"" if line is None else unpack(line.body)
+
+    async def _is_kept(self, id: str) -> bool:
+        copies = self._copies()
+        return is_complete(await copies.header(id)) and id not in copies.damaged
+
+    def _keys(self, entry: Entry) -> list[str]:
+        """Those of its parts."""
+        return [f"{self._parts}{entry.id}/{index}" for index in range(entry.part_count)]
+
+    async def _save(self, entry: Entry | None = None, *, may_rely_on_copy: bool = True) -> None:
         """Remove the dropped blobs from the disk, and then write ``entry``. A failed removal is tried again here."""
         async with self._turn:
             with suppress(StorageFault, Closed):
                 while self._dropped:
-                    keys = [*self._dropped[0].keys, f"b/{self._dropped[0].id}"]
+                    keys = [*self._keys(self._dropped[0]), self._heads + self._dropped[0].id]
                     for at in range(0, len(keys), REMOVALS_MAX):
                         await self._store.update({}, keys[at : at + REMOVALS_MAX])
                     del self._dropped[0]
                 if entry is not None and self._entries.get(entry.id) is entry:
-                    await self._write(entry)
+                    await self._write(entry, may_rely_on_copy)
 
-    async def _write(self, entry: Entry) -> None:
+    async def _write(self, entry: Entry, may_rely_on_copy: bool) -> None:
         context = self._context
+        if not context.peers[context.id].has_disk or not context.can_write:
+            return
         parts: list[tuple[str, bytes]] = []
-        if not entry.number:
-            # A cache must not take the space that the node's own data needs.
-            if not context.peers[context.id].has_disk or not context.can_write or context.is_disk_low():
+        if not entry.has_stored_parts and not (may_rely_on_copy and await self._is_kept(entry.id)):
+            # A cache must not cause the warning about a full disk.
+            if context.is_disk_low(entry.weight):
                 return
+            entry.has_stored_parts = True
+            parts = list(zip(self._keys(entry), entry.parts or (), strict=False))
+        if self._entries.get(entry.id) is not entry:  # it was dropped meanwhile
+            return
+        if not entry.number:
             self._number += 1
             entry.number = self._number
-            parts = list(zip(entry.keys, entry.parts or (), strict=False))
-        head = {f"b/{entry.id}": [entry.size, entry.until_ms, entry.number]}
-        await self._store.update({**head, **dict(parts[:WRITES_MAX])})
-        for at in range(WRITES_MAX, len(parts), WRITES_MAX):
-            await self._store.update(dict(parts[at : at + WRITES_MAX]))
+        head = {self._heads + entry.id: [entry.size, entry.until_ms, entry.number, entry.has_stored_parts]}
+        for at in range(0, max(1, len(parts)), WRITES_MAX):
+            await self._store.update({**head, **dict(parts[at : at + WRITES_MAX])})

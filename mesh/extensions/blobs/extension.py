@@ -55,6 +55,7 @@ class BlobsExtension(Extension):
             from mesh.extensions.blobs.shard import Shard
 
             self._shard = Shard(self.context)
+            self._shard.repair.before_move = lambda id: self.cache.take_over(id)
             self._scrubber = Scrubber(self._shard)
         return self._shard
 
@@ -73,7 +74,7 @@ class BlobsExtension(Extension):
         if self._cache is None:
             from mesh.extensions.blobs.cache import BlobCache
 
-            self._cache = BlobCache(self.context)
+            self._cache = BlobCache(self.context, lambda: self.shard.store)
         return self._cache
 
     async def _on_deleted(self, request: Request[str]) -> None:

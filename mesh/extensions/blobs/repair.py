@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
@@ -100,6 +100,7 @@ class Repair:
         self._backoff = Backoff(*RETRY_S, context.rng("backoff"))
         self._progress = 0  # grows with each page that is known to have arrived
         self._left: dict[str, int] = {}  # the sizes of the records that a hand-over still has to move
+        self.before_move: Callable[[str], Awaitable[None]] | None = None  # gets the id of a surplus copy
 
     # -- one record --------------------------------------------------------------------------------------------------
 
@@ -278,6 +279,8 @@ class Repair:
         await self._place(walks, sweep)
         for walk in walks:
             is_surplus = walk.held == walk.wanted and walk.is_outranked
+            if is_surplus and may_drop(walk.header) and self.before_move is not None:
+                await self.before_move(walk.header.id)
             if is_surplus and not self._placement.is_leaving and may_drop(walk.header):
                 sweep.is_settled &= await self._keeper.drop(walk.header, hand_overs)
 

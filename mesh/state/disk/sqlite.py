@@ -18,7 +18,7 @@ from typing import IO, TypeVar
 from mesh.state.disk.data_format import FORMAT, read_format, write_format
 from mesh.state.disk.memory import UncheckedDamage
 from mesh.state.disk.space_budget import SpaceBudget, pragma
-from mesh.state.disk.volume import DiskSpace
+from mesh.state.disk.volume import CACHE, DiskSpace, VolumeFull
 from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
 from mesh.transport.process_forks import hold, keep
 from mesh.transport.system import files
@@ -44,6 +44,11 @@ def checksum(table: str, key: bytes, value: bytes) -> bytes:
     digest.update(len(key).to_bytes(4, "big") + table.encode() + b"\0" + key)
     digest.update(value)
     return digest.digest()
+
+
+def _is_cached(put: Put) -> bool:
+    table, first, after = CACHE
+    return put[0] == table and first <= put[1] < after
 
 
 def _for_statements(rows: list[T]) -> Iterator[list[T]]:
@@ -264,6 +269,29 @@ class SqliteStorage:
             )
 
     def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
+        """If the volume is full, the cache gives up its space, and loses its records in this commit."""
+        try:
+            self._commit(puts, cuts)
+        except VolumeFull:
+            needed = [put for put in puts if not _is_cached(put)]
+            if self._has_cache():
+                self._commit([], [CACHE])
+            elif len(needed) == len(puts):
+                raise
+            if needed or cuts:
+                self._commit(needed, cuts)
+
+    def _has_cache(self) -> bool:
+        table, first, after = CACHE
+        if table not in self.tables:
+            return False
+        query = f'SELECT 1 FROM "{table}" WHERE key >= ? AND key < ? LIMIT 1'
+        try:
+            return bool(self._writer.execute(query, (first, after)).fetchall())
+        except sqlite3.Error as refused:
+            raise self.fault("read", refused) from refused
+
+    def _commit(self, puts: Sequence[Put], cuts: Sequence[Cut]) -> None:
         size = sum([len(key) + len(value) for _, key, value in puts])
         try:
             if self._budget.take_unchecked(size, has_cuts=bool(cuts)):

@@ -10,13 +10,17 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple, Protocol, runtime_checkable
 
-from mesh.transport.base import StorageFault
+from mesh.transport.base import Cut, StorageFault
 
 RESERVE = "state.reserve"
 BLOCK_BYTES = 256 << 10  # enough to start a small node
 RESERVE_BYTES_MAX = 32 << 20  # guess: the log of the largest commit that deletes blobs
 HEADROOM_BYTES_MAX = 64 << 20
 LOW_BYTES_MAX = 5 << 30  # about what the default limits of a node add up to; ``deploy/alerts.yml`` has it too
+
+CACHE_STORE = "mesh.blob-cache"  # the store that a full volume empties, so that other data can be written
+_CACHE_PREFIX = bytes((len(CACHE_STORE),)) + CACHE_STORE.encode()  # see ``mesh/state/base/records.py``
+CACHE: Cut = ("store", _CACHE_PREFIX, _CACHE_PREFIX + b"\xff")
 
 
 class VolumeFull(StorageFault):

@@ -289,3 +289,26 @@ def test_merged_entries_have_the_effect_of_their_sequence(commits) -> None:
     at_once.commit(*merged([Entry(puts, cuts, nothing, None, 0) for puts, cuts in commits]))
     for table in "tu":
         assert [*at_once.scan(table, b"")] == [*in_order.scan(table, b"")]
+
+
+@pytest.mark.parametrize("filler", ["node", "node after a restart", "rival"])
+async def test_cached_blobs_never_cost_a_write(small_disk: Path, tmp_path: Path, caplog, filler: str) -> None:
+    """They take more than half of the volume, and so do the records."""
+    rng = Random(1)
+    async with node_in(tmp_path / "keeper") as keeper:
+        blobs = [rng.randbytes(size) for size in (4_000_000, 5_000_000, 12_000_000)]
+        refs = [await keeper.blobs.put(blob, copies=1) for blob in blobs]
+        node = node_in(small_disk / "reader", bootstrap=keeper.addresses, keeper=False)
+        async with node:
+            await node.wait_for_members(2)
+            assert [await node.blobs.get(ref) for ref in refs] == blobs
+            assert shutil.disk_usage(small_disk).used > 9_000_000
+            if filler == "node after a restart":
+                await node.stop()
+                await node.start()
+            if filler == "rival":
+                fill(small_disk)
+            for number in range(20 if filler == "rival" else 40):
+                await node.store("own").put(str(number), rng.randbytes(200_000))
+            assert await node.blobs.get(refs[0]) == blobs[0]
+    assert not [message for message in caplog.messages if "read-only" in message]

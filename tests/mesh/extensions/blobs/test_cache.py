@@ -145,6 +145,25 @@ def test_the_cache_on_disk_keeps_its_bound_and_serves_no_damaged_blob() -> None:
         assert is_sound(device)
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_kept_blob_is_on_disk_once_and_is_read_offline_after_its_copy_has_moved(restarts: bool) -> None:
+    data = [noise(number, size) for number, size in enumerate([10, 3000, 2 * CHUNK_BYTES + 1])]
+    with World(1) as world:
+        [device] = world.spawn(1, keeper=False)
+        refs = [world.run_in(device, device.node.blobs.put(value)) for value in data]
+        assert all(holders([device], value) for value in data)
+        assert cached_bytes(device) < 200
+        if restarts:
+            device.kill()
+            device.restart()
+        [server] = world.spawn(1)
+        world.run_until(lambda: all(holders(world.nodes, value) == [server] for value in data), within=120)
+        server.crash()
+        device.crash()
+        device.restart()
+        assert [read(world, device, ref) for ref in refs] == data
+
+
 def test_a_delete_that_a_device_has_missed_counts_once_it_has_asked_a_keeper() -> None:
     with World(1) as world:
         [server] = world.spawn(1)
