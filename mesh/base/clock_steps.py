@@ -37,6 +37,7 @@ class History(Struct, array_like=True):
 
     eras: list[Era] = []
     pins: dict[str, int] = {}
+    was_wrong: bool = False  # at the last comparison with other members
 
 
 class ClockSteps:
@@ -48,7 +49,13 @@ class ClockSteps:
         self._pins: dict[str, int] = {}
         self._current = Era(wall_ms, wall_ms)
         self._offset_ms = wall_ms - uptime_ms
+        self.was_wrong = earlier_runs.was_wrong
         self.is_changed = False
+
+    def note_comparison(self, *, is_wrong: bool) -> None:
+        """Note whether the clocks of other members have outvoted this machine's."""
+        self.is_changed |= is_wrong != self.was_wrong
+        self.was_wrong = is_wrong
 
     def observe(self, wall_ms: int, uptime_ms: int, unseen_ms: int = 0) -> None:
         """Note a reading. The clock may have run like this for ``unseen_ms`` before."""
@@ -97,7 +104,7 @@ class ClockSteps:
         """Return what to give to the next run."""
         eras = [*self._earlier_runs.eras, *self._former]
         pins = [*self._earlier_runs.pins.items(), *self._pins.items()]
-        return History(eras[-ERAS_MAX:], dict(pins[-PINS_MAX:]))
+        return History(eras[-ERAS_MAX:], dict(pins[-PINS_MAX:]), self.was_wrong)
 
 
 def _may_have_shown(era: Era, wall_ms: int) -> bool:

@@ -71,6 +71,11 @@ class SharedClock:
         return bool(self._offsets) or not any(map(self._context.votes, self._context.voters()))
 
     @property
+    def is_doubted(self) -> bool:
+        """Whether this machine's clock was wrong in an earlier run, and this run has yet to learn the right time."""
+        return self._steps.was_wrong and self._agreed_offset is None
+
+    @property
     def is_fresh(self) -> bool:
         """Whether ``now_ms`` returns at once, without asking other members."""
         return self._asking is None and not self._is_stale()
@@ -92,6 +97,8 @@ class SharedClock:
         earliest_offset = None if began_ms is None else began_ms - AGREED_MS - uptime_ms
         shared_ms = uptime_ms + self._choose_offset(own_ms - uptime_ms, earliest_offset)
         self._is_disputed = not _agree(own_ms, shared_ms)
+        if self._offsets:
+            self._steps.note_comparison(is_wrong=self._is_disputed)
         # The others' times are off by the delay of their answers, so a sound local clock is the more exact one.
         now_ms = shared_ms if self._is_disputed else own_ms
         self._steps.observe(now_ms, UNSEEN_MS if self._offsets else 0)

@@ -34,6 +34,15 @@ class StoredSteps:
         self._steps.observe(wall_ms, self._context.uptime_ms(), unseen_ms)
         self._store()
 
+    @property
+    def was_wrong(self) -> bool:
+        """Whether other members have outvoted this machine's clock when it was last compared, in any run."""
+        return self._steps.was_wrong
+
+    def note_comparison(self, *, is_wrong: bool) -> None:
+        self._steps.note_comparison(is_wrong=is_wrong)
+        self._store()
+
     def shift_ms(self, began_ms: int, name: str = "") -> int:
         """Return by how much the clock was set forward between ``began_ms`` and the last ``observe``."""
         shift_ms = self._steps.shift_ms(began_ms, name)

@@ -710,6 +710,9 @@ async def _resume_wait(
         # Whatever the clocks show, no more than the whole duration can be left.
         latest = loop.time() + duration_ms / 1000
         began_ms = until_ms - duration_ms
+        if attempt.own.clock.is_doubted:
+            # Only a majority can correct that clock, and late is better than early.
+            await attempt.wait(operation, lambda: not journal.lacks_majority(), duration_ms / 1000)
 
     async def read_end() -> float:
         left_ms = until_ms - await attempt.own.clock.now_ms(began_ms, journal.status.id)
