@@ -182,7 +182,8 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
             if not missing and is_limited:
                 others = (
                     "no further machine has a holder of this space with a disk. A partial space needs at least as "
-                    "many replicas as disks (`gossamer members --json` shows the machines)"
+                    "many replicas as disks, and a member with keeper=False holds it only while it has it open "
+                    "(`gossamer members --json` shows the machines)"
                 )
             elif not missing:
                 others = "no further machine has a member with a disk (`gossamer members --json` shows the machines)"

@@ -128,6 +128,11 @@ def choose_member(backup: Backup, wanted: str | None) -> BackupMember:
     found = [member for member in backup.members if wanted in (None, member.name, member.id, member.id[:8])]
     if len(found) == 1:
         return found[0]
+    if not found and wanted in backup.left:
+        raise BackupError(
+            f"the backup has no member {wanted!r}, which had left and handed over its data. Start it empty, and it "
+            "fetches the state from the others. To keep its key, restore an earlier file, such as FILE.previous"
+        )
     listed = ", ".join(f"{member.name} ({member.id[:8]})" for member in found or backup.members)
     problem = "several members" if found else f"no member {wanted!r}"
     raise BackupError(f"the backup has {problem}. Choose a name or an id with --member (in Python, member=): {listed}")

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from gossamer import create_backup
+from gossamer import BackupError, create_backup
 from mesh.cli.process.up import UpOptions, start_node
 from mesh.control.errors import ControlError
 from mesh.extensions.backup.cli.plugin import RestorePlugin
+from mesh.extensions.backup.local import choose_member
 from tests.mesh.extensions.backup.test_files import node_in
 
 
@@ -57,3 +59,9 @@ async def test_no_empty_node_starts_in_its_place(ids: dict[str, str], options: d
     with pytest.raises(ControlError, match=reason):
         await started(**options)
     assert not [*Path().glob("state/gossamer/*/*")]  # noqa: ASYNC240
+
+
+def test_a_member_that_had_left_is_told_to_start_empty() -> None:
+    backup = SimpleNamespace(members=(), left=("till",))
+    with pytest.raises(BackupError, match="Start it empty"):
+        choose_member(backup, "till")
