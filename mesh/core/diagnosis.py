@@ -58,7 +58,7 @@ OUTCOMES = {
     ),
     "absent": (
         "this member no longer answers: its machine is probably asleep, off, or on another network",
-        "wake it, or check the network of both machines, and that its firewall admits this port",
+        "wake it, or check the network of both machines",
     ),
     "tls": ("the program there does not use TLS 1.3 as a node does", "check that the port is a node's"),
     "invalid": ("this is not an address", "write HOST:PORT, and IPv6 in brackets"),
