@@ -183,10 +183,10 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
                 others = (
                     "no further machine has a holder of this space with a disk. A partial space needs at least as "
                     "many replicas as disks, and a member with keeper=False holds it only while it has it open "
-                    "(`gossamer members --json` shows the machines)"
+                    "(`member.machine` shows the machines)"
                 )
             elif not missing:
-                others = "no further machine has a member with a disk (`gossamer members --json` shows the machines)"
+                others = "no further machine has a member with a disk (`member.machine` shows the machines)"
         super().__init__(f"space {space!r} was not confirmed at level {level!r}: {count}; {others}. {remedy}")
         self.space, self.level, self.needed = space, level, needed
         self.having, self.missing = tuple(having), tuple(missing)

@@ -97,10 +97,7 @@ class Members(ControlQuery, frozen=True, tag="members"):
 
     async def answer(self, node: CoreNode) -> Any:
         trust = Process.of(node).context.trust
-        return [
-            member.as_dict() | {"machine": member.machine} | (trust.describe(member.id) if trust else {})
-            for member in node.members()
-        ]
+        return [member.as_dict() | (trust.describe(member.id) if trust else {}) for member in node.members()]
 
 
 class Explain(ControlQuery, frozen=True, tag="explain"):

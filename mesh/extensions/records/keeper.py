@@ -367,9 +367,15 @@ class Keeper:
                 return REFUSED
         # The writer of a record that may still lose its id gets no first ballot, and has to claim.
         may_lose = new.is_unique and not new.is_seconded
-        if not may_lose and new.config.keepers[0] == self._members.me:
+        # Since the first attempt, the other of two keepers may have continued alone. This one must not do so too.
+        may_be_outdated = new.is_repeat and len(new.config.keepers) == 2
+        if may_be_outdated:
+            self.unverified.add(new.key)
+        elif not may_lose and new.config.keepers[0] == self._members.me:
             self.grantable.add(new.key)
         self.store.put(None, extended(header, new.lines, new.head), new.lines)
+        if may_be_outdated:
+            self.on_behind(new.key)
         return DONE
 
     def _on_claim(self, row: Row, ballot: int) -> Answer:

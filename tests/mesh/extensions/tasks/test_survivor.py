@@ -91,7 +91,8 @@ def check_kills_in_turn(seed: int) -> None:
         assert len(site.paid) > 0.75 * site.orders  # a kill may interrupt a `once`, which then waits for a person
 
 
-@pytest.mark.parametrize("seed", range(3))
+# In seed 31 a repeated creation reaches the keeper that has returned, just before the other one is killed.
+@pytest.mark.parametrize("seed", [0, 1, 2, 31])
 def test_no_once_runs_twice_when_both_are_killed_in_turn(seed: int) -> None:
     check_kills_in_turn(seed)
 
