@@ -55,13 +55,15 @@ def client_for_write(done: Done) -> Iterator[Any]:
         try:
             yield client
         except Refused as refused:
-            if done["disks"] and refused.kind == "ValueError" and not _knows_machines(client):
+            if done["disks"] and refused.kind == "ValueError" and _has_other_version(client):
                 raise UnknownRequest("the running node does not know --disks, so nothing was written") from None
             raise
 
 
-def _knows_machines(client: Any) -> bool:
-    return all("machine" in member for member in client.ask("members"))
+def _has_other_version(client: Any) -> bool:
+    from mesh.base.version import own_version
+
+    return bool(client.ask("status")["version"] != own_version())
 
 
 def _write(do: str, key: str, done: Done, **fields: Any) -> Any:

@@ -18,13 +18,15 @@ WITHOUT_MACHINES = """
 from mesh.control import node_requests, state_requests
 from tests.mesh.cli.shop import agent
 
-async def members(self, node):
-    return [member.as_dict() for member in node.members()]
+status_of_today = node_requests.Status.answer
+
+async def status(self, node):
+    return await status_of_today(self, node) | {"version": "0.4.0"}
 
 async def refuse(self, node):
     raise ValueError("the request is not valid")
 
-node_requests.Members.answer = members
+node_requests.Status.answer = status
 state_requests.Put.answer = refuse
 """
 
