@@ -169,7 +169,7 @@ def hints_of_mdns_are_dropped() -> Iterator[None]:
         yield
 
 
-@mutant("partial-views", 10, by="connected did not hold")
+@mutant("partial-views", 20, by="connected did not hold", first=13)
 def evicted_links_stay_listed() -> Iterator[None]:
     """Who dialled a link goes on listing it when the other end has let it go."""
     ended = Dialer._ended
