@@ -128,7 +128,8 @@ def test_a_host_joins_with_the_code_and_after_a_reboot_without_it(users: list[Us
     node, paired = laptop.up("--pair", code)
     assert (paired["name"], paired["mesh"]) == ("laptop", "shop")
     assert pairing.wait(NEVER_S) == 0
-    assert f"paired with laptop ({paired['id'][:8]}) at " in pairing.communicate()[0]
+    address = pairing.communicate()[0].partition(f"paired with laptop ({paired['id'][:8]}) at ")[2].strip()
+    assert address == laptop.host.address or address.startswith("[fe80::")  # either family may answer first
     assert desktop.run("put", "greeting", "hello")[0] == 0
     eventually(lambda: laptop.run("get", "greeting") == (0, "hello\n"), within_s=10)
     assert "already used" in late.refused("--pair", code)

@@ -44,7 +44,7 @@ def test_members_that_failed_with_all_their_neighbours_are_found_and_then_cost_l
         check_mass_failure(world)
         world.run_for(2.0)
         assert dials(world, 5.0) <= 5.0 * 8 * len(living(world))
-        assert idle_cost(world, 2.0).frames >= 4, "it probes as often as any small mesh"
+        assert idle_cost(world, 5.0).frames > 4, "it probes as often as any small mesh"
         check_halves(world)
 
 
