@@ -61,7 +61,7 @@ class SimMdns:
         if self._own is not None:
             raise Misuse("this browser is started already")
         rng = self.process.stream("mdns")
-        instance = rng.randbytes(16).hex()  # another one in each life: nobody's cache keeps it from being news
+        instance = rng.randbytes(16).hex()  # new at each start, so that no cache hides it
         self._own = Service(announcement.mesh_tag, bytes(announcement.node), announcement.port, instance)
         self._on_hint = on_hint
         if not announcement.loopback_only:  # nobody but this machine could reach it

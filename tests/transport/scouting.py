@@ -193,7 +193,7 @@ async def one_address_is_announced() -> None:
 
 
 async def mdns_meets() -> None:
-    """Two nodes find each other, also on a link with only link-local IPv6; one of another mesh finds nobody."""
+    """Two nodes find each other, also on a link with only link-local IPv6; one of another mesh finds no node."""
     world = env()
     one = await Seeker(MulticastDns(world)).start(1)
     two = await Seeker(MulticastDns(world, interfaces=only("e0"))).start(2)

@@ -177,7 +177,8 @@ def submit(
 
     if len(start) > 1:
         raise click.UsageError("a task has one start time: give --at or --delay, and only once")
-    out, given, later = target.out, read_input(words, files), read_start(*start) if start else {}
+    given = read_input(words, files)
+    later = read_start(*start) if start else {}
     with target.connect() as client:
         offers = Offers.ask(client, "tasks", namespace)
         chosen = offers.of_agent(agent)
@@ -187,7 +188,7 @@ def submit(
             client, "task-submit", name=name, arguments=arguments.value, key=key,
             priority=priority, ttl=ttl, version=version, namespace=namespace, agent=agent, **later,
         )  # fmt: skip
-        out.value(found, found["id"])
+        target.out.value(found, found["id"])
         for warning in arguments.warnings:
             complain(*warning)
         if not chosen.has(name, version) and found["state"] not in ENDS:
@@ -200,7 +201,7 @@ def submit(
             )
         if found.get("copies") == 1 and not target.out.json:
             complain("only one member has this task on disk", "it is copied when other members are reached")
-        return _watch(client, out, found["id"], 0) if is_watched else 0
+        return _watch(client, target.out, found["id"], 0) if is_watched else 0
 
 
 @task.command(name="list")
