@@ -77,7 +77,7 @@ def _copies(nodes: Iterable[SimNode]) -> dict[str, list[Row]]:
         for name, runtime in runtimes.items():
             if not _is_listed(runtime, title):
                 continue  # it is private, and this node is outside
-            if (space := runtime.spaces.held(title)) is not None:
+            if (space := runtime.spaces.opened.held(title)) is not None:
                 rows.append((name, space.clock, space))
             elif not runtime.spaces.is_partial(title):
                 rows.append((name, {}, None))

@@ -86,12 +86,9 @@ sources = attrgetter("_sources")
 
 # Spaces
 asks = attrgetter("_asks")
-confirmations = attrgetter("_confirmations")
 confirms = attrgetter("_confirms")
 events = attrgetter("_events")
-log_of = attrgetter("_log_of")
 next_of = attrgetter("_next")
-quorum = attrgetter("_quorum")
 replica = attrgetter("_replica")
 replicas = attrgetter("_replicas")
 transfers = attrgetter("_transfers")

@@ -60,7 +60,7 @@ class Delivery:
         self.relay = self.out.relay
         self.direct = Direct(self.out, first=first)
         self.streams = StreamReaders(env, self.out, on_fault=on_fault, first=first)
-        self.answers = Answers(env, storage if durable else None, spaces.journal, spaces.commit)
+        self.answers = Answers(env, storage if durable else None, spaces.journal, spaces.batch.add)
         self.begun = asyncio.Event()  # set once the program can use the node
         self.held = held = Shares(BYTES_MAX, BYTES_LEAST)
         self.handlers = Handlers(
@@ -72,11 +72,11 @@ class Delivery:
             held=held, begun=self.begun, first=first, drop=drop,
         )  # fmt: skip
         self.outbox = Outbox(
-            env, storage, spaces.journal, config, out=self.out, is_present=is_present, why_gone=spaces.why_gone,
+            env, storage, spaces.journal, config, out=self.out, is_present=is_present, why_gone=spaces.quorum.why_gone,
             called=called, dead=DeadLetters(storage, spaces.journal, config, tell=tell, drop=drop),
             drop=drop,
         )  # fmt: skip
-        self.inbox = Inbox(env, storage, self.out, take=self.handlers.take, commit=spaces.commit)
+        self.inbox = Inbox(env, storage, self.out, take=self.handlers.take, commit=spaces.batch.add)
         users = (self.handlers, self.direct, self.streams, self.feeds, self.outbox)
         self.out.link_soon.users += [each.peers for each in users]
         self.out.retransmission.awaited, self.out.retransmission.served = self.direct, self.handlers

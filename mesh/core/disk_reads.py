@@ -39,7 +39,7 @@ class DiskReads:
     async def _on_heads(self, request: Message[str]) -> Heads:
         # A member that has just started may be about to fetch what the asker waits for.
         await self._context.catch_up(request.body)
-        return self._spaces.heads_for(request.sender, request.body)
+        return self._spaces.positions.heads_for(request.sender, request.body)
 
     async def wait(self, name: str, disks: int, check_open: Callable[[], object]) -> None:
         """Return when this node has what the disks of that many machines had of the space ``name``. Its own counts."""
@@ -73,7 +73,7 @@ class DiskReads:
         if not _can_answer(member):
             # The rest of ``ready`` waits for what the neighbours have listed.
             return member.id not in self._runtime.neighbours or self._runtime.is_compared(member.id)
-        return member.id in answers and self._spaces.has_heads(answers[member.id])
+        return member.id in answers and self._spaces.positions.has_heads(answers[member.id])
 
 
 def _can_answer(member: Peer) -> bool:

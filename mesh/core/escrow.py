@@ -43,7 +43,7 @@ class Escrow:
     async def hand_over(self, deadline: float) -> None:
         self._is_ending = not self._context.peers[self._context.id].has_disk
         for replica in self.at_risk():
-            heirs = self._spaces.heirs(replica)
+            heirs = self._spaces.writers.heirs(replica)
             for heir in heirs:
                 with contextlib.suppress(MeshError, CrdtError):  # the next one is tried
                     await self._transfer(replica, heir, deadline)

@@ -340,12 +340,12 @@ class Context:
 
     def space(self, name: str) -> Space:
         """Shared state that ``node.spaces()`` does not list. Its name begins with "mesh."."""
-        self._runtime.spaces.own.add(_own(name, OWN_SPACES))
+        self._runtime.spaces.dangers.own_spaces.add(_own(name, OWN_SPACES))
         return self.node.space(self.title(name))
 
     async def renew_space(self, name: str) -> None:
         """Drop a ``space`` of this extension, which programs cannot do. Raises what ``node.drop_space`` raises."""
-        await self._runtime.spaces.renew(self.title(name))
+        await self._runtime.spaces.opened.renew(self.title(name))
 
     @property
     def dangers(self) -> Dangers:
@@ -544,7 +544,7 @@ class Context:
     def name_of(self, member: NodeId) -> str:
         """Its name, also if this node knows it only from its disk. Otherwise its short id."""
         peer = self.peers.get(member)
-        return self._runtime.spaces.remembered_name(member) if peer is None else peer.name
+        return self._runtime.spaces.quorum.remembered_name(member) if peer is None else peer.name
 
     def outdated_nodes(self) -> list[str]:
         """The names of the running nodes that are refused as members, because their protocol is too old."""
@@ -577,19 +577,19 @@ class Context:
 
     def voters(self) -> list[NodeId]:
         """The other members that count for ``space.confirm``, also those that this node knows only from its disk."""
-        return self._runtime.spaces.counted()
+        return self._runtime.spaces.quorum.counted()
 
     def may_return(self, member: NodeId) -> bool:
         """Whether ``member`` is one of the ``voters``, or has a disk and would be one if it had not left."""
-        return self._runtime.spaces.may_return(member)
+        return self._runtime.spaces.quorum.may_return(member)
 
     def unheard(self) -> list[NodeId]:
         """The ``voters`` with a disk that are not in ``peers``: this node has not heard of them since it started."""
-        return self._runtime.spaces.unheard()
+        return self._runtime.spaces.quorum.unheard()
 
     def votes(self, member: NodeId) -> bool:
         """False if its ``keeper=False`` has taken effect, also for a member that this node knows only from its disk."""
-        return self._runtime.spaces.votes(member)
+        return self._runtime.spaces.quorum.votes(member)
 
     def is_majority(self, members: Container[NodeId]) -> bool:
         """Whether these are a majority of the ``voters`` and this node, as for ``space.confirm``."""
@@ -617,16 +617,16 @@ class Context:
 
     def former_disks(self) -> dict[NodeId, str]:
         """The names of the members with a disk that no longer count and are not retired, over all runs of this node."""
-        return self._runtime.spaces.former_disks()
+        return self._runtime.spaces.quorum.former.names()
 
     def stopped_disks(self) -> list[NodeId]:
         """The members with a disk that have left, and are not retired."""
-        return self._runtime.spaces.stopped_disks()
+        return self._runtime.spaces.quorum.stopped_disks()
 
     def absences(self) -> dict[NodeId, float]:
         """The members with a disk that are down, or stopped together with this node, each with the seconds of its
         absence over all runs of this node."""
-        return self._runtime.spaces.absences()
+        return self._runtime.spaces.quorum.absences()
 
     def on_members(self, callback: Callable[[], object]) -> Callable[[], None]:
         """Call ``callback`` when ``peers`` or ``is_retired`` may have changed. It runs inside a step of the node, so it
@@ -640,7 +640,7 @@ class Context:
     def announce(self, status: Status) -> None:
         """Show ``status`` to all members, in ``Peer.status``. A node that is stopping stays so."""
         if status == "stopping":
-            self._runtime.spaces.on_stopping()
+            self._runtime.spaces.quorum.on_stopping()
         if self.peers[self.id].status != "stopping":
             self._runtime.feed(Announce(status))
 

@@ -38,7 +38,7 @@ class SharedState:
         the space open: see ``Space.ready`` and ``Space.close``. That holds for all members once one has asked for it,
         and the highest number counts.
         """
-        return self._readable(name).spaces.space(name, replicas)
+        return self._readable(name).spaces.opened.space(name, replicas)
 
     def _readable(self, name: str) -> Runtime:
         """What runs behind the node. Raises ``AccessDenied`` for a private space that it may not read."""
@@ -57,20 +57,20 @@ class SharedState:
     def rejected_writes(self, space: str = "main") -> list[LostWrite]:
         """Like ``Space.rejected_writes``, also for a private space that this node may no longer open."""
         spaces = self._running("node.rejected_writes()").spaces
-        return (spaces.held(space) or self.space(space)).rejected_writes()
+        return (spaces.opened.held(space) or self.space(space)).rejected_writes()
 
     def _borrow(self, name: str) -> AbstractAsyncContextManager[Space]:
         """A space for a command, which should not keep a partial one on this node."""
-        return self._readable(name).spaces.borrowed(name)
+        return self._readable(name).spaces.opened.borrowed(name)
 
     def _has_space(self, name: str) -> bool:
         """Whether ``_borrow`` would find the space, and not create it."""
         spaces = self._readable(name).spaces
-        return name == "main" or spaces.held(name) is not None or spaces.is_partial(name)
+        return name == "main" or spaces.opened.held(name) is not None or spaces.is_partial(name)
 
     def _held(self, name: str) -> Space | None:
         """This node's copy of a space, for a look that neither opens nor fetches it."""
-        return self._running("node.space()").spaces.held(name)
+        return self._running("node.space()").spaces.opened.held(name)
 
     def _partial_spaces(self) -> Sequence[dict[str, Any]]:
         return self._running("node.spaces()").spaces.holders.describe()
@@ -92,10 +92,10 @@ class SharedState:
 
         A node that has just started first learns which spaces the mesh has. Raises ``SpaceNotReady`` after 8 s of that.
         """
-        return await self._running("node.drop_space()").spaces.drop(name)
+        return await self._running("node.drop_space()").spaces.opened.drop(name)
 
     async def _danger_of_drop(self, name: str) -> Danger | None:
-        return await self._running("node.drop_space()").spaces.danger_of_drop(name)
+        return await self._running("node.drop_space()").spaces.opened.danger_of_drop(name)
 
     def _protect(self, space: str) -> None:
         self._running("node.space()").spaces.dangers.protect(space)
@@ -156,7 +156,11 @@ def _read_need(runtime: Runtime, space: str) -> Need | None:
 
 def listed_spaces(runtime: Runtime) -> list[str]:
     """The spaces of the application that both this node and the caller for which it acts may read."""
-    return [name for name in runtime.spaces.names if name not in runtime.spaces.own and _is_listed(runtime, name)]
+    return [
+        name
+        for name in runtime.spaces.names
+        if name not in runtime.spaces.dangers.own_spaces and _is_listed(runtime, name)
+    ]
 
 
 def _is_listed(runtime: Runtime, space: str) -> bool:

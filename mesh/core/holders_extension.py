@@ -17,7 +17,7 @@ class HoldersExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         self._escrow = Escrow(context, self._runtime.spaces)
-        self._runtime.spaces.read_disks_with(DiskReads(context, self._runtime).wait)
+        self._runtime.spaces.opened.read_disks_with(DiskReads(context, self._runtime).wait)
 
     @property
     def _runtime(self) -> Runtime:

@@ -63,8 +63,8 @@ def _remembered(runtime: Runtime) -> list[Member]:
     """The members that count, and of which this node has not heard since its start. At first they may be running."""
     if runtime.joining.unheard_wait_s > 0:
         return []
-    unheard = (node for node in runtime.spaces.unheard() if node not in runtime.stack.swim.table)
-    name_of = runtime.spaces.remembered_name
+    unheard = (node for node in runtime.spaces.quorum.unheard() if node not in runtime.stack.swim.table)
+    name_of = runtime.spaces.quorum.remembered_name
     return [Member(node, name_of(node), "down", (), 0, None, has_disk=True, machine=str(node)) for node in unheard]
 
 
@@ -85,7 +85,7 @@ def _limited_members(runtime: Runtime) -> Iterator[dict[str, Any]]:
 def _shared_machines(runtime: Runtime) -> Iterator[dict[str, Any]]:
     """Rows of ``explain`` for the machines with several members, if there are other machines too."""
     spaces, me = runtime.spaces, runtime.identity.id
-    counted = [me, *spaces.counted()]
+    counted = [me, *spaces.quorum.counted()]
     by_machine: dict[str, list[NodeId]] = {}
     for node in counted:
         member = runtime.stack.swim.table.get(node)
@@ -94,7 +94,7 @@ def _shared_machines(runtime: Runtime) -> Iterator[dict[str, Any]]:
         if len(nodes) > 1 and len(by_machine) > 1:
             others = set(counted).difference(nodes)
             # Beside a laptop alone, there is no better place for them.
-            has_majority = any(map(spaces.votes, others)) and not shortfall(counted, nodes, spaces.votes)
+            has_majority = any(map(spaces.quorum.votes, others)) and not shortfall(counted, nodes, spaces.quorum.votes)
             yield {"kind": "machine", "machine": machine, "members": [*map(str, nodes)], "has_majority": has_majority}
 
 
@@ -219,14 +219,19 @@ class Membership:
     def _plan_retirement(self, member: NodeId | str) -> tuple[NodeId, Danger]:
         runtime = self._running("node.retire()")
         node = _lost_member(runtime, member) or self._resolve(runtime, member, may_be_unknown=True)
-        former = runtime.spaces.former_disks()
-        if not (runtime.knows(node) or runtime.spaces.knows(node) or node in former or runtime.spaces.has_log_of(node)):
+        former = runtime.spaces.quorum.former.names()
+        if not (
+            runtime.knows(node)
+            or node in runtime.spaces.quorum
+            or node in former
+            or runtime.spaces.logs.has_log_of(node)
+        ):
             raise UnknownMember(str(node))
         if node == self.id:
             raise ValueError("a node cannot retire itself: stop it, then call retire() on another node")
         spaces = runtime.spaces
         known = runtime.stack.swim.table.get(node)
-        name = former.get(node, spaces.remembered_name(node)) if known is None else known.record.name
+        name = former.get(node, spaces.quorum.remembered_name(node)) if known is None else known.record.name
         losses = Removal({str(node)}, spaces.holders.describe(), spaces.dangers.voter_groups()).losses()
         if letters := len(runtime.delivery.outbox.pending(node)):
             losses.append(f"durable messages to {name} become dead letters ({letters} on this node)")
@@ -283,7 +288,9 @@ class Membership:
         trust = [runtime.admission.explain()] if runtime.admission else []
         # The caller may be outside a private namespace, whose spaces must not be named.
         listed = set(listed_spaces(runtime))
-        delays = [{**row, "spaces": sorted(listed.intersection(row["spaces"]))} for row in runtime.spaces.delays()]
+        delays = [
+            {**row, "spaces": sorted(listed.intersection(row["spaces"]))} for row in runtime.spaces.writers.delays()
+        ]
         members = [*_limited_members(runtime), *_shared_machines(runtime)]
         permission = [{"kind": "network-permission"}] if needs_permission() else []
         return [*sources, *candidates, *permission, *copies, *disk, *trust, *members, *delays]
@@ -323,16 +330,20 @@ def _lost_member(runtime: Runtime, name: NodeId | str) -> NodeId | None:
     spaces = runtime.spaces
     named = [each for each in runtime.stack.members() if name in (each.name, each.id.short)]
     for state in ("down", "suspect", "left"):
-        lost = [each.id for each in named if each.state == state and not spaces.why_gone(each.id)]
+        lost = [each.id for each in named if each.state == state and not spaces.quorum.why_gone(each.id)]
         if state == "down":
-            lost += [node for node in spaces.shown_as(name) if not runtime.knows(node) and not spaces.is_retired(node)]
+            lost += [
+                node for node in spaces.quorum.shown_as(name) if not runtime.knows(node) and not spaces.is_retired(node)
+            ]
         elif state == "left" and not lost:
-            lost = [node for node, former_name in spaces.former_disks().items() if name in (former_name, node.short)]
+            lost = [
+                node for node, former_name in spaces.quorum.former.names().items() if name in (former_name, node.short)
+            ]
         if len(lost) > 1:
             raise AmbiguousName(name, lost)
         if lost:
             return lost[0]
-    if not named and (unheard := spaces.unheard()) and not spaces.shown_as(name):
+    if not named and (unheard := spaces.quorum.unheard()) and not spaces.quorum.shown_as(name):
         with suppress(ValueError):
             return NodeId.parse(name)
         unknown = UnknownMember(name)

@@ -416,13 +416,13 @@ class Messenger:
     def _named(self, runtime: Runtime, to: str) -> NodeId:
         if not isinstance(to, str):
             raise TypeError(f"name the receiver by id or name (member.id, member.name), not by a {type(to).__name__}")
-        found: Sequence[NodeId] = runtime.stack.resolve(to) or runtime.spaces.shown_as(to)
+        found: Sequence[NodeId] = runtime.stack.resolve(to) or runtime.spaces.quorum.shown_as(to)
         if not found:
             with contextlib.suppress(ValueError):
                 return NodeId.parse(to)
             raise runtime.joining.explained(UnknownMember(to))
         if len(found) > 1:  # of those that do not come back any will do: it is refused by its reason
-            found = [each for each in found if not runtime.spaces.why_gone(each)] or found[:1]
+            found = [each for each in found if not runtime.spaces.quorum.why_gone(each)] or found[:1]
         if len(found) > 1 and not any(map(runtime.stack.is_present, found)):  # earlier runs of a node without a disk
             members = map(runtime.stack.swim.table.get, found)
             found = [

@@ -300,7 +300,7 @@ class CoreNode(SharedState, Messenger, Membership):
                 await runtime.admission.join(self.name, wait_s, may_restart=not learned_id)
             if self._bootstrap and (left_s := runtime.admission.arrival_left_s()) is not None and left_s > 0:
                 log.warning("no member has accepted this node's invitation yet; it expires in %.1f h", left_s / 3600)
-        if (runtime.spaces.has_own_log or runtime.trust) and (known or self._bootstrap):
+        if (runtime.spaces.logs.has_log_of(runtime.identity.id) or runtime.trust) and (known or self._bootstrap):
             # A restored backup that wrote at once would sign a second history of its log, and lose both.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._config.startup_peer_wait_s):

@@ -177,7 +177,7 @@ def declare_queues(metrics: Metrics, runtime: Runtime, config: NodeConfig) -> No
         "confirmations",
         "items",
         "Requests of `confirm` from other members that wait for this disk. At the limit the oldest has to be repeated.",
-        spaces.confirm_fill,
+        spaces.confirmations.fill,
     )
     queue(
         "watch",

@@ -76,7 +76,7 @@ class Release:
     def _unaware_members(self) -> list[str]:
         """The names of those that do not read the mark. They would choose this node as a keeper, and wait for it."""
         unaware = [peer for peer in self._context.peers.values() if peer.version < MACHINES_VERSION]
-        return [peer.name for peer in unaware if peer.is_present or self._runtime.spaces.counts(peer.id)]
+        return [peer.name for peer in unaware if peer.is_present or self._runtime.spaces.quorum.counts(peer.id)]
 
     def _has_successor(self) -> bool:
         return any(peer.is_present and peer.keeping == "yes" for peer in self._context.peers.values())

@@ -98,7 +98,7 @@ class RestoreExtension(Extension):
         return sorted(members - self._compared)
 
     async def _on_positions(self, request: Message[None]) -> Positions:
-        return self._spaces.positions_of(request.sender)
+        return self._spaces.positions.of_node(request.sender)
 
     async def _compare(self, member: NodeId) -> None:
         try:
@@ -107,7 +107,7 @@ class RestoreExtension(Extension):
             theirs = {}  # it will never answer, so what joining fetches has to do
         except (MeshError, msgspec.ValidationError):
             return
-        if all(self._spaces.covers(stream, clock) for stream, clock in theirs.items()):
+        if all(self._spaces.positions.covers(stream, clock) for stream, clock in theirs.items()):
             self._compared.add(member)
 
     def _advance(self, mark: RestoreMark) -> None:

@@ -217,7 +217,8 @@ class Runtime:
                 env=env, identity=identity, mesh=mesh, storage=storage, config=config.state, tell=self.tell,
                 feed=self._on_space_event, send=self._ask, reach=self._report, on_fault=self._on_fault, trust=trust,
                 has_disk=durable, restore=restore, is_clone=lambda: self.dialer.is_clone,
-            )
+            ),
+            on_recount=self._recounted,
         )  # fmt: skip
         if services.rights is not None and (guard := self.guard) is not None:
             services.rights.on_denied, services.is_shut_out = guard.report, lambda: guard.is_shut_out
@@ -257,13 +258,12 @@ class Runtime:
         if services.has_disk:
             first_fetches.unfinished = load_unfinished(services.storage)
             first_fetches.on_unfinished = partial(store_unfinished, services.journal)
-        self.stack.logs.finished = self.spaces.finished
-        self.stack.logs.pruned_end = self.spaces.pruned_end
+        self.stack.logs.finished = self.spaces.logs.finished
+        self.stack.logs.pruned_end = self.spaces.logs.pruned_end
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
-        self.spaces.on_recount = self._recounted
         reach = Reach(
             table=self.stack.swim.table, directory=self.spaces.holders.directory, tunnel=self.tunnel,
-            links=self.dialer.links, is_informed=self.joining.is_informed, may_return=self.spaces.counts,
+            links=self.dialer.links, is_informed=self.joining.is_informed, may_return=self.spaces.quorum.counts,
         )  # fmt: skip
         self.topics = Topics(
             env, identity, mesh, config.messaging, config.state, feed=self.feed, tell=self.tell,
@@ -570,7 +570,7 @@ class Runtime:
         peer = link.peer
         if is_signed_frame(raw):
             self._lives(peer)
-            room = self.topics if kind_of(raw) == KIND_TOPIC else self.spaces
+            room = self.topics if kind_of(raw) == KIND_TOPIC else self.spaces.reception
             room.receive(peer, raw, lambda: link.consumed(lane, len(raw)))
             return
         try:
@@ -666,12 +666,12 @@ class Runtime:
         if not self._is_limited(message.stream):
             if peer in self.stack.links:
                 self._receive(peer, message)
-        elif self.spaces.has_log(slot := do.slot_of(message.stream, message.origin)):
+        elif (slot := do.slot_of(message.stream, message.origin)) in self.spaces.logs:
             self.serving.serve(peer, slot, message.after)
 
     def _on_tunnelled(self, peer: NodeId, raw: bytes, done: Callable[[], None]) -> None:
         if is_signed_frame(raw):
-            (self.topics if kind_of(raw) == KIND_TOPIC else self.spaces).receive(peer, raw, done)
+            (self.topics if kind_of(raw) == KIND_TOPIC else self.spaces.reception).receive(peer, raw, done)
             return
         done()
         try:

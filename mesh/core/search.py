@@ -133,11 +133,11 @@ class Search:
         me = runtime.identity.id
         disks = {member.record.node for member in self._table if member.record.durable}
         if me in disks:
-            others = [*spaces.unheard(), *filter(spaces.counts, disks - {me})]
-            if spaces.votes(me):
-                return any(map(spaces.votes, others))
+            others = [*spaces.quorum.unheard(), *filter(spaces.quorum.counts, disks - {me})]
+            if spaces.quorum.votes(me):
+                return any(map(spaces.quorum.votes, others))
             # Nothing is handed over to a node with ``keeper=False``.
-            return bool(others or spaces.former_disks())
+            return bool(others or spaces.quorum.former.names())
         has_discovered = self._joining.met_at is None and self._has_discovered()
         return self._joins or has_discovered or not all(map(spaces.is_retired, disks))
 
@@ -151,7 +151,7 @@ class Search:
         dialer = self._runtime.dialer
         if self.knows_member():
             return dialer.awaits(self._table.__contains__, after_timeout=False)
-        votes = self._runtime.spaces.votes
+        votes = self._runtime.spaces.quorum.votes
         # A closed laptop must not delay the start of a keeper.
         return dialer.is_trying(votes) if votes(self._table.me) else dialer.is_trying()
 

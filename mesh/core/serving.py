@@ -54,7 +54,7 @@ class Serving:
 
     def push(self, held: Held, peers: tuple[NodeId, ...]) -> None:
         """Send a new frame to these. One whose lane is full is reported, and gets it when it asks."""
-        room = self._topics if self._topics.holds(held.slot) else self._spaces
+        room = self._topics if self._topics.holds(held.slot) else self._spaces.logs
         raw = room.frame_at(held.slot, held.first)
         for peer in peers:
             if (link := self._links.get(peer)) is None:
@@ -130,7 +130,7 @@ class Serving:
                     self._let_go(queue)
             elif queue.blocks:
                 stream, message = queue.blocks.popitem()
-                if (whole := self._spaces.blocks(message)) is not None:
+                if (whole := self._spaces.logs.blocks(message)) is not None:
                     self._start(peer, queue, stream, whole)
             elif queue.wanted:
                 slot, after = next(iter(queue.wanted.items()))
@@ -150,14 +150,14 @@ class Serving:
         elif not self._allows(peer, slot.stream):
             return
         else:
-            found = self._spaces.frames_after(slot, after, READ_BYTES)
+            found = self._spaces.logs.frames_after(slot, after, READ_BYTES)
             if found is None:
-                whole = self._spaces.snapshot_for(peer, slot, partial(self._serve_again, peer, slot, after))
+                whole = self._spaces.logs.snapshot_for(peer, slot, partial(self._serve_again, peer, slot, after))
                 if whole is not None:
                     self._begin(peer, queue, slot, whole)
-                    queue.wanted[slot] = self._spaces.floor_of(slot)
+                    queue.wanted[slot] = self._spaces.logs.floor_of(slot)
                 return
-            frames, last = found, self._spaces.last_of(found[-1]) if found else after
+            frames, last = found, self._spaces.logs.last_of(found[-1]) if found else after
         if frames:
             queue.ready.extend(frames)
             queue.wanted[slot] = last

@@ -21,7 +21,7 @@ from mesh.state.base.services import Services
 from mesh.state.cuts import Cuts
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.memory import MemoryStorage
-from mesh.state.disk.other_records import Batch, Commit
+from mesh.state.disk.other_records import Batch
 from mesh.state.disk_status import DiskStatus
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import Directory
@@ -39,6 +39,7 @@ from mesh.state.members.reports import Reports
 from mesh.state.members.upkeep import Upkeep
 from mesh.state.members.writers import Writers
 from mesh.state.open_spaces import OpenSpaces
+from mesh.state.positions import LogPositions
 from mesh.state.replica import forks, revocation
 from mesh.state.replica.held_logs import HeldLogs
 from mesh.state.replica.joining import join
@@ -59,96 +60,99 @@ INTERNAL = (DECISIONS, DIRECTORY)  # there is always room for these
 
 
 class Spaces:
-    """Every member holds every space of its mesh, except the partial ones (``holders``). Calls come from the loop."""
+    """Creates and removes the replicas of a node, and connects the parts that work on all of them.
 
-    def __init__(self, services: Services) -> None:
-        self._services, self.journal = services, services.journal
-        services.on_durable, services.spread = self._on_durable, self._spread
-        self._replicas: dict[str, Replica] = {}
-        held = HeldLogs(services, self._replicas)
-        self._log_of, self.frames_after, self.frame_at = held.log_of, held.frames_after, held.frame_at
-        self.floor_of, self.last_of, self.snapshot = held.floor_of, held.last_of, held.snapshot
-        self.snapshot_for = held.snapshot_for
-        self.blocks = held.blocks
-        self.finished = held.finished
-        self.pruned_end = held.pruned_end
-        self._ahead: dict[str, Replica] = {}  # read, and not in use yet
+    Every member holds every space of its mesh, except the partial ones. Callers use the public parts directly, on
+    the event loop. ``on_recount`` is called when the set of members that count may have changed.
+    """
+
+    cuts: Cuts  # exists only in a mesh with invitations
+
+    def __init__(self, services: Services, on_recount: Callable[[], None] = nothing) -> None:
+        self._services = services
+        self._on_recount = on_recount
+        self.journal = services.journal
+        self.dangers = services.dangers
+
+        replicas: dict[str, Replica] = {}
+        self._replicas = replicas  # by stream; the parts read this dict, and only this class changes it
+        self._preloaded: dict[str, Replica] = {}  # loaded by ``read``, and not in use until ``open``
+        self._deleting: list[str] = []  # streams whose removal is not on disk yet
+        self.logs = HeldLogs(services, replicas)  # reads frames and snapshots for peers
+
+        # Which members count, and which of them hold a space.
+        self._linked: dict[NodeId, None] = {}  # the peers, as an ordered set
+        self._member_count = 1  # of those that count, including this node
         self._decisions = Decisions(
             services.identity.id,
-            self._decided,
+            self._decisions_replica,
             on_retired=self._on_retired,
             on_dropped=self._on_dropped,
             trust=services.trust,
         )
-        self._is_over = self._decisions.generations.is_over
-        self._quorum = Quorum(services, is_retired=self._is_removed, recount=self._recount)
-        self.why_gone, self.knows = self._quorum.why_gone, self._quorum.__contains__
-        self.leads, self.shown_as, self.counted = self._quorum.leads, self._quorum.shown_as, self._quorum.counted
-        self.unheard, self.counts = self._quorum.unheard, self._quorum.counts
-        self.votes = self._quorum.votes
-        self.remembered_name = self._quorum.remembered_name
-        services.name_of = self._quorum.name_of
-        self.may_return = self._quorum.may_return
-        self.stopped_disks = self._quorum.stopped_disks
-        self.former_disks = self._quorum.former.names
-        self.absences = self._quorum.absences
-        self.on_stopping = self._quorum.on_stopping
-        self.holders = Holders(services, self._replicas, self, Directory(self._directory), self._quorum)
-        self._audience, self._holdings = self.holders.audience, self.holders.holdings
+        generations = self._decisions.generations
+        self.quorum = Quorum(services, is_retired=self._is_removed, recount=self._recount)
+        self.holders = Holders(services, replicas, self, Directory(self._directory_replica), self.quorum)
+        audience = self.holders.audience
         if services.rights is not None:
-            self._audience.may_keep = services.rights.vouches
-            self._audience.members = Insiders(services.rights.trust).of_space
-        self._deleting: list[str] = []  # copies whose removal is not on disk yet
-        self._members = 1  # that count, this node among them
-        services.holders = self._count_holders
-        self._reports = Reports(services, self._quorum, self._log_of, self._counted_for)
-        self._confirmations = Confirmations(
-            services, self._quorum, self._reports, self._audience.is_limited, self.holders.is_placed,
-            self.holders.disks,
-        )  # fmt: skip
-        self.confirm_fill = self._confirmations.fill
-        self._writers = Writers(services, self._replicas, self._quorum, self._decisions, self._counted_for)
-        services.has_ended = self._writers.has_ended
-        self.delays = self._writers.delays
-        self.heirs = self._writers.heirs
+            audience.may_keep = services.rights.vouches
+            audience.members = Insiders(services.rights.trust).of_space
+
+        # What these members have, and what may therefore be confirmed or compacted.
+        counted_for = self.holders.counted_for
+        self._reports = Reports(services, self.quorum, self.logs.log_of, counted_for)
+        self.confirmations = Confirmations(
+            services, self.quorum, self._reports, audience.is_limited, self.holders.is_placed, self.holders.disks
+        )
+        self.writers = Writers(services, replicas, self.quorum, self._decisions, counted_for)
         self._upkeep = Upkeep(
-            services, self._replicas, self._quorum, self._reports, self._decisions, self.holders, self._writers
+            services, replicas, self.quorum, self._reports, self._decisions, self.holders, self.writers
         )
-        self.comparisons = Comparisons(services, self._replicas, self._counted_for, self._audience.allows)
-        self.on_recount: Callable[[], None] = nothing  # whoever else waits for members that may not come back
-        self._opened = opened = OpenSpaces(
-            services, self._replicas, self._replica, self.holders, self._decisions, self._quorum, self._confirmations
+        self.comparisons = Comparisons(services, replicas, counted_for, audience.allows)
+        self.positions = LogPositions(replicas, self.logs, self.holders, generations)
+
+        # The spaces that the program uses.
+        self.opened = OpenSpaces(
+            services, replicas, self._replica, self.holders, self._decisions, self.quorum, self.confirmations
         )
-        self.space, self.held, self.borrowed, self.drop = opened.space, opened.held, opened.borrowed, opened.drop
-        self._linked: dict[NodeId, None] = {}
+
+        # What arrives from peers.
         self._authorization: Authorization | None = None
-        self.cuts: Cuts  # only in a mesh with invitations
         if services.rights is not None:
             self._authorization = Authorization(
-                services, services.rights, self._decisions.generations, self._quorum.present, self._linked
+                services, services.rights, generations, self.quorum.present, self._linked
             )
             self.cuts = Cuts(
-                services, self._replicas, self.holders, self._quorum, self._decisions.generations, self._authorization,
-                self._seal_all,
-            )  # fmt: skip
-        self.reception = Reception(services, self._replicas, self._claim, self._is_elsewhere, self._authorization)
-        self._verifier, self.receive = self.reception.verifier, self.reception.receive
-        self.renew = opened.renew
-        self.read_disks_with = opened.read_disks_with
-        self.danger_of_drop = opened.danger_of_drop
-        self.dangers = services.dangers
-        self.own = self.dangers.own_spaces  # the spaces of extensions, which programs do not see
+                services, replicas, self.holders, self.quorum, generations, self._authorization, self._seal_all
+            )
+        self.reception = Reception(services, replicas, self._claim, self._is_elsewhere, self._authorization)
         self._transfers = Transfers(services, self._on_snapshot, self._authorization, self._wanted_by)
-        self._batch = Batch(services.env, self.journal, self._seal_all)
-        services.before_seal = self._batch.commit
-        self.commit: Commit = self._batch.add  # another room's records, in one commit with all that spaces wrote so far
-        self.journal.on_recovered, self.journal.on_room = self._on_recovered, self._on_room
-        self.journal.on_volume_full = self._on_volume_full
-        self._disk_status = DiskStatus(services)
         self.handles: Handled = {
-            SnapshotPart: self._transfers.take, Durable: self._on_report, DurableAsk: self._on_report_wanted,
-            ConfirmAsk: self._on_confirm, **self.holders.handles, **self.comparisons.handles,
-        }  # fmt: skip
+            SnapshotPart: self._transfers.take,
+            Durable: self._on_report,
+            DurableAsk: self._on_report_wanted,
+            ConfirmAsk: self._on_confirm,
+            **self.holders.handles,
+            **self.comparisons.handles,
+        }
+
+        # The disk.
+        self.batch = Batch(services.env, self.journal, self._seal_all)  # commits other records with the spaces' writes
+        self._disk_status = DiskStatus(services)
+        self._set_callbacks()
+
+    def _set_callbacks(self) -> None:
+        """Let the services and the journal call the parts. They are created first, because every part needs them."""
+        services = self._services
+        services.on_durable = self._on_durable
+        services.spread = self._spread
+        services.name_of = self.quorum.name_of
+        services.holders = self._count_holders
+        services.has_ended = self.writers.has_ended
+        services.before_seal = self.batch.commit
+        self.journal.on_recovered = self._on_recovered
+        self.journal.on_room = self._on_room
+        self.journal.on_volume_full = self._on_volume_full
 
     def early_fill(self) -> tuple[int, int]:
         """The bytes of frames that wait for earlier ones, and their limit."""
@@ -166,25 +170,25 @@ class Spaces:
         """Load what the disk holds, for ``open``. It may run away from the loop, where nobody else reads the disk
         meanwhile. Raises ``StorageFault`` when it cannot be read."""
         for name in records.streams(self._services.storage):
-            self._ahead[name] = Replica.load(self._services, name)
+            self._preloaded[name] = Replica.load(self._services, name)
 
     def open(self) -> None:
         """Take up what was read, and feed ``Held`` for it. Raises ``StorageFault``."""
         storage = self._services.storage
-        self._quorum.load()
-        self._writers.load()
-        stored = list(self._ahead)
+        self.quorum.load()
+        self.writers.load()
+        stored = list(self._preloaded)
         if DECISIONS in stored:
-            self._decided()
+            self._decisions_replica()
         if DIRECTORY in stored:
-            self._directory()
+            self._directory_replica()
         for name in stored:
-            if self._is_over(name):
+            if self.is_dropped(name):
                 self.journal.append([], records.cut_all(name), saved=nothing)
-                self._ahead[name].indexes.remove()
+                self._preloaded[name].indexes.remove()
             else:
                 self._replica(name)
-        self._ahead.clear()
+        self._preloaded.clear()
         self._upkeep.open()
         self.comparisons.open()
         if self._services.trust is not None:
@@ -220,9 +224,9 @@ class Spaces:
         """Sign, commit and push out what waits, then take nothing more. The storage is its owner's to close. Cancelled,
         or done already, it may be called again."""
         await self._upkeep.fold_before_stop()
-        self._writers.close()
-        self._batch.commit()
-        self._quorum.close()
+        self.writers.close()
+        self.batch.commit()
+        self.quorum.close()
         self.holders.close()
         self.comparisons.close()
         for replica in self._replicas.values():
@@ -233,9 +237,9 @@ class Spaces:
             self._report_to_visitors()
         for replica in self._replicas.values():
             replica.watches.end()
-        self._verifier.close()
+        self.reception.verifier.close()
         self._transfers.close()
-        self._confirmations.close()
+        self.confirmations.close()
         self._reports.close()
         self._upkeep.close()
         self._disk_status.close()
@@ -248,7 +252,7 @@ class Spaces:
         """Close its indexes. The program may read a space after the stop, when another node may have its directory."""
         env = self._services.env
         replica.indexes.close()
-        if replica.title in self._opened and (maps := maps_in(replica.doc)):
+        if replica.title in self.opened and (maps := maps_in(replica.doc)):
             copy = partial(copy_blocks, replica.state.base.blocks, maps, env.spool)
             replica.doc.pager.read = await offloaded(env, copy, Thread.DISK)
 
@@ -256,10 +260,10 @@ class Spaces:
         """Tell the members without a disk which of their writes this disk has. They cannot ask once it has left."""
         if not self._services.has_disk:
             return
-        visitors = {node for node in self._quorum.present() if not self._quorum.has_disk(node)}
+        visitors = {node for node in self.quorum.present() if not self.quorum.has_disk(node)}
         for replica in self.of_program():
             for origin, log in replica.logs.items():
-                if origin.node in visitors and log.saved.seq and self._may_report(origin.node, replica.name):
+                if origin.node in visitors and log.saved.seq and self.holders.may_report(origin.node, replica.name):
                     self._services.reach(origin.node, self._reports.of([log]))
 
     def keep(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
@@ -290,7 +294,7 @@ class Spaces:
         """The name under which this node writes to ``stream``, once that name is on disk. ``None``: it does not hold
         the stream, or will not for long. Raises what ``flush`` raises."""
         replica = self._replicas.get(stream)
-        if replica is None or not self._may_report(asker, stream):
+        if replica is None or not self.holders.may_report(asker, stream):
             return None
         replica.writer.keep_name()
         await replica.writer.flush()
@@ -298,24 +302,24 @@ class Spaces:
 
     def is_partial(self, name: str) -> bool:
         """Whether the space is on some members only, of which this node need not be one."""
-        return self._decisions.generations.stream_of(name) in self._audience.partial
+        return self._decisions.generations.stream_of(name) in self.holders.audience.partial
 
     def _claim(self, stream: str) -> Replica | None:
         """The replica for what a peer has sent. That makes no node a holder of a partial space."""
-        return self._replicas.get(stream) if self._audience.is_limited(stream) else self._replica(stream)
+        return self._replicas.get(stream) if self.holders.audience.is_limited(stream) else self._replica(stream)
 
     def _is_elsewhere(self, stream: str) -> bool:
-        return self._is_over(stream) or self._audience.is_limited(stream)
+        return self.is_dropped(stream) or self.holders.audience.is_limited(stream)
 
     def _replica(self, name: str) -> Replica | None:
         """The replica of a stream; ``None``: there are as many as there may be, or that space was dropped."""
         replica = self._replicas.get(name)
-        if replica is not None or self._is_over(name):
+        if replica is not None or self.is_dropped(name):
             return replica
         if name == DECISIONS:
-            return self._decided()
+            return self._decisions_replica()
         if name == DIRECTORY:
-            return self._directory()
+            return self._directory_replica()
         if len(self._replicas) - sum(each in self._replicas for each in INTERNAL) >= self._services.config.spaces_max:
             return None
         title, generation = read_stream(name)
@@ -324,16 +328,16 @@ class Spaces:
         return self._replicas.get(name) or self._new_replica(name)
 
     def _new_replica(self, name: str) -> Replica:
-        replica = self._ahead.pop(name, None)
+        replica = self._preloaded.pop(name, None)
         if replica is None:
             replica = Replica.load(self._services, name, MemoryStorage() if name in self._deleting else None)
         self._replicas[name] = replica
         self.holders.add(replica)
         replica.settle()
-        replica.writer.on_transaction_end = self._verifier.wake
+        replica.writer.on_transaction_end = self.reception.verifier.wake
         return replica
 
-    def _decided(self) -> Replica:
+    def _decisions_replica(self) -> Replica:
         """The replica of what members decide for all: there is always room for it."""
         replica = self._replicas.get(DECISIONS)
         if replica is None:
@@ -341,7 +345,7 @@ class Spaces:
             self._decisions.attach(replica)
         return replica
 
-    def _directory(self) -> Replica:
+    def _directory_replica(self) -> Replica:
         replica = self._replicas.get(DIRECTORY)
         if replica is None:
             replica = self._new_replica(DIRECTORY)
@@ -356,73 +360,26 @@ class Spaces:
     def _on_dropped(self, name: str, generation: int) -> None:
         """Streams of ``name`` before ``generation`` are over."""
         self._services.feed(Ended(name, generation))
-        with self._opened.dropping(name) as is_noticed:
-            for stream in [stream for stream in self._replicas if self._is_over(stream)]:
+        with self.opened.dropping(name) as is_noticed:
+            for stream in [stream for stream in self._replicas if self.is_dropped(stream)]:
                 self._end(stream, SpaceDropped(name))
-                if is_noticed and name not in self.own:
+                if is_noticed and name not in self.dangers.own_spaces:
                     self._services.tell(SpaceRemoved(name))
-            self._audience.partial -= {*filter(self._is_over, self._audience.partial)}
+            self.holders.audience.partial -= {*filter(self.is_dropped, self.holders.audience.partial)}
 
     def _end(self, stream: str, over: SpaceDropped | Closed, on_saved: Callable[[], None] = nothing) -> None:
         replica = self._replicas.pop(stream)
         self._reports.end(replica)
         self.comparisons.end(replica)
-        self._confirmations.end(stream, over)
+        self.confirmations.end(stream, over)
         replica.end(over, on_saved)
         self.holders.remove(stream)
-
-    @property
-    def has_own_log(self) -> bool:
-        """Whether this disk brought a log of this node: then a peer may know more of it than the disk."""
-        return self.has_log_of(self._services.identity.id)
-
-    def has_log(self, slot: Slot) -> bool:
-        return self._log_of(slot) is not None
-
-    def has_log_of(self, node: NodeId) -> bool:
-        """Whether ``node`` wrote to any space that is held here."""
-        return any(log.head.seq and log.slot.origin.node == node
-                   for replica in self._replicas.values() for log in replica.logs.values())  # fmt: skip
 
     def store(self, name: str, check: Callable[[], object]) -> Store:
         """Records of this node alone. ``check`` raises unless it may be used now."""
         return Store(name, self._services, check)
 
     # -- after a restore ---------------------------------------------------------------------------------------------
-
-    def positions_of(self, node: NodeId) -> dict[str, dict[str, int]]:
-        """How far this node has the logs of ``node``, by stream and actor."""
-        positions: dict[str, dict[str, int]] = {}
-        for stream, replica in self._replicas.items():
-            for origin, log in replica.logs.items():
-                if origin.node == node and log.head.seq and self._audience.allows(node, stream):
-                    positions.setdefault(stream, {})[log.actor] = log.head.seq
-        return positions
-
-    def covers(self, stream: str, clock: dict[str, int]) -> bool:
-        """Whether this node has ``stream`` up to ``clock``, or does not need it."""
-        replica = self._replicas.get(stream)
-        if replica is None:
-            return self._is_elsewhere(stream)
-        own = replica.doc.clock
-        return all(own.get(actor, 0) >= seq for actor, seq in clock.items())
-
-    def heads_for(self, asker: NodeId, name: str) -> list[tuple[str, bytes, int]]:
-        """How far this node has the logs of the space ``name``, and of those that say if it is partial or dropped."""
-        streams = (self._decisions.generations.stream_of(name), DIRECTORY, DECISIONS)
-        held = [stream for stream in streams if stream in self._replicas and self._may_report(asker, stream)]
-        logs = [log for stream in held for log in self._replicas[stream].logs.values() if log.saved.seq]
-        return [(log.slot.stream, bytes(log.slot.origin), log.saved.seq) for log in logs]
-
-    def has_heads(self, heads: Iterable[tuple[str, bytes, int]]) -> bool:
-        """Whether this node has the logs as far as ``heads_for`` of another one says, or does not need them."""
-        for stream, origin, seq in heads:
-            slot = Slot(stream, Origin(origin))
-            log = self._log_of(slot)
-            own_seq = self.pruned_end(slot) if log is None else log.head.seq
-            if own_seq < seq and not self._is_over(stream):
-                return False
-        return True
 
     def inherit_rights(self) -> bool:
         """Give this node the rights of its former logs in the program's bounded counters. False: that has to wait.
@@ -490,42 +447,31 @@ class Spaces:
         self._end(stream, closed(read_stream(stream)[0]), on_saved)
 
     def is_open(self, name: str) -> bool:
-        return name in self._opened
+        return name in self.opened
 
     def is_dropped(self, stream: str) -> bool:
-        return self._is_over(stream)
+        return self._decisions.generations.is_over(stream)
 
     def holders_changed(self, holding: Holding) -> None:
         self._reports.keep_only(holding.stream, {*holding.entries, *holding.keepers})
-        self._confirmations.settle()
-
-    def _counted_for(self, stream: str) -> list[NodeId]:
-        holding = self._holdings.get(stream)
-        return self._quorum.counted() if holding is None else holding.counted()
+        self.confirmations.settle()
 
     def _count_holders(self, stream: str) -> int:
-        return len(self._holdings[stream].entries) if stream in self._holdings else self._members
-
-    def _is_leaving(self, stream: str) -> bool:
-        """A copy that is about to be deleted confirms nothing."""
-        holding = self._holdings.get(stream)
-        return holding is not None and holding.is_leaving and not holding.is_stopping
-
-    def _may_report(self, peer: NodeId, stream: str) -> bool:
-        return self._audience.allows(peer, stream) and not self._is_leaving(stream)
+        holdings = self.holders.holdings
+        return len(holdings[stream].entries) if stream in holdings else self._member_count
 
     # -- frames in ---------------------------------------------------------------------------------------------------
 
     def arriving(self) -> list[NodeId]:
         """Whose frames or snapshot are here and not applied yet, or who sent a part since this was last asked."""
         joined = [replica.state.joining for replica in self._replicas.values() if replica.state.joining is not None]
-        return list(dict.fromkeys((*self._verifier.senders, *self._transfers.moved(), *joined)))
+        return list(dict.fromkeys((*self.reception.verifier.senders, *self._transfers.moved(), *joined)))
 
     # -- messages ----------------------------------------------------------------------------------------------------
 
     def _on_report_wanted(self, peer: NodeId, message: DurableAsk) -> None:
         self._on_report(peer, message)
-        if all(self._may_report(peer, stream) for stream in {each.stream for each in message.entries}):
+        if all(self.holders.may_report(peer, stream) for stream in {each.stream for each in message.entries}):
             self._reports.on_ask(peer, message)
             # Without an answer for the logs that are pruned here, the peer could never fold them, or what follows them.
             if pruned := [entry for entry in message.entries if self._has_pruned(entry)]:
@@ -533,17 +479,17 @@ class Spaces:
 
     def _has_pruned(self, entry: Have) -> bool:
         slot = Slot(entry.stream, Origin(entry.origin))
-        return not self.has_log(slot) and 0 < entry.seq <= self.pruned_end(slot)
+        return slot not in self.logs and 0 < entry.seq <= self.logs.pruned_end(slot)
 
     def _on_confirm(self, peer: NodeId, message: ConfirmAsk) -> None:
-        if self._may_report(peer, message.stream):
-            self._confirmations.on_ask(peer, message, self._log_of(Slot(message.stream, Origin(message.origin))))
+        if self.holders.may_report(peer, message.stream):
+            self.confirmations.on_ask(peer, message, self.logs.log_of(Slot(message.stream, Origin(message.origin))))
 
     def _on_report(self, peer: NodeId, report: Durable | DurableAsk) -> None:
         """``peer`` said what is on its disk; it is the sender of these very words, with a link or without."""
         self.peer_holds(peer, report.entries)
         self._reports.on_report(peer, report)
-        self._confirmations.settle()
+        self.confirmations.settle()
         self._upkeep.fold_all()
 
     def peer_holds(self, peer: NodeId, entries: Iterable[Have]) -> None:
@@ -575,35 +521,35 @@ class Spaces:
         """Who is known now: id, state, whether it has a disk, and since when (monotonic ns) it is in that state."""
         known = list(members)
         self.reception.members(sum(state in PRESENT for _, state, _, _ in known))
-        self._recount(self._quorum.members(known))
+        self._recount(self.quorum.members(known))
 
     def _recount(self, came: Iterable[NodeId] = ()) -> None:
         """Others count than before; these came (back)."""
-        self._members = 1 + len(self._quorum.counted())
-        self._writers.members_changed(list(came))
+        self._member_count = 1 + len(self.quorum.counted())
+        self.writers.members_changed(list(came))
         self._reports.members(came)
         self.holders.members_changed()
-        self._confirmations.members(came)
+        self.confirmations.members(came)
         self._upkeep.fold_all()
-        self.on_recount()
+        self._on_recount()
 
     def linked(self, peer: NodeId, up: bool) -> None:
         """The link to ``peer`` came up, or ended."""
         if not up:
             self._linked.pop(peer, None)
             self._transfers.lost(peer)
-            self._confirmations.unlinked(peer)
+            self.confirmations.unlinked(peer)
             for replica in self._replicas.values():
                 forks.unlinked(replica.state, peer)
             return
         self._linked[peer] = None
-        self._confirmations.linked(peer)
+        self.confirmations.linked(peer)
         for replica in self._replicas.values():
-            for proof in () if replica.name in self._holdings else replica.state.proofs.values():
+            for proof in () if replica.name in self.holders.holdings else replica.state.proofs.values():
                 self._services.send(peer, proof)
 
     def _spread(self, stream: str, message: LinkMessage) -> None:
-        if (holding := self._holdings.get(stream)) is not None:
+        if (holding := self.holders.holdings.get(stream)) is not None:
             for peer in holding.exchange.partners:
                 self._services.network.post(peer, message)
             return
@@ -614,8 +560,8 @@ class Spaces:
         replica = self._replicas.get(stream)
         if replica is None:
             return  # dropped meanwhile
-        if not self._is_leaving(stream):
-            self._confirmations.on_durable(replica.logs[origin] for origin in origins if origin in replica.logs)
+        if not self.holders.is_deleting(stream):
+            self.confirmations.on_durable(replica.logs[origin] for origin in origins if origin in replica.logs)
         self._upkeep.maybe_fold(replica)
         if stream == DECISIONS:
             self._decisions.look()
@@ -623,7 +569,7 @@ class Spaces:
     def _on_room(self) -> None:
         for replica in self._replicas.values():
             replica.go_on_soon()
-        self._verifier.wake()
+        self.reception.verifier.wake()
 
     def _on_volume_full(self) -> None:
         self._decisions.look()  # another member's drop cannot reach this disk first

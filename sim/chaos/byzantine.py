@@ -130,7 +130,7 @@ def flipped(raw: bytes, at: int) -> bytes:
 
 def _mutate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     spaces, rng = node.inside.spaces, world.seed.stream(f"byzantine/{node.name}")
-    frame_at, frames_after = spaces.frame_at, spaces.frames_after
+    frame_at, frames_after = spaces.logs.frame_at, spaces.logs.frames_after
 
     def spoil(raw: bytes | None) -> bytes | None:
         if raw is None or parse(raw).origin.node == node.node.id or rng.randrange(ONE_IN):
@@ -142,14 +142,14 @@ def _mutate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
         frames: list[bytes] | None = frames_after(slot, after, bytes_max)
         return None if frames is None else [spoil(raw) for raw in frames]
 
-    one = swap(spaces, "frame_at", lambda slot, first: spoil(frame_at(slot, first)))
-    other = swap(spaces, "frames_after", all_after)
+    one = swap(spaces.logs, "frame_at", lambda slot, first: spoil(frame_at(slot, first)))
+    other = swap(spaces.logs, "frames_after", all_after)
     return lambda: (one(), other())[0]
 
 
 def _withhold(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     spaces = node.inside.spaces
-    frames_after = spaces.frames_after
+    frames_after = spaces.logs.frames_after
 
     def none_after(slot: Any, after: int, bytes_max: int) -> list[bytes] | None:
         if slot.origin.node == node.node.id:
@@ -163,8 +163,8 @@ def _withhold(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
         fault.fire()
         return None
 
-    kept = spaces.frame_at
-    one, other = swap(spaces, "frames_after", none_after), swap(spaces, "frame_at", no_push)
+    kept = spaces.logs.frame_at
+    one, other = swap(spaces.logs, "frames_after", none_after), swap(spaces.logs, "frame_at", no_push)
     return lambda: (one(), other())[0]
 
 
@@ -203,7 +203,7 @@ def _equivocate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]
         if held.slot.origin != log.slot.origin:
             push(held, tuple(peers))
             return
-        raw = spaces.frame_at(held.slot, held.first)
+        raw = spaces.logs.frame_at(held.slot, held.first)
         deceived = sorted(links)[::2]
         for peer in peers:
             if raw is not None and peer in links:
@@ -215,7 +215,7 @@ def _equivocate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]
 def _replay(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     runtime, rng = node.inside, world.seed.stream(f"byzantine/{node.name}")
     heard: dict[bytes, None] = {}
-    receive = runtime.spaces.receive
+    receive = runtime.spaces.reception.receive
 
     def listen(peer: Any, raw: bytes, done: Callable[[], None]) -> None:
         heard[raw] = None
@@ -230,7 +230,7 @@ def _replay(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
                 link.try_send(Lane.BROADCAST, rng.choice(known))
                 fault.fire()
 
-    unhook, stop = swap(runtime.spaces, "receive", listen), every(world, node, REPLAY_EVERY_NS, again)
+    unhook, stop = swap(runtime.spaces.reception, "receive", listen), every(world, node, REPLAY_EVERY_NS, again)
     return lambda: (unhook(), stop())[0]
 
 

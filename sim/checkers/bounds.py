@@ -19,7 +19,7 @@ def waiting(node: Any) -> dict[str, int]:
     runtime = node._runtime
     stack, spaces = runtime.stack, runtime.spaces
     return {
-        "frames to verify": len(spaces._verifier._queue) + len(spaces._verifier._checked),
+        "frames to verify": len(spaces.reception.verifier._queue) + len(spaces.reception.verifier._checked),
         "frames not on disk": sum(len(log.unsaved) for each in spaces._replicas.values() for log in each.logs.values()),
         "bytes for the disk": spaces.journal.backlog,
         "snapshots half here": len(spaces._transfers),

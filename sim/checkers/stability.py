@@ -62,7 +62,7 @@ def _note_bridges(world: World, space: str) -> None:
         for epoch, program in lives:
             if program._runtime is None:
                 continue  # it has not read its disk yet, or ended in good order
-            is_alone = wiped >= 0 and (epoch == wiped + 1 or not program._runtime.spaces._quorum.counted())
+            is_alone = wiped >= 0 and (epoch == wiped + 1 or not program._runtime.spaces.quorum.counted())
             for origin, log in _logs(program, space).items():
                 if each.name in world.rotted or (is_alone and origin.node == program.id):
                     known = world.bridged.get((space, origin), 0)

@@ -22,7 +22,7 @@ def _frames(node: SimNode) -> dict[tuple[bytes, int], bytes]:
     spaces = node.inside.spaces
     held: dict[tuple[bytes, int], bytes] = {}
     for origin, log in spaces._replica("main").logs.items():
-        for raw in spaces.frames_after(log.slot, log.floor.seq, 1 << 20) or ():
+        for raw in spaces.logs.frames_after(log.slot, log.floor.seq, 1 << 20) or ():
             held[bytes(origin), len(held)] = bytes(raw)
     return held
 

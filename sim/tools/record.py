@@ -175,7 +175,7 @@ class Recorder:
 
 def _documents(runtime: Runtime) -> dict[str, Document]:
     """The app's spaces, by the prefix of their keys on the page. None is opened, since that would write."""
-    spaces = {name: runtime.spaces.held(name) for name in sorted(runtime.spaces.names) if not is_internal(name)}
+    spaces = {name: runtime.spaces.opened.held(name) for name in sorted(runtime.spaces.names) if not is_internal(name)}
     return {
         "" if name == MAIN else f"{name}: ": space._replica.doc for name, space in spaces.items() if space is not None
     }

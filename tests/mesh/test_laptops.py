@@ -105,7 +105,7 @@ def test_a_keeper_counts_until_it_has_handed_over_what_only_it_has(world):
     laptop.restart(keeper=False)
     world.run_for(30)
     desktop.restart()
-    world.run_until(lambda: not desktop.inside.spaces.votes(laptop.node.id), within=30)
+    world.run_until(lambda: not desktop.inside.spaces.quorum.votes(laptop.node.id), within=30)
     laptop.crash()
     assert office.result(desktop, id, within=60) == "rent"
     assert world.run_in(desktop, desktop.node.blobs.get(photo)) == b"photo"
@@ -179,4 +179,4 @@ def test_it_has_no_effect_while_a_member_of_protocol_3_remains(world, monkeypatc
             world.run_in(desktop, desktop.node.space().confirm())
     assert office.laptop.node.id in error.value.missing
     old.restart()
-    world.run_until(lambda: not desktop.inside.spaces.votes(office.laptop.node.id), within=60)
+    world.run_until(lambda: not desktop.inside.spaces.quorum.votes(office.laptop.node.id), within=60)

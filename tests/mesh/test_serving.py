@@ -26,7 +26,7 @@ def large(world: World) -> int:
         a.node.register(f"r{number}").set(bytes(200 << 10))
         world.run_for(0.2)
     world.run_for(3.0)
-    return len(bytes(inside.spaces(a.node).snapshot("main")))
+    return len(bytes(inside.spaces(a.node).logs.snapshot("main")))
 
 
 def test_a_large_snapshot_comes_part_by_part_as_it_is_pulled() -> None:

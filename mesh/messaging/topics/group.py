@@ -43,7 +43,7 @@ class Groups:
         self._began = env.mono()
 
     def _ids(self, name: str) -> Set:
-        return self._spaces.space(SPACE).set(name)
+        return self._spaces.opened.space(SPACE).set(name)
 
     def join(self, name: str) -> None:
         self._add(name)
@@ -92,7 +92,7 @@ class Groups:
 
     def _follow(self) -> None:
         if self._following is None:
-            self._following = self._env.spawn(self._stay(self._spaces.space(SPACE).watch()), "groups")
+            self._following = self._env.spawn(self._stay(self._spaces.opened.space(SPACE).watch()), "groups")
 
     async def _stay(self, changes: Watch) -> None:
         """Stay in the groups that this node belongs to, and out of those that it has left. A failed commit undoes a
@@ -122,13 +122,13 @@ class Groups:
 
     def look(self) -> None:
         """Members came or went: take out those that do not come back."""
-        if SPACE not in self._spaces.names or not self._spaces.leads(SPACE):
+        if SPACE not in self._spaces.names or not self._spaces.quorum.leads(SPACE):
             return
         knows_all = self._env.mono() - self._began > UNKNOWN_NS
         with suppress(MeshError):  # the disk refuses: next time
-            for name in self._spaces.space(SPACE).live_keys():
+            for name in self._spaces.opened.space(SPACE).live_keys():
                 for node in _nodes(self._ids(name)):
-                    if self._spaces.why_gone(node) or (knows_all and not self._spaces.knows(node)):
+                    if self._spaces.quorum.why_gone(node) or (knows_all and node not in self._spaces.quorum):
                         self._ids(name).discard(bytes(node))
 
 

@@ -99,6 +99,20 @@ class Holders:
             holding.close()
             self.directory.set_holder(self._me, stream, None)
 
+    def counted_for(self, stream: str) -> list[NodeId]:
+        """Return the other members that count for ``stream``: its holders if it is partial, and otherwise all."""
+        holding = self.holdings.get(stream)
+        return self._quorum.counted() if holding is None else holding.counted()
+
+    def is_deleting(self, stream: str) -> bool:
+        """Whether this node's copy is about to be deleted. Such a copy must not confirm any write."""
+        holding = self.holdings.get(stream)
+        return holding is not None and holding.is_leaving and not holding.is_stopping
+
+    def may_report(self, peer: NodeId, stream: str) -> bool:
+        """Whether this node may report to ``peer`` what its disk has of ``stream``."""
+        return self.audience.allows(peer, stream) and not self.is_deleting(stream)
+
     def audience_changed(self) -> None:
         """``Audience.members`` or ``may_keep`` may give other answers."""
         for stream in sorted(self.directory.holders.keys() - self.audience.partial):

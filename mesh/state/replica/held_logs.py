@@ -22,10 +22,17 @@ from mesh.transport.identity import NodeId
 class HeldLogs:
     """What this node can send of ``replicas``."""
 
-    __slots__ = ("_replicas", "_services")
-
     def __init__(self, services: Services, replicas: Mapping[str, Replica]) -> None:
-        self._services, self._replicas = services, replicas
+        self._services = services
+        self._replicas = replicas
+
+    def __contains__(self, slot: Slot) -> bool:
+        return self.log_of(slot) is not None
+
+    def has_log_of(self, node: NodeId) -> bool:
+        """Whether ``node`` has written to any space that this node holds."""
+        logs = (log for replica in self._replicas.values() for log in replica.logs.values())
+        return any(log.head.seq and log.slot.origin.node == node for log in logs)
 
     def log_of(self, slot: Slot) -> Log | None:
         """The log of one origin in one space, if it is held."""

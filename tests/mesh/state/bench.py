@@ -136,7 +136,7 @@ class Peer:
         table.peers[self.id] = self
 
     def space(self, name: str = "main") -> Space:
-        return self.spaces.space(name)
+        return self.spaces.opened.space(name)
 
     def _on_fault(self, peer: NodeId, rule: str) -> None:
         self.faults.append((peer, rule))
@@ -144,7 +144,7 @@ class Peer:
     def _feed(self, event: Event) -> None:
         self.events.append(event)
         if isinstance(event, Held) and event.first and self.table.pushes:
-            raw = self.spaces.frame_at(event.slot, event.first)
+            raw = self.spaces.logs.frame_at(event.slot, event.first)
             if raw is None:
                 return  # withheld: the runtime feeds ``PushRefused``, and repair brings it later
             for peer in self.table.linked(self.id):
@@ -171,7 +171,7 @@ class Peer:
             return
         if raw[:1] == b"\x01":
             self.credit -= 1
-            self.spaces.receive(peer, raw, self._done)
+            self.spaces.reception.receive(peer, raw, self._done)
             return
         message = decode(peer, raw)
         if type(message) in self.spaces.handles:
@@ -182,7 +182,7 @@ class Peer:
                 on_fault=self._on_fault,
             )  # fmt: skip
         elif isinstance(message, BlocksWant):
-            if (blocks := self.spaces.blocks(message)) is not None:
+            if (blocks := self.spaces.logs.blocks(message)) is not None:
                 self.table.send_snapshot(self, peer, message.stream, blocks)
         elif isinstance(message, Want):
             self.table.serve(self, peer, Slot(message.stream, Origin(message.origin)), message.after)
@@ -263,9 +263,9 @@ class Table:
             peer.receive(source, raw)
 
     def serve(self, peer: Peer, to: NodeId, slot: Slot, after: int) -> None:
-        frames = peer.spaces.frames_after(slot, after, 1 << 40)
+        frames = peer.spaces.logs.frames_after(slot, after, 1 << 40)
         if frames is None:
-            self.send_snapshot(peer, to, slot.stream, peer.spaces.snapshot(slot.stream))
+            self.send_snapshot(peer, to, slot.stream, peer.spaces.logs.snapshot(slot.stream))
             return
         for raw in frames:
             self.env.call_at(self.env.mono(), partial(self._arrive, peer.id, to, raw))
@@ -294,7 +294,7 @@ class Table:
                 for other in [self.peers[node] for node in self.linked(peer.id)]:
                     for replica in list(inside.replicas(other.spaces).values()):
                         for log in list(replica.logs.values()):
-                            mine = inside.log_of(peer.spaces)(log.slot)
+                            mine = peer.spaces.logs.log_of(log.slot)
                             after = mine.head.seq if mine is not None else 0
                             own_log_seen(peer, log.slot, replica.servable(log))
                             if after < replica.servable(log):
@@ -325,7 +325,7 @@ def frames_of(a: Peer, count: int) -> list[bytes]:
     for _ in range(count):
         a.space().counter("n").increment()
         a.env.run_for(0.01)
-    frames = a.spaces.frames_after(slot_of(a), 0, 1 << 30)
+    frames = a.spaces.logs.frames_after(slot_of(a), 0, 1 << 30)
     assert frames is not None
     assert len(frames) == count
     return frames

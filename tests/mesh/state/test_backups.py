@@ -12,7 +12,6 @@ from mesh.protocol.facts import (
     WritesLost,
 )
 from mesh.state.base import records
-from tests import inside
 from tests.mesh.state.bench import Peer, Table, frames_of, own_log_seen, pair, slot_of
 
 
@@ -79,9 +78,9 @@ def test_a_backup_that_wrote_apart_gives_way_and_hands_its_writes_back(written: 
     table, again, b = offline_backup(written)
     slot = slot_of(again)
     table.link_all()
-    head = inside.log_of(b.spaces)(slot).head
+    head = b.spaces.logs.log_of(slot).head
     again.spaces.peer_holds(b.id, [Have("main", slot.origin, head.seq, head.hash)])  # b's vector, at link-up
-    assert again.spaces.frames_after(slot, 0, 1 << 20) == [], "nothing of it leaves while it is in doubt"
+    assert again.spaces.logs.frames_after(slot, 0, 1 << 20) == [], "nothing of it leaves while it is in doubt"
     table.repair()
     assert again.space().value == b.space().value == {"n": 11}
     assert [each.fields for each in again.space().rejected_writes()] == [{"amount": 100}] * written
@@ -104,11 +103,11 @@ def test_what_was_withdrawn_is_not_served_while_it_is_still_on_disk() -> None:
     table, again, b = offline_backup(5)
     slot = slot_of(again)
     table.link_all()
-    theirs = b.spaces.frames_after(slot, 0, 1 << 20) or []
+    theirs = b.spaces.logs.frames_after(slot, 0, 1 << 20) or []
     for raw in theirs:
         again.receive(b.id, raw)
     assert again.told(WritesLost)
-    served = again.spaces.frames_after(slot, 0, 1 << 20) or []
+    served = again.spaces.logs.frames_after(slot, 0, 1 << 20) or []
     assert len(served) >= 2 and served == theirs[: len(served)]
 
 
@@ -122,11 +121,11 @@ def test_a_member_that_invents_a_history_of_ours_holds_it_up_for_seconds_and_onc
     again = Peer(table, "a", disk=a.disk)
     table.link_all()
     again.spaces.peer_holds(b.id, [Have("main", slot.origin, 2, b"an invented hash")])
-    assert again.spaces.frames_after(slot, 0, 1 << 20) == []
+    assert again.spaces.logs.frames_after(slot, 0, 1 << 20) == []
     table.env.run_for(10.5)
-    assert len(again.spaces.frames_after(slot, 0, 1 << 20) or []) == 3
+    assert len(again.spaces.logs.frames_after(slot, 0, 1 << 20) or []) == 3
     again.spaces.peer_holds(b.id, [Have("main", slot.origin, 2, b"an invented hash")])
-    assert len(again.spaces.frames_after(slot, 0, 1 << 20) or []) == 3
+    assert len(again.spaces.logs.frames_after(slot, 0, 1 << 20) or []) == 3
     assert not again.told(WritesLost) + again.told(LogForked)
 
 
@@ -136,7 +135,7 @@ def test_what_was_written_while_in_doubt_rests_on_nothing_that_is_taken_back() -
     table, again, b = offline_backup(8)
     slot = slot_of(again)
     table.link_all()
-    head = inside.log_of(b.spaces)(slot).head
+    head = b.spaces.logs.log_of(slot).head
     holds = [Have("main", slot.origin, head.seq, head.hash)]
     table.isolate(b)  # what it asks for is lost
     again.spaces.peer_holds(b.id, holds)
@@ -168,7 +167,7 @@ def test_a_backup_that_wrote_apart_gives_way_to_a_snapshot_too() -> None:
         table.env.run_for(0.1)
     table.env.run_for(10.0)
     slot = slot_of(a)
-    assert b.spaces.frames_after(slot, 0, 1 << 20) is None
+    assert b.spaces.logs.frames_after(slot, 0, 1 << 20) is None
     a.crash()
     table.pushes = False
     again = Peer(table, "a", disk=backup, fold_frames=1000)
@@ -177,7 +176,7 @@ def test_a_backup_that_wrote_apart_gives_way_to_a_snapshot_too() -> None:
         table.env.run_for(0.1)
     table.pushes = True
     table.link_all()
-    head = inside.log_of(b.spaces)(slot).head
+    head = b.spaces.logs.log_of(slot).head
     again.spaces.peer_holds(b.id, [Have("main", slot.origin, head.seq, head.hash)])
     table.repair()
     assert again.space().value == b.space().value == {"n": 41}
@@ -200,8 +199,8 @@ def test_a_disk_whose_last_record_rotted_is_no_older_copy() -> None:
         table.env.run_for(0.1)
     table.env.run_for(10.0)
     slot = slot_of(a)
-    head = inside.log_of(b.spaces)(slot).head
-    assert b.spaces.frames_after(slot, 0, 1 << 20) is None, "folded"
+    head = b.spaces.logs.log_of(slot).head
+    assert b.spaces.logs.frames_after(slot, 0, 1 << 20) is None, "folded"
     a.crash()
     a.disk.damage(records.FRAMES, records.frame_key(slot, head.seq))
     again = Peer(table, "a", disk=a.disk, fold_frames=1000)
@@ -221,30 +220,30 @@ def test_a_former_log_that_the_others_brought_in_part_is_no_older_copy() -> None
         a.space().counter("n").increment(1)
         table.env.run_for(0.1)
     former = slot_of(a)
-    raws = list(b.spaces.frames_after(former, 0, 1 << 20) or ())
+    raws = list(b.spaces.logs.frames_after(former, 0, 1 << 20) or ())
     for _ in range(16):
         a.space().counter("n").increment(1)
         table.env.run_for(0.1)
     table.env.run_for(10.0)
-    assert b.spaces.frames_after(former, 0, 1 << 20) is None, "folded"
+    assert b.spaces.logs.frames_after(former, 0, 1 << 20) is None, "folded"
     a.crash()
     table.pushes = False
     fresh = Peer(table, "a", fold_frames=1000)
     for raw in raws:
-        fresh.spaces.receive(b.id, raw, lambda: None)
+        fresh.spaces.reception.receive(b.id, raw, lambda: None)
     table.env.run_for(0.1)
     fresh.space().counter("n").increment(100)  # it rests on what was brought
     table.env.run_for(0.1)
     written = slot_of(fresh)
-    assert written != former and len(fresh.spaces.frames_after(written, 0, 1 << 20) or []) == 1, "it may leave"
+    assert written != former and len(fresh.spaces.logs.frames_after(written, 0, 1 << 20) or []) == 1, "it may leave"
     fresh.crash()
     again = Peer(table, "a", disk=fresh.disk, fold_frames=1000)
     assert again.space().value == {"n": 104}
     table.pushes = True
     table.link_all()
-    head = inside.log_of(b.spaces)(former).head
+    head = b.spaces.logs.log_of(former).head
     again.spaces.peer_holds(b.id, [Have("main", former.origin, head.seq, head.hash)])
-    assert len(again.spaces.frames_after(written, 0, 1 << 20) or []) == 1
+    assert len(again.spaces.logs.frames_after(written, 0, 1 << 20) or []) == 1
     table.repair()
     assert again.space().value == b.space().value == {"n": 120}
     assert again.space().rejected_writes() == [] and not again.told(WritesLost) + again.told(LogForked) + b.told(
@@ -259,7 +258,7 @@ def test_a_doubt_outlives_restarts(restarts: int, is_marked: bool) -> None:
     one by then, and gives way all the same. Also when the record of that rotted."""
     table, again, b = offline_backup(3)
     slot = slot_of(again)
-    head = inside.log_of(b.spaces)(slot).head
+    head = b.spaces.logs.log_of(slot).head
     holds = [Have("main", slot.origin, head.seq, head.hash)]
     table.isolate(b)
     again.spaces.peer_holds(b.id, holds)
@@ -274,7 +273,7 @@ def test_a_doubt_outlives_restarts(restarts: int, is_marked: bool) -> None:
         assert slot_of(again) != slot
     table.heal()
     again.spaces.peer_holds(b.id, holds)
-    assert again.spaces.frames_after(slot, 0, 1 << 20) == [], "nothing of it leaves while it is in doubt"
+    assert again.spaces.logs.frames_after(slot, 0, 1 << 20) == [], "nothing of it leaves while it is in doubt"
     table.repair()
     assert again.space().value == b.space().value == {"n": 11}
     assert sorted(each.fields["amount"] for each in again.space().rejected_writes()) == [100, 100, 100, 1000]

@@ -11,7 +11,6 @@ from mesh.base.errors import NotConfirmed
 from mesh.state.base import records
 from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
-from tests import inside
 from tests.mesh.state.bench import Disk, Peer, Table
 from tests.mesh.state.test_waiting import run
 
@@ -20,7 +19,7 @@ GONE = NodeId(b"gone".ljust(32, b"."))
 
 
 def counts(peer: Peer) -> bool:
-    return GONE in inside.quorum(peer.spaces).counted()
+    return GONE in peer.spaces.quorum.counted()
 
 
 def hear(peer: Peer, state: str, durable: bool = True) -> None:
@@ -82,12 +81,12 @@ def test_a_newcomer_learns_for_how_long_a_member_has_been_away() -> None:
     table.env.run_for(0.9 * LEASE_S)
     b = Peer(table, "b", lease_s=LEASE_S)
     hear(b, "down")
-    inside.quorum(b.spaces).learn(inside.quorum(a.spaces).absent(100))
-    inside.quorum(a.spaces).learn([(bytes(GONE), True, 10**6)])  # who has met it knows better
+    b.spaces.quorum.learn(a.spaces.quorum.absent(100))
+    a.spaces.quorum.learn([(bytes(GONE), True, 10**6)])  # who has met it knows better
     assert counts(a) and counts(b)
     table.env.run_for(0.2 * LEASE_S)
     assert not counts(a) and not counts(b)
-    inside.quorum(a.spaces).learn([(bytes(GONE), True, 0)])  # somebody who heard of it yesterday
+    a.spaces.quorum.learn([(bytes(GONE), True, 0)])  # somebody who heard of it yesterday
     assert not counts(a)
 
 
@@ -96,9 +95,9 @@ def test_what_release_0_1_wrote_is_read() -> None:
     disk.commit([(records.COUNTED, bytes(GONE), b"\1"), (records.COUNTED, b"x" * 32, b"\0")])
     table = Table()
     a = Peer(table, "a", disk, lease_s=LEASE_S)
-    assert len(inside.quorum(a.spaces).counted()) == 2
+    assert len(a.spaces.quorum.counted()) == 2
     table.env.run_for(61.0)
-    assert inside.quorum(a.spaces).counted() == [GONE]
+    assert a.spaces.quorum.counted() == [GONE]
 
 
 def test_who_is_retired_counts_nowhere_until_it_is_back() -> None:
@@ -113,19 +112,19 @@ def test_who_is_retired_counts_nowhere_until_it_is_back() -> None:
     with pytest.raises(NotConfirmed):
         run(table, a.space().confirm("all", timeout=1.0))
     a.spaces.retire(c.id, Danger("member.retired", {}))
-    assert inside.quorum(a.spaces).counted() == [b.id]
+    assert a.spaces.quorum.counted() == [b.id]
     run(table, a.space().confirm("all", timeout=1.0))
     table.env.run_for(0.1)
-    assert inside.quorum(b.spaces).counted() == [a.id]
+    assert b.spaces.quorum.counted() == [a.id]
     a.crash()
     a = Peer(table, "a", a.disk)
-    assert inside.quorum(a.spaces).counted() == [b.id], "it is on disk"
+    assert a.spaces.quorum.counted() == [b.id], "it is on disk"
     table.heal()
     table.link_all()
     table.repair()
     for one, other in ((a, b), (b, a)):
         one.spaces.members([(other.id, "alive", True, since), (c.id, "down", True, table.env.mono())])
-    assert inside.quorum(a.spaces).counted() == [b.id, c.id] and inside.quorum(b.spaces).counted() == [a.id, c.id]
+    assert a.spaces.quorum.counted() == [b.id, c.id] and b.spaces.quorum.counted() == [a.id, c.id]
 
 
 def test_monotonic_time_alone_ends_a_lease() -> None:

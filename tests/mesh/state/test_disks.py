@@ -126,9 +126,9 @@ def test_a_disk_that_can_neither_be_written_nor_read_stops_writing_and_nothing_e
     assert [(lost.first, lost.last) for lost in a.told(StateLost)] == [(2, 2)]
     assert a.space().value == {"n": 101}  # it cannot be rebuilt yet
     for peer in (a, b):
-        assert peer.spaces.frames_after(slot_of(b), 0, 1 << 20) == []
-    assert a.spaces.frame_at(slot_of(b), 1) is None
-    assert bytes(a.spaces.snapshot("main"))
+        assert peer.spaces.logs.frames_after(slot_of(b), 0, 1 << 20) == []
+    assert a.spaces.logs.frame_at(slot_of(b), 1) is None
+    assert bytes(a.spaces.logs.snapshot("main"))
     b.space().counter("n").increment(10)
     table.env.run_for(0.1)
     a.disk.full = False

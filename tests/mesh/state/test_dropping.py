@@ -30,7 +30,7 @@ def test_it_is_gone_everywhere_and_begins_anew() -> None:
     jobs.counter("n").increment(5)
     table.env.run_for(0.1)
     assert theirs.value == {"n": 5}
-    assert run(table, a.spaces.drop("jobs"))
+    assert run(table, a.spaces.opened.drop("jobs"))
     table.env.run_for(0.1)
     for each, old in ((a, jobs), (b, theirs)):
         assert each.spaces.names == [] and kept_of(each, "jobs") == 0
@@ -43,7 +43,7 @@ def test_it_is_gone_everywhere_and_begins_anew() -> None:
     b.space("jobs").counter("n").increment(1)
     table.env.run_for(0.1)
     assert a.space("jobs").value == {"n": 1} and a.space("jobs").name == "jobs" and a.spaces.names == ["jobs"]
-    assert not run(table, a.spaces.drop("never heard of"))
+    assert not run(table, a.spaces.opened.drop("never heard of"))
 
 
 def test_what_waits_on_it_ends() -> None:
@@ -56,7 +56,7 @@ def test_what_waits_on_it_ends() -> None:
         confirming = asyncio.ensure_future(a.space("jobs").confirm("all", timeout=None))
         reading = asyncio.ensure_future(anext(watch, None))
         await a.space("jobs").flush()
-        assert await a.spaces.drop("jobs")
+        assert await a.spaces.opened.drop("jobs")
         with pytest.raises(SpaceDropped):
             await confirming
         assert await reading is None
@@ -73,7 +73,7 @@ def test_who_was_away_with_old_data_lets_it_go_and_keeps_what_is_new() -> None:
     b.space("jobs").counter("n").increment(100)
     table.env.run_for(0.1)
     b.crash()
-    assert run(table, a.spaces.drop("jobs"))
+    assert run(table, a.spaces.opened.drop("jobs"))
     a.space("jobs").counter("n").increment(7)
     table.env.run_for(0.1)
     b = Peer(table, "b", b.disk)
@@ -95,7 +95,7 @@ def test_both_sides_of_a_cut_drop_it_and_go_on() -> None:
     table.env.run_for(0.1)
     table.isolate(b)
     for each in (a, b):
-        assert run(table, each.spaces.drop("jobs"))
+        assert run(table, each.spaces.opened.drop("jobs"))
         each.space("jobs").set("s").add(each.name)
         table.env.run_for(0.1)
     table.heal()
@@ -115,7 +115,7 @@ def test_a_crash_between_the_decision_and_the_removal() -> None:
 
     a.disk.gate = gate
     with pytest.raises(BaseException):  # noqa: B017
-        run(table, a.spaces.drop("jobs"))
+        run(table, a.spaces.opened.drop("jobs"))
     a.crash()
     a.disk.gate = lambda count: None
     assert kept_of(a, "jobs") > 0
@@ -131,7 +131,7 @@ def test_a_full_node_can_drop_one_and_take_another() -> None:
     with pytest.raises(TooManySpaces):
         a.space("three")
     table.env.run_for(0.1)
-    assert run(table, a.spaces.drop("one"))
+    assert run(table, a.spaces.opened.drop("one"))
     a.space("three").counter("n").increment()
     table.env.run_for(0.1)
     assert b.spaces.names == ["two", "three"] and b.told(Dropped) == []
@@ -146,7 +146,7 @@ def test_a_transaction_at_hand_goes_with_the_space() -> None:
     async def slow() -> None:
         with old.transaction():
             old.counter("n").increment()
-            assert await a.spaces.drop("jobs")
+            assert await a.spaces.opened.drop("jobs")
             table.env.run_for(0.1)
 
     with pytest.raises(Exception, match="contains an await"):
@@ -162,7 +162,7 @@ def test_some_cannot_be_dropped(name: str) -> None:
     table, a, _ = pair()
     a.space(name).counter("n").increment()
     with pytest.raises(ValueError, match="space"):
-        run(table, a.spaces.drop(name))
+        run(table, a.spaces.opened.drop(name))
     assert a.space(name).value == {"n": 1}
 
 
@@ -182,10 +182,10 @@ def test_what_was_written_since_says_that_it_was_dropped() -> None:
     a.space("jobs").counter("n").increment()
     table.env.run_for(0.1)
     table.isolate(b)
-    assert run(table, a.spaces.drop("jobs"))
+    assert run(table, a.spaces.opened.drop("jobs"))
     a.space("jobs").counter("n").increment(5)
     table.env.run_for(0.1)
-    (raw,) = a.spaces.frames_after(inside.replicas(a.spaces)["jobs\x001"].writer.own.slot, 0, 1 << 20) or []
+    (raw,) = a.spaces.logs.frames_after(inside.replicas(a.spaces)["jobs\x001"].writer.own.slot, 0, 1 << 20) or []
     b.receive(a.id, raw)
     table.env.run_for(0.1)
     assert b.space("jobs").value == {"n": 5} and kept_of(b, "jobs") == 0

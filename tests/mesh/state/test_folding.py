@@ -71,7 +71,7 @@ def test_a_process_that_helps_folds_alike() -> None:
     a = Peer(table, "a", seal_items=4)
     write(a, 100)
     table.env.run_for(1.0)
-    frames = a.spaces.frames_after(slot_of(a), 0, 1 << 30)
+    frames = a.spaces.logs.frames_after(slot_of(a), 0, 1 << 30)
     assert frames
     log = SpooledLogs((slot_of(a).origin, raw) for raw in frames)
     base = fold(Snapshot("main", {}, b""), SpooledLogs((slot_of(a).origin, raw) for raw in frames[:10]), {})
@@ -243,7 +243,7 @@ def test_who_comes_late_joins_the_snapshot_and_offers_its_own() -> None:
     late.space().counter("0").increment(1000)
     late.space().set("mine").add("x")
     table.env.run_for(0.1)
-    assert a.spaces.frames_after(slot_of(a), 0, 1 << 20) is None
+    assert a.spaces.logs.frames_after(slot_of(a), 0, 1 << 20) is None
     table.link_all()
     table.repair()
     assert late.space().value == a.space().value
@@ -264,7 +264,7 @@ def test_a_restored_backup_below_the_cut_comes_back_by_snapshot() -> None:
     backup = a.disk.copy()
     write(a, 400)
     table.env.run_for(10.0)
-    assert b.spaces.frames_after(slot_of(a), 40, 1 << 20) is None
+    assert b.spaces.logs.frames_after(slot_of(a), 40, 1 << 20) is None
     a.crash()
     again = Peer(table, "a", disk=backup, seal_items=4, fold_frames=20)
     table.link_all()
@@ -288,8 +288,8 @@ def test_a_history_everyone_folded_is_not_undone_by_a_later_proof() -> None:
     write(a, 100)
     table.env.run_for(10.0)
     slot = slot_of(a)
-    assert a.spaces.frames_after(slot, 0, 1 << 20) is None
-    frames = [parse(raw) for raw in b.spaces.frames_after(slot, 0, 1 << 20) or []]
+    assert a.spaces.logs.frames_after(slot, 0, 1 << 20) is None
+    frames = [parse(raw) for raw in b.spaces.logs.frames_after(slot, 0, 1 << 20) or []]
     assert len(frames) == 25
     b.receive(a.id, forged(a, frames[10].first, frames[10].previous, 7))
     table.env.run_for(0.5)
@@ -353,7 +353,8 @@ def test_memory_stays_flat_without_a_disk_too() -> None:
                 a.events.clear()
             gc.collect()
             sizes.append(
-                tracemalloc.get_traced_memory()[0] - sum(map(len, a.spaces.frames_after(slot_of(a), 10**9, 1) or []))
+                tracemalloc.get_traced_memory()[0]
+                - sum(map(len, a.spaces.logs.frames_after(slot_of(a), 10**9, 1) or []))
             )
     finally:
         tracemalloc.stop()

@@ -118,7 +118,7 @@ def test_what_others_built_on_a_dropped_change_stays() -> None:
     table.env.run_for(0.1)
     b.space().counter("n").increment(100)  # depends on both of a's
     table.env.run_for(0.1)
-    c.receive(b.id, (b.spaces.frames_after(slot_of(b), 0, 1 << 20) or [])[0])
+    c.receive(b.id, (b.spaces.logs.frames_after(slot_of(b), 0, 1 << 20) or [])[0])
     table.env.run_for(0.1)
     table.link_all()
     b.receive(a.id, forged(a, 2, parse(one).digest, 50))

@@ -241,7 +241,7 @@ def test_a_member_that_returns_gets_only_the_blocks_that_differ():
     for cents in range(200):
         sales_in(a.space())["s500"] = Sale("a", cents)
         table.env.run_for(0.05)
-    listing = len(bytes(a.spaces.snapshot("main")))
+    listing = len(bytes(a.spaces.logs.snapshot("main")))
     table.heal()
     table.repair()
     assert b.space().digest() == a.space().digest()

@@ -154,7 +154,7 @@ def test_a_base_beyond_what_sqlite_takes_is_folded_and_read_again(monkeypatch: p
         for number in range(40):
             a.space().register(str(number)).set(bytes((number,)) * 10_000)
             table.env.run_for(1.0)
-        assert not a.told(StateLost) and len(bytes(a.spaces.snapshot("main"))) > 200_000
+        assert not a.told(StateLost) and len(bytes(a.spaces.logs.snapshot("main"))) > 200_000
         a.crash()
         disk.close()
         again = Peer(table, "a", disk=SqliteStorage(directory), **FOLDING)

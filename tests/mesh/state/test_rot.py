@@ -36,7 +36,7 @@ def test_a_damaged_record_is_never_served_and_comes_back_from_a_peer() -> None:
     assert again.told(StateDamaged) == [StateDamaged(1)]
     assert len(again.told(LogRenewed)) == 1
     assert again.space().value == {"n": 2}
-    assert [parse(raw).last for raw in again.spaces.frames_after(slot, 0, 1 << 20) or []] == [1, 2]
+    assert [parse(raw).last for raw in again.spaces.logs.frames_after(slot, 0, 1 << 20) or []] == [1, 2]
     again.space().counter("n").increment(100)
     table.link_all()
     table.repair()
@@ -73,10 +73,10 @@ def test_nothing_is_served_past_a_record_that_rotted_and_what_it_held_is_not_los
     frames_of(a, 5)
     slot = slot_of(a)
     a.disk.damage(records.FRAMES, records.frame_key(slot, 3))
-    assert [parse(raw).last for raw in a.spaces.frames_after(slot, 0, 1 << 20) or []] == [1, 2]
+    assert [parse(raw).last for raw in a.spaces.logs.frames_after(slot, 0, 1 << 20) or []] == [1, 2]
     table.env.run_for(1.0)
     assert a.told(StateDamaged) == [StateDamaged(1)]
-    assert a.spaces.frames_after(slot, 0, 1 << 20) is None, "below the floor now"
+    assert a.spaces.logs.frames_after(slot, 0, 1 << 20) is None, "below the floor now"
     table.link_all()
     table.repair()
     assert a.space().value == b.space().value == {"n": 1005}
@@ -122,17 +122,19 @@ def test_a_hole_is_bridged_once_nothing_is_in_the_way(in_the_way: str) -> None:
     if in_the_way == "transaction":
         transaction = a.space().transaction()
         transaction.__enter__()
-        a.spaces.frames_after(slot, 0, 1 << 20)
+        a.spaces.logs.frames_after(slot, 0, 1 << 20)
         table.env.run_for(1.0)
         transaction.__exit__(RuntimeError, RuntimeError(), None)
     else:
         a.disk.full = True
-        a.spaces.frames_after(slot, 0, 1 << 20)
+        a.spaces.logs.frames_after(slot, 0, 1 << 20)
         table.env.run_for(1.0)
-        assert len(a.spaces.frames_after(slot, 0, 1 << 20) or []) == 2, "not bridged, and still nothing past the hole"
+        assert len(a.spaces.logs.frames_after(slot, 0, 1 << 20) or []) == 2, (
+            "not bridged, and still nothing past the hole"
+        )
         a.disk.full = False
     table.env.run_for(20.0)
-    assert a.spaces.frames_after(slot, 0, 1 << 20) is None
+    assert a.spaces.logs.frames_after(slot, 0, 1 << 20) is None
     assert a.space().value == {"n": 5}
 
 
@@ -147,11 +149,11 @@ def test_no_bridge_carries_what_its_builder_could_still_forget(is_refused: bool)
     replica, (log,) = inside.replicas(a.spaces)["main"], inside.replicas(a.spaces)["main"].logs.values()
     served: list[int] = []
     a.disk.damage(records.FRAMES, records.frame_key(slot, 3))
-    assert len(a.spaces.frames_after(slot, 0, 1 << 20) or []) == 2
+    assert len(a.spaces.logs.frames_after(slot, 0, 1 << 20) or []) == 2
     a.space().counter("n").increment(100)
 
     def gate(commits: int) -> None:
-        stub = Snapshot.parse(bytes(a.spaces.snapshot("main"))).stubs.get(slot.origin)
+        stub = Snapshot.parse(bytes(a.spaces.logs.snapshot("main"))).stubs.get(slot.origin)
         served.append(0 if stub is None else stub.last)
         assert served[-1] <= log.saved.seq, "it left before it was durable"
         if is_refused and len(served) == 1:
@@ -166,7 +168,7 @@ def test_no_bridge_carries_what_its_builder_could_still_forget(is_refused: bool)
         assert [(fact.first, fact.last) for fact in a.told(StateLost)] == [(6, 6)]
         assert a.space().value["n"] < 100
     else:
-        assert a.spaces.floor_of(slot) == 6 and a.space().value == {"n": 105}
+        assert a.spaces.logs.floor_of(slot) == 6 and a.space().value == {"n": 105}
         a.disk.gate = lambda commits: None
         a.crash()
         assert Peer(table, "a", disk=a.disk).space().value == {"n": 105}
@@ -183,7 +185,7 @@ def test_no_bridge_stands_on_a_history_that_was_dropped_meanwhile() -> None:
     table.env.run_for(0.1)
     slot = slot_of(a)
     b.disk.damage(records.FRAMES, records.frame_key(slot, 3))
-    assert len(b.spaces.frames_after(slot, 0, 1 << 20) or []) == 2
+    assert len(b.spaces.logs.frames_after(slot, 0, 1 << 20) or []) == 2
     b.space().counter("n").increment(100)
     proof = Proof.of(parse(two), parse(forged(a, 2, parse(one).digest, 50)))
     assert proof is not None
@@ -214,7 +216,7 @@ def test_a_bridge_under_load_stands_on_what_is_durable(steps: list[str]) -> None
     slot = slot_of(a)
 
     def look(commits: int = 0) -> None:
-        for origin, stub in Snapshot.parse(bytes(a.spaces.snapshot("main"))).stubs.items():
+        for origin, stub in Snapshot.parse(bytes(a.spaces.logs.snapshot("main"))).stubs.items():
             assert stub.last <= inside.replicas(a.spaces)["main"].logs[origin].saved.seq
 
     a.disk.gate = look
@@ -230,13 +232,13 @@ def test_a_bridge_under_load_stands_on_what_is_durable(steps: list[str]) -> None
             case "damage":
                 a.disk.damage(records.FRAMES, records.frame_key(slot, 2))
             case "ask":
-                a.spaces.frames_after(slot, 0, 1 << 20)
+                a.spaces.logs.frames_after(slot, 0, 1 << 20)
             case _:
                 a.disk.full = step == "refuse"
         look()
     a.disk.full = False
     table.env.run_for(60.0)
-    a.spaces.frames_after(slot, 0, 1 << 20)
+    a.spaces.logs.frames_after(slot, 0, 1 << 20)
     table.env.run_for(60.0)
     look()
     heads = {log.actor: log.head.seq for log in inside.replicas(a.spaces)["main"].logs.values() if log.head.seq}
@@ -355,8 +357,8 @@ def test_a_base_that_rotted_under_a_running_node_costs_nothing(then: str) -> Non
             table.env.run_for(0.05)
         table.env.run_for(5.0)
     else:
-        assert a.spaces.frames_after(slot_of(a), 0, 1 << 20) is None
-        a.spaces.snapshot("main")  # a newcomer asks for what was folded
+        assert a.spaces.logs.frames_after(slot_of(a), 0, 1 << 20) is None
+        a.spaces.logs.snapshot("main")  # a newcomer asks for what was folded
         table.env.run_for(1.0)
     table.link_all()
     table.repair()

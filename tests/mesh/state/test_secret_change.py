@@ -174,7 +174,7 @@ def test_no_member_vouches_for_more_than_the_owner_signed() -> None:
     a, b = Peer(table, "a", mesh=SECOND), Peer(table, "b", mesh=SECOND)
     a.space().counter("n").increment()
     table.env.run_for(0.1)
-    (raw,) = a.spaces.frames_after(slot_of(a), 0, 1 << 20) or []
+    (raw,) = a.spaces.logs.frames_after(slot_of(a), 0, 1 << 20) or []
     state = inside.replicas(a.spaces)["main"].doc.snapshot()
     stub = parse_stub(marked(parse(raw).stub(), NO_LONGER_KNOWN))
     sealed = Snapshot("main", {stub.origin: stub}, state).seal(b.identity, SECOND)
@@ -311,7 +311,7 @@ def test_a_mistake_in_a_secret_leaves_no_trace(first: Mesh | None) -> None:
     a = Peer(table, "a", mesh=first)
     raws = frames_of(a, 3)
     a = again(again(a, THIRD), MESH)
-    assert a.spaces.frames_after(slot_of(a), 0, 1 << 20) == raws
+    assert a.spaces.logs.frames_after(slot_of(a), 0, 1 << 20) == raws
 
 
 # -- another name ----------------------------------------------------------------------------------------------------

@@ -23,7 +23,7 @@ def folded() -> tuple[Peer, bytes]:
     a = Peer(table, "a", seal_items=4, fold_frames=20)
     write(a, 400)
     table.env.run_for(1.0)
-    return a, bytes(a.spaces.snapshot("main"))
+    return a, bytes(a.spaces.logs.snapshot("main"))
 
 
 def test_every_changed_byte_of_a_snapshot_is_refused() -> None:
@@ -65,7 +65,7 @@ def test_a_snapshot_speaks_for_its_sender_its_stream_and_real_frames_only() -> N
 def test_a_snapshot_of_nothing_is_no_fault() -> None:
     a = Peer(Table(), "a")
     a.space()
-    empty = Snapshot.check(a.id, "main", bytes(a.spaces.snapshot("main")), MESH, a.env.suite)
+    empty = Snapshot.check(a.id, "main", bytes(a.spaces.logs.snapshot("main")), MESH, a.env.suite)
     assert not empty.stubs
 
 
@@ -74,7 +74,7 @@ def test_a_stub_stands_for_its_frame() -> None:
     a = Peer(table, "a")
     write(a, 3)
     table.env.run_for(0.1)
-    (raw,) = a.spaces.frames_after(slot_of(a), 0, 1 << 20) or []
+    (raw,) = a.spaces.logs.frames_after(slot_of(a), 0, 1 << 20) or []
     frame = parse(raw)
     stub = parse_stub(frame.stub())
     for name in ("origin", "stream", "first", "last", "previous", "digest", "signature", "hlc"):

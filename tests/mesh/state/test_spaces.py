@@ -68,7 +68,7 @@ def test_a_transaction_is_one_item_and_all_or_nothing() -> None:
         raise RuntimeError("no")
     table.env.run_for(0.1)
     assert b.space().value == a.space().value == {"x": 1, "y": 1}
-    assert parse(a.spaces.frames_after(slot_of(a), 0, 1 << 20)[0]).items == 1  # type: ignore[index]
+    assert parse(a.spaces.logs.frames_after(slot_of(a), 0, 1 << 20)[0]).items == 1  # type: ignore[index]
 
 
 def test_a_space_nobody_here_asked_for_is_replicated_all_the_same() -> None:
@@ -168,7 +168,7 @@ def test_frames_that_waited_go_to_the_disk_no_faster_than_others() -> None:
     for number in range(count):
         a.space().register(str(number)).set(bytes(size))
         table.env.run_for(0.01)
-    first, *others = a.spaces.frames_after(slot_of(a), 0, 1 << 30)
+    first, *others = a.spaces.logs.frames_after(slot_of(a), 0, 1 << 30)
     for raw in others:
         b.receive(a.id, raw)
     table.env.run_for(0.1)
@@ -221,8 +221,8 @@ def test_a_change_waits_for_its_causes() -> None:
     table.env.run_for(0.1)
     b.space().set("s").discard("x")
     table.env.run_for(0.1)
-    from_a = a.spaces.frames_after(slot_of(a), 0, 1 << 20)
-    from_b = b.spaces.frames_after(slot_of(b), 0, 1 << 20)
+    from_a = a.spaces.logs.frames_after(slot_of(a), 0, 1 << 20)
+    from_b = b.spaces.logs.frames_after(slot_of(b), 0, 1 << 20)
     assert from_a is not None
     assert from_b is not None
     c.receive(b.id, from_b[0])
@@ -287,7 +287,7 @@ def test_an_operation_newer_than_this_version_stalls_its_log_loudly_and_once() -
         table.env.run_for(0.1)
     assert [(fact.origin, fact.seq) for fact in b.told(SpaceStalled)] == [(slot_of(a).origin, 2)]
     assert b.space().value == {"n": 1}
-    assert b.spaces.frames_after(slot_of(a), 1, 1 << 20) == []
+    assert b.spaces.logs.frames_after(slot_of(a), 1, 1 << 20) == []
     assert not b.faults
     assert b.credit == 0
 

@@ -53,7 +53,7 @@ def visits(host: SimNode) -> int:
 
 
 def base_of(host: SimNode) -> Snapshot:
-    return Snapshot.parse(bytes(host.inside.spaces.snapshot("main")))
+    return Snapshot.parse(bytes(host.inside.spaces.logs.snapshot("main")))
 
 
 def leave_garbage(host: SimNode) -> None:

@@ -104,7 +104,7 @@ def test_who_has_no_link_is_asked_through_others_and_again_when_a_question_is_lo
     a.spaces.linked(c.id, False)
     a.space().counter("n").increment()
     table.env.run_for(0.1)  # the bench does not relay frames
-    (raw,) = a.spaces.frames_after(slot_of(a), 0, 1 << 20) or []
+    (raw,) = a.spaces.logs.frames_after(slot_of(a), 0, 1 << 20) or []
     c.receive(a.id, raw)
     run(table, a.space().confirm("one", timeout=1.0))
     assert table.relayed == 0, "who has links enough asks no others"
@@ -112,11 +112,11 @@ def test_who_has_no_link_is_asked_through_others_and_again_when_a_question_is_lo
     assert table.relayed == 2
     a.space().counter("n").increment()
     table.env.run_for(0.1)
-    _, raw = a.spaces.frames_after(slot_of(a), 0, 1 << 20) or []
+    _, raw = a.spaces.logs.frames_after(slot_of(a), 0, 1 << 20) or []
     c.receive(a.id, raw)
     table.relay_loss = 2
     run(table, a.space().confirm("all", timeout=5.0))
-    assert not inside.confirms(inside.confirmations(a.spaces)) and not inside.asks(inside.confirmations(c.spaces))
+    assert not inside.confirms(a.spaces.confirmations) and not inside.asks(c.spaces.confirmations)
 
 
 def test_a_disk_that_refuses_confirms_nothing() -> None:

@@ -194,7 +194,7 @@ def test_the_ttl_of_a_durable_message_and_the_lease_of_its_receiver_keep_their_l
         site.set_clocks()
         world.run_for(20.0)
         assert not site.node.dead_letters()
-        assert site.members[0].inside.spaces.counts(receiver)
+        assert site.members[0].inside.spaces.quorum.counts(receiver)
         world.run_for(SLACK_S)
         assert len(site.node.dead_letters()) == 1
 
