@@ -1,33 +1,24 @@
-"""A node gets its TLS key into ``ssl`` on any system, and leaves no file behind."""
+"""The certificate of a listener, as an independent parser reads it."""
 
-from __future__ import annotations
+import asyncio
 
-import errno
-import os
-import tempfile
-from pathlib import Path
+from cryptography import x509
 
-import pytest
-
-from mesh import Node
+from mesh.transport.certificate import binding_of, client_context, server_context
 
 
-def refuse(name: str) -> int:
-    raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
+async def test_a_listener_presents_a_new_valid_self_signed_certificate():
+    context, binding = server_context()
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=context) as server:
+        _, writer = await asyncio.open_connection(*server.sockets[0].getsockname(), ssl=client_context())
+        presented = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        writer.close()
+        await writer.wait_closed()
 
-
-@pytest.mark.parametrize("memfd_create", ["as it is", "missing", "refused"])
-async def test_nodes_meet_with_or_without_files_in_memory(
-    memfd_create: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    if memfd_create == "missing":
-        monkeypatch.delattr(os, "memfd_create", raising=False)
-    elif memfd_create == "refused":
-        monkeypatch.setattr(os, "memfd_create", refuse, raising=False)
-    async with (
-        Node(listen="127.0.0.1:0", discovery=False) as one,
-        Node(listen="127.0.0.1:0", discovery=False, bootstrap=one.addresses) as other,
-    ):
-        await other.wait_for_members(2)
-    assert not list(tmp_path.iterdir())  # noqa: ASYNC240
+    certificate = x509.load_der_x509_certificate(presented)
+    certificate.verify_directly_issued_by(certificate)
+    assert certificate.version is x509.Version.v3
+    assert certificate.subject.rfc4514_string() == "CN=gossamer"
+    assert certificate.not_valid_before_utc.year == 2000
+    assert certificate.not_valid_after_utc.year == 9999
+    assert binding_of(presented) == binding != server_context()[1]
