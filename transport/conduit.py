@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias
 
 import aiohttp
-from aiohttp import web
+from aiohttp.web_ws import WebSocketResponse
 
 from .address import is_public
 from .base import MESSAGE_BYTES_MAX
@@ -24,7 +24,7 @@ SLICE_S = 0.002
 _WORDS_S = 0.1  # after a failed write, for the reader to come upon the reason
 _REASON_BYTES_MAX = 120  # RFC 6455 5.5: a control frame carries 125 bytes, two of them the code
 
-_Socket: TypeAlias = aiohttp.ClientWebSocketResponse | web.WebSocketResponse
+_Socket: TypeAlias = aiohttp.ClientWebSocketResponse | WebSocketResponse
 
 
 class WebSocketConduit:

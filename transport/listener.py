@@ -9,7 +9,12 @@ import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
-from aiohttp import web
+# ``aiohttp.web`` would also load applications, routing and static files.
+from aiohttp.web_protocol import RequestHandler
+from aiohttp.web_request import BaseRequest
+from aiohttp.web_response import Response, StreamResponse
+from aiohttp.web_server import Server
+from aiohttp.web_ws import WebSocketResponse
 
 from .address import is_loopback, join_address
 from .base import MESSAGE_BYTES_MAX
@@ -86,12 +91,10 @@ class WebSocketListener:
         await self.close()
         await self._server.shutdown(CLOSE_S)
 
-    async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def _serve(self, request: BaseRequest) -> StreamResponse:
         assert isinstance(request.protocol, _Handler)
         # A browser always names its origin, a node never does: no web page may talk to the node of its reader.
-        upgrade = web.WebSocketResponse(
-            timeout=CLOSE_S, autoping=False, compress=False, max_msg_size=MESSAGE_BYTES_MAX + 1
-        )
+        upgrade = WebSocketResponse(timeout=CLOSE_S, autoping=False, compress=False, max_msg_size=MESSAGE_BYTES_MAX + 1)
         if request.path != PATH or "Origin" in request.headers or not upgrade.can_prepare(request).ok:
             self._door.counts["http"] += 1
             return _refusal(404)
@@ -116,7 +119,7 @@ class WebSocketListener:
         return upgrade
 
 
-class _Handler(web.RequestHandler):
+class _Handler(RequestHandler):
     """aiohttp's end of one connection, reading no more than ``OPENING_BYTES`` until it is told to ``open_up``.
 
     Beyond that it stops reading instead of hanging up: an honest dialer may send frames right behind its handshake.
@@ -148,7 +151,7 @@ class _Handler(web.RequestHandler):
                 self.transport.resume_reading()
 
 
-class _Server(web.Server):
+class _Server(Server):
     """aiohttp's, telling the door when a connection is over."""
 
     door: Door
@@ -166,8 +169,8 @@ _silent = logging.getLogger("mesh.transport.websocket.http")
 _silent.setLevel(logging.CRITICAL + 1)
 
 
-def _refusal(status: int) -> web.Response:
-    response = web.Response(status=status, text="gossamer\n")
+def _refusal(status: int) -> Response:
+    response = Response(status=status, text="gossamer\n")
     response.force_close()
     return response
 

@@ -74,7 +74,7 @@ def fetch_ahead() -> None:
     A third of that is two reads of the system's certificate authorities (nobody here asks them anything), for which
     OpenSSL lets go of the interpreter: 70 ms less until a node is ready.
     """
-    aside(partial(importlib.import_module, "aiohttp.web"))
+    aside(partial(importlib.import_module, "aiohttp.web_server"))
 
 
 def aside(work: Callable[[], object]) -> Callable[[float], None]:
