@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crdt import genesis
 from crdt.compat import Renamed
@@ -25,15 +25,14 @@ from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import Marks
 from crdt.engine.paging import pageable_maps, trunk_of
-from crdt.export.capture import Capture
-from crdt.export.decoder import decode
-from crdt.export.encoder import encode
-from crdt.export.restore import Restore, Restored
-from crdt.tables.model import stored_form
-from crdt.tables.table import Record, Table
 from crdt.typed.fields import has_fields
 from crdt.types.bounded import Bounded, bounded_paths
 from crdt.types.objects import Objects
+
+# Tables and exports are imported at their first use, so that a node starts sooner.
+if TYPE_CHECKING:
+    from crdt.export.restore import Restored
+    from crdt.tables.table import Record, Table
 
 
 class Document(Intake, Objects):
@@ -115,6 +114,8 @@ class Document(Intake, Objects):
 
         With ``strict``, a query raises ``InvalidValue`` while a stored record does not fit the model.
         """
+        from crdt.tables.table import Table
+
         return Table(self, key, model, index, strict)
 
     def defaults(self, values: Mapping[str, Any]) -> None:
@@ -127,6 +128,8 @@ class Document(Intake, Objects):
         and stays deleted once it is deleted. For that, ``apply`` and ``join`` may write a change. Raises
         ``InvalidValue``, and ``TransactionOpen`` inside a transaction.
         """
+        from crdt.tables.model import stored_form
+
         if not isinstance(values, Mapping):
             raise InvalidValue(f"defaults are a dict by key, got {type(values).__name__}")
         tables = {key: table for key, table in values.items() if isinstance(table, dict)}
@@ -335,6 +338,9 @@ class Document(Intake, Objects):
 
         Raises ``InvalidValue`` for an object of a custom type.
         """
+        from crdt.export.capture import Capture
+        from crdt.export.encoder import encode
+
         return "".join(encode(Capture(self)))
 
     def restore(self, text: str | bytes) -> Restored:
@@ -343,6 +349,9 @@ class Document(Intake, Objects):
         Only differences are written, as ordinary changes. Keys that the export lacks are deleted. ``text`` may be the
         bytes of a file in UTF-8 or UTF-16. If it is damaged, ``InvalidValue`` names the place, and nothing changes.
         """
+        from crdt.export.decoder import decode
+        from crdt.export.restore import Restore
+
         restore = Restore(self, decode(text))
         with self.bulk():
             return restore.run()

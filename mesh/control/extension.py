@@ -6,13 +6,13 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mesh.control.log_positions import LogPositions
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY, Fill, Unit
 from mesh.transport.base import Link
 
 if TYPE_CHECKING:
     from mesh.control.client_server import ClientServer
+    from mesh.control.log_positions import LogPositions
 
 QUEUES: dict[str, tuple[Unit, str]] = {
     "clients": ("items", "Connected clients. At the limit a client has to use another member."),
@@ -45,6 +45,8 @@ class ClientsExtension(Extension):
         self._is_leaving = False
         context.accept_clients(self._accept)
         if context.trust is not None:
+            from mesh.control.log_positions import LogPositions
+
             self.log_positions = LogPositions(context)
         metrics = context.metrics
         metrics.gauge("clients", "Clients that are connected to this node.", lambda: self._fill("clients")[0])

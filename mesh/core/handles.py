@@ -6,20 +6,22 @@ from abc import abstractmethod
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
 from crdt.compat import Renamed
-from crdt.tables.table import Record
 from mesh.base.dangers import Danger
 from mesh.core.runtime import Runtime
 from mesh.state.cuts import Cuts
 from mesh.state.replica.rejected_writes import LostWrite
 from mesh.state.space import Space
 from mesh.state.store import Store
-from mesh.state.table import Table
 from mesh.trust.policy import Need
 from mesh.trust.privacy import of_space
+
+if TYPE_CHECKING:
+    from crdt.tables.table import Record
+    from mesh.state.table import Table
 
 OWN_SPACES = "mesh."  # the names of the spaces and stores of extensions begin with this
 

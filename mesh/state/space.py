@@ -7,18 +7,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 from types import TracebackType
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from crdt import Conflict, Document, Objects, Restored
+from crdt import Conflict, Document, Objects
 from crdt.compat import Renamed
 from crdt.core.path import Step
 from crdt.core.value import check_key
 from crdt.engine.paging import frozen_copy, maps_in
-from crdt.export.decoder import Export, decode
-from crdt.export.restore import Restore
-from crdt.tables.change import PlainChange
-from crdt.tables.rows import Rows
-from crdt.tables.table import Record
 from mesh.base.callbacks import log as logger
 from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds
@@ -30,9 +25,17 @@ from mesh.state.replica.base import end_loan
 from mesh.state.replica.rejected_writes import LostWrite, forget, writes
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch
-from mesh.state.table import PlainWatch, Table, skipped_if_denied
 from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import Origin
+
+# Tables and exports are imported at their first use, so that a node starts sooner.
+if TYPE_CHECKING:
+    from crdt import Restored
+    from crdt.export.decoder import Export
+    from crdt.tables.change import PlainChange
+    from crdt.tables.rows import Rows
+    from crdt.tables.table import Record
+    from mesh.state.table import PlainWatch, Table
 
 T = TypeVar("T")
 
@@ -205,6 +208,8 @@ class Space(Objects):
 
         With ``strict``, a query raises ``InvalidValue`` while a stored record does not fit the model.
         """
+        from mesh.state.table import Table
+
         table = Table(self._doc, key, model, index, self._watchable, self._name_of, strict)
         self._replica.indexes.open(table._rows.index())
         return table
@@ -224,6 +229,8 @@ class Space(Objects):
         declare it, loses to every write, and stays deleted once it is deleted. Raises ``InvalidValue``, and
         ``TransactionOpen`` inside a transaction. A node that may not write skips them, and gets those of a writer.
         """
+        from mesh.state.table import skipped_if_denied
+
         with skipped_if_denied():
             self._doc.defaults(values)
 
@@ -241,6 +248,9 @@ class Space(Objects):
         Call it on one node, after ``ready``: writes that this node has not seen are merged with the restored values.
         If a write fails, the earlier ones stay, and a second call writes the rest.
         """
+        from crdt.export.decoder import decode
+        from crdt.export.restore import Restore
+
         self._replica.writer.check_home()
         self._replication.check_fetched(self._replica)
         export = decode(text)
@@ -318,6 +328,8 @@ class Space(Objects):
 
     def _watch_table(self, key: str, convert: Callable[[PlainChange], T]) -> PlainWatch[T]:
         """The changes of a table whose model this node does not have."""
+        from mesh.state.table import PlainWatch
+
         return PlainWatch(self._watchable(), key, convert)
 
     async def _ready_once(self) -> None:

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from crdt.tables.index import Index
 from mesh.base.callbacks import log
 from mesh.base.state_config import TURN_NS_MAX
 from mesh.state.disk.volume import directory_of
 from mesh.transport.base import MILLISECOND, SECOND, StorageFault, Thread, Timer
 
 if TYPE_CHECKING:
+    from crdt.tables.index import Index
     from mesh.state.disk.index_files import IndexFiles
     from mesh.state.replica.replica import Replica
 
