@@ -25,6 +25,7 @@ BENCHES = {
     "agents": "a call by capability, beside node.request and Ray",
     "tasks": "tasks through three processes, beside Ray, DBOS and Temporal",
     "task_release": "short and three-step tasks, beside another installation of gossamer",
+    "start_release": "time to a first write, and idle memory, beside an earlier release",
     "consensus": "linearizable puts, and a killed leader, beside etcd",
     "gateways": "processor time of an A2A call, beside a2a-sdk's own server",
     "bridges": "100,000 records into batched calls, beside the brokers' clients",
@@ -42,7 +43,7 @@ BENCHES = {
     "sim": "the simulator's speed, beside a heap and the stock loop",
 }
 OPTIONS = ("--json", "--large")
-IN_CHECKOUT = ("task_release", "bridges")  # in its folder ``bench``
+IN_CHECKOUT = ("task_release", "start_release", "bridges")  # in its folder ``bench``
 
 REFERENCES = {  # module: distribution
     "uvloop": "uvloop", "zenoh": "eclipse-zenoh", "zmq": "pyzmq", "nats": "nats-py", "pycrdt": "pycrdt", "loro": "loro",
