@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
 from typing import Any, TypeAlias
+
+from msgspec import Struct, field
 
 from .base import SECOND, Timer
 from .identity import NodeId
@@ -14,8 +15,7 @@ ADDRESSES_MAX = 16  # of one candidate: a multi-homed host has fewer
 Key: TypeAlias = NodeId | str  # a node, or an address of which nothing else is known
 
 
-@dataclass(slots=True)
-class AddressRecord:
+class AddressRecord(Struct):
     """One address, and the last thing that happened there."""
 
     address: str
@@ -32,8 +32,7 @@ class AddressRecord:
         return self.outcome not in ("", "linked", "crossed")
 
 
-@dataclass(slots=True, eq=False)
-class Candidate:
+class Candidate(Struct, eq=False):
     """One node, or one address where somebody is said to be (``node`` is ``None``)."""
 
     node: NodeId | None

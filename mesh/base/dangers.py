@@ -8,16 +8,16 @@ description first: see ``DangerousRequest``.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, TypeAlias
+
+from msgspec import Struct
 
 from mesh.base import own_names
 
 Row: TypeAlias = Mapping[str, Any]
 
 
-@dataclass(frozen=True, slots=True)
-class Danger:
+class Danger(Struct, frozen=True):
     """``event`` and ``fields`` are its entry in the audit log. The field "space" names a space that it changes.
 
     ``losses`` are sentences for the operator. They go into the audit log too, so they have no keys or values.
@@ -56,8 +56,7 @@ def broken_lock(name: str, holder: str, token: int) -> Danger:
     return Danger("lock.broken", {"lock": name, "holder": holder, "token": token}, [loss])
 
 
-@dataclass(frozen=True, slots=True)
-class Removal:
+class Removal(Struct, frozen=True):
     """What depends on the members with these ``ids``, if they never return.
 
     ``spaces``: the partial ones, as in ``gossamer status``. ``groups``: the voters, as in ``gossamer voters list``.

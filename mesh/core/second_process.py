@@ -7,8 +7,9 @@ copied data directory, and only the first process can show which. So the handsha
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
 from functools import partial
+
+from msgspec import Struct, field
 
 from mesh.base.messages import LinkMessage, Note, Probe
 from mesh.protocol.members import MemberTable
@@ -23,8 +24,7 @@ NUMBER_BYTES = 6
 PROBE_NS = 2 * SECOND  # longer than a busy process takes, and well within the time for a handshake
 
 
-@dataclass(slots=True)
-class _Check:
+class _Check(Struct):
     """One probe, and the handshakes that wait for it. The dialer limits those."""
 
     number: int

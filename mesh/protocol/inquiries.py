@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from typing import TypeAlias
+
+from msgspec import Struct
 
 from mesh.base.messages import ProbeFor
 from mesh.protocol.effects import CancelTimer, Connect, Effect, Send, SetTimer
@@ -53,8 +54,7 @@ class Inquiry:
         return Finding.UNCLEAR
 
 
-@dataclass(frozen=True, slots=True)
-class Found:
+class Found(Struct, frozen=True):
     """Inside swim: the inquiry about ``member`` is over."""
 
     member: NodeId

@@ -10,7 +10,8 @@ Time is counted in ticks. So the time in which this node did not run is no evide
 from __future__ import annotations
 
 from collections.abc import Callable, Container
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from mesh.base.messages import Probe, Release, Retain
 from mesh.protocol.effects import CloseLink, Send
@@ -24,8 +25,7 @@ QUIET_TICKS = 4  # of silence while an answer is outstanding, before a probe
 SILENT_TICKS = 12  # and before the link is given up, plus four round trips
 
 
-@dataclass(slots=True)
-class _Entry:
+class _Entry(Struct):
     heard: int
     expires: int
     slack: int  # four round trips

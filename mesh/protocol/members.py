@@ -10,7 +10,6 @@ from __future__ import annotations
 import enum
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
 from operator import attrgetter
 from typing import Literal, TypeAlias
 
@@ -70,8 +69,7 @@ class MemberChanged(Struct, frozen=True):
     addresses: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class MemberForgotten:
+class MemberForgotten(Struct, frozen=True):
     """Inside the stack: ``member`` was dropped from the table, by age or by the bound."""
 
     member: NodeId

@@ -6,7 +6,7 @@ itself, or from a member with a lower ``OLDEST_VERSION``, which still admits it.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from mesh.protocol.members import MemberTable
 from mesh.protocol.record import MemberRecord
@@ -17,8 +17,7 @@ NODES_MAX = 1024  # further ones are refused too, but not reported
 SILENT_NS = 120 * SECOND  # a refused node dials again within 90 s, so after this time it has stopped or is out of reach
 
 
-@dataclass(slots=True)
-class Sighting:
+class Sighting(Struct):
     """``witness``: the peer that brought the record; None once the node has stopped."""
 
     record: MemberRecord

@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import TypeAlias, assert_never
 
+from msgspec import Struct
+
 from mesh.base.messages import PROBE_INTERVAL_MS_MAX, Probe, ProbeAck, ProbeFor, ProbeVerdict
 from mesh.protocol.effects import CancelTimer, CloseLink, Effect, Send, SetTimer
 from mesh.protocol.members import MemberTable
@@ -77,8 +79,7 @@ class ProberConfig:
         return MILLISECOND * (max(self.quiet_ms, self.quiet_many_ms) if members > self.many_members else self.quiet_ms)
 
 
-@dataclass(frozen=True, slots=True)
-class Silent:
+class Silent(Struct, frozen=True):
     """Neither a link's peer nor anybody who was asked about it says that it lives: membership shall suspect it."""
 
     member: NodeId

@@ -13,9 +13,10 @@ A new neighbour receives only some former members. If it sends older news of ano
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
 from itertools import filterfalse
 from typing import TypeAlias
+
+from msgspec import Struct
 
 from mesh.base.messages import RECORDS_MAX, LinkMessage, Records, Rumour
 from mesh.protocol.effects import CloseLink, Connect, Effect, Emit, Send, SetTimer
@@ -45,8 +46,7 @@ ACCUSERS_MAX = 16  # of one incarnation; Lifeguard counts three
 CAUSES = ("closed", "timeout")  # why somebody is down, for people; what else an accuser says is not shown to them
 
 
-@dataclass(frozen=True, slots=True)
-class Doubted:
+class Doubted(Struct, frozen=True):
     """Inside swim: ``member`` is suspected, or one more peer confirmed it; its deadline is to be set anew."""
 
     member: NodeId

@@ -11,12 +11,11 @@ A statement depends only on statements with a lower order. A *cut* names positio
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Annotated, Literal, TypeAlias, cast, get_args
 
 import msgspec
-from msgspec import Meta
+from msgspec import Meta, Struct
 
 from mesh.transport.identity import KEY_BYTES, SIGNATURE_BYTES, Identity, NodeId, Suite, fingerprint, verify
 
@@ -219,8 +218,7 @@ _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 _decode = msgspec.msgpack.Decoder[Statement](Statement).decode
 
 
-@dataclass(frozen=True, slots=True)
-class Signed:
+class Signed(Struct, frozen=True):
     """A statement as it is stored and sent. Its ``id`` does not depend on the signature."""
 
     id: bytes

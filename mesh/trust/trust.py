@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, assert_never, cast
+
+from msgspec import Struct
 
 from mesh.base.callbacks import Callbacks
 from mesh.transport.identity import ED25519, NodeId, Suite, fingerprint, verify
@@ -42,8 +43,7 @@ USES_MAX = 8  # keys that are recorded for one invitation; the second is reporte
 REPLICA_KEYS_MAX = 1000  # that one invitation for replicas admits in its life: their cut has to fit into a revocation
 
 
-@dataclass(frozen=True, slots=True)
-class Standing:
+class Standing(Struct, frozen=True):
     """What an invited key is. ``cuts`` has the cut of each of its revocations. Replicas share their ``name``."""
 
     key: NodeId
@@ -68,8 +68,7 @@ class Standing:
         return self.key == self.ticket
 
 
-@dataclass(frozen=True, slots=True)
-class Right:
+class Right(Struct, frozen=True):
     """A grant. ``cuts`` has the cut of each of its withdrawals, and ``until_ms`` is the date of the first."""
 
     id: bytes

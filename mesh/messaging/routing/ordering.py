@@ -7,9 +7,10 @@ for a missing number, longer if much was under way, and then goes on without it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 from heapq import heappop, heappush
+
+from msgspec import Struct, field
 
 from mesh.base.dispatch import Handled
 from mesh.base.messages import NumberedSend, Send
@@ -56,8 +57,7 @@ class Numbering:
         return is_sent
 
 
-@dataclass(slots=True)
-class _Series:
+class _Series(Struct):
     sender: NodeId
     progress_at: int  # when a message last arrived ahead of all that wait
     next: int = 0

@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from math import inf
 from typing import Protocol, TypeAlias
+
+from msgspec import Struct, field
 
 from mesh.base.dispatch import Handled
 from mesh.base.messages import ENTRIES_MAX, Arrivals, ArrivalsAsk, Reply, Request, Send, StreamItem
@@ -51,8 +52,7 @@ class Calls(Protocol):
         """End it at ``peer``."""
 
 
-@dataclass(slots=True)
-class _Copy:
+class _Copy(Struct):
     message: Repaired
     way: tuple[Lane, bool]  # lane and urgency
     number: int  # of its first ``Relayed``
@@ -64,8 +64,7 @@ class _Copy:
     has_arrived: bool = False  # a plain message that waits behind a gap there, and so stays in the window
 
 
-@dataclass(slots=True)
-class _Route:
+class _Route(Struct):
     timer: Timer
     copies: dict[_Key, _Copy] = field(default_factory=dict)
     under_way: Counter[tuple[Lane, bool]] = field(default_factory=Counter)  # bytes

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from crdt.engine.fingerprint import Fingerprint, Hasher
 from mesh.base.dispatch import Handled
@@ -37,8 +38,7 @@ STEP_NS = 20 * MILLISECOND  # between two spaces of a round
 HASHED_BYTES_S = 50_000  # of one space, on average: about 1 % of the processor, however often peers ask
 
 
-@dataclass(slots=True)
-class _Compared:
+class _Compared(Struct):
     """What is known of one version of a space."""
 
     version: Version

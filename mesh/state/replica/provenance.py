@@ -12,7 +12,8 @@ peer agrees with it (``backup.py``). The frames show where two histories part, u
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from mesh.protocol.effects import Head
 from mesh.state.base import records
@@ -23,8 +24,7 @@ PREFIX_BYTES = 4  # of a hash
 PREFIXES_BYTES_MAX = 256 << 10
 
 
-@dataclass(frozen=True, slots=True)
-class Folded:
+class Folded(Struct, frozen=True):
     """The frames that end in (``after``, ``last``], and the hash prefixes of those that a peer may have."""
 
     after: int
