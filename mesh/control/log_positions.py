@@ -93,7 +93,7 @@ class LogPositions:
                     f"--namespace {namespace}, or add --force"
                 )
 
-        await context.wait_for_mesh()
+        await context.wait_for("first member")
         before = now = (await self._catch_up(keys, self._online(), b"")).positions
         insiders, until = cuts.insiders(namespace, before), context.clock() + ASK_S
         while insiders and not cuts.is_inside(namespace, before, now) and context.clock() < until:
@@ -121,7 +121,7 @@ class LogPositions:
         """Both rounds, or without a notice the first. ``check`` sees only positions of the first, since an author is
         soon ahead of members that hold back."""
         context = self._context
-        await context.wait_for_mesh()
+        await context.wait_for("first member")
         first = await self._catch_up(keys, self._online(), b"")
         check(first)
         if not raw:

@@ -93,12 +93,12 @@ class Drain:
         lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # what was refused there goes out here
         while self._env.mono() < began + self._limit_ns and (
             runtime.stack.tree.routes.is_behind
-            or (topics.is_unheard and (runtime.neighbours or runtime.joining.is_new()))
+            or (topics.is_unheard and (runtime.neighbours or runtime.joining.awaits("writes")))
             or runtime.delivery.out.retransmission.is_draining(began)  # the news that it has left would overtake them
             or any(link.queued(lane) for link in runtime.dialer.links.values() for lane in lanes)
         ):
             await self._env.sleep(LOOK_S)
-        if topics.is_unheard and len(runtime.stack.swim.table) == 1 and runtime.joining.patience_s:
+        if topics.is_unheard and len(runtime.stack.swim.table) == 1 and runtime.joining.awaits("first member"):
             runtime.left_behind.append(
                 "it has not met a member: no other node gets what it has published. "
                 "Check the addresses that it was given, or call node.wait_for_members(2) first"

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
@@ -24,7 +23,7 @@ from mesh.core.membership import Member, member_of
 from mesh.core.metrics import Metrics
 from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
-from mesh.core.search import ASK_S, Search
+from mesh.core.search import Search
 from mesh.core.search import wait_while as wait_while
 from mesh.core.table import Table
 from mesh.messaging.calls.hooks import OWN
@@ -38,6 +37,7 @@ from mesh.protocol.joining import CHECK_MESH as CHECK_MESH
 from mesh.protocol.joining import JOIN_S as JOIN_S
 from mesh.protocol.joining import UNKNOWN_MEMBERS as UNKNOWN_MEMBERS
 from mesh.protocol.joining import UNREACHED as UNREACHED
+from mesh.protocol.joining import Awaited
 from mesh.protocol.members import MemberState
 from mesh.protocol.record import Keeping, Status
 from mesh.state.base import records
@@ -231,7 +231,6 @@ class Context:
         self.guard = runtime.guard  # None without invitations: every member then has every right
         self.began = self.clock()
         self.joins = joins
-        self.may_be_alone = runtime.joining.may_be_alone
         self.root = self
         self.reports = Reports()
         self.left_behind = runtime.left_behind  # what its stop could not hand over: see ``hand_over.py``
@@ -649,38 +648,30 @@ class Context:
         """False from a failed write to this node's disk until a later one succeeds."""
         return self.peers[self.id].status != "full" and self._runtime.spaces.journal.fault is None
 
-    def is_new(self, space: str = "") -> bool:
-        """Whether this node has just started, and may be about to learn of members, of partial spaces, or of writes to
-        ``space``. This ends ``CATCH_UP_S`` after it has met the mesh at the latest."""
-        return self.joining.is_new(self.title(space))
+    # -- joining -----------------------------------------------------------------------------------------------------
+
+    async def wait_for(self, what: Awaited, space: str = "", timeout: float | None = None) -> None:
+        """Wait while ``joining.awaits(what)``, for at most ``timeout`` seconds. Running out of time is no error.
+
+        The wait for a "required member" includes that for a "first member", and lasts ``JOIN_S`` by default.
+        Afterwards ``joining.misses_mesh()`` shows whether this node can answer for the mesh.
+        """
+        if what == "first member" and timeout is None:
+            if self.joining.met_at is None:
+                await self.search.finished()
+        elif what == "required member" and timeout is None:
+            deadline = self.clock() + JOIN_S
+            await self.search.finished()
+            await self.wait_for(what, timeout=deadline - self.clock())
+        else:
+            await wait_while(lambda: self.joining.awaits(what, self.title(space)), timeout)
 
     async def catch_up(self, space: str = "") -> None:
-        """Wait while ``is_new``."""
-        await wait_while(lambda: self.is_new(space))
+        """On a node that has just started, wait for the list of members and for their writes to ``space``.
 
-    async def wait_for_mesh(self) -> None:
-        """Return when this node has met the mesh since it started, or has looked for it long enough: for a round
-        of discovery, ``JOIN_S`` at addresses that it was given or is connecting to. While a given address may still
-        answer, members that are looking too are not the mesh."""
-        while (left_s := self.joining.patience_s) > 0:
-            met = asyncio.Event()
-            end = self.search.on_met.add(met.set)
-            try:
-                async with asyncio.timeout(left_s):
-                    await met.wait()
-            except TimeoutError:
-                if self.joining.patience_s < ASK_S:  # else the search was prolonged
-                    return
-            finally:
-                end()
-
-    async def reach_mesh(self) -> bool:
-        """``wait_for_mesh``, and with ``alone=False`` up to ``JOIN_S`` for a member. False: the mesh is unreached, so
-        this node cannot say what exists."""
-        deadline = self.clock() + JOIN_S
-        await self.wait_for_mesh()
-        await wait_while(self.joining.insists, deadline - self.clock())
-        return not self.joining.misses_mesh()
+        This ends at most 15 seconds after the node has met its mesh.
+        """
+        await self.wait_for("writes", space)
 
 
 def _own(name: str, prefix: str) -> str:

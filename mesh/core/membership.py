@@ -61,7 +61,7 @@ def member_of(view: MemberView) -> Member:
 
 def _remembered(runtime: Runtime) -> list[Member]:
     """The members that count, and of which this node has not heard since its start. At first they may be running."""
-    if runtime.joining.unheard_wait_s > 0:
+    if runtime.joining.awaits("known members"):
         return []
     unheard = (node for node in runtime.spaces.quorum.unheard() if node not in runtime.stack.swim.table)
     name_of = runtime.spaces.quorum.remembered_name

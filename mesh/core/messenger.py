@@ -270,7 +270,7 @@ class Messenger:
         try:
             return read(self._resolve(runtime, to))
         except UnknownMember:
-            if name.startswith("mesh/") or not runtime.joining.expects_members():
+            if name.startswith("mesh/") or not _may_meet_members(runtime):
                 raise
             return read_once_joined()
 
@@ -407,7 +407,7 @@ class Messenger:
             try:
                 self._resolve(runtime, to)
             except UnknownMember:
-                return runtime.joining.expects_members()
+                return _may_meet_members(runtime)
             return False
 
         await wait_while(is_awaited, timeout_s)
@@ -444,3 +444,8 @@ def _checked_seconds(what: str, given: float | timedelta | None) -> float | None
     if not isinstance(given, timedelta):
         raise ValueError(f"{what} must be a number of seconds or None, or a timedelta, not {given!r:.80}")
     return to_seconds(given)
+
+
+def _may_meet_members(runtime: Runtime) -> bool:
+    """Whether it is too early to report that the mesh has no member of some name."""
+    return runtime.joining.awaits("writes") or runtime.joining.awaits("required member")

@@ -401,7 +401,7 @@ class CoreNode(SharedState, Messenger, Membership):
         for extension in [*self._extensions.values()]:
             await extension._after_drain(grace_ends - self._context.clock())
         deadline = self._context.clock() + HAND_OVER_S
-        if self._context.is_new() and any(map(_has_data, self._extensions.values())):
+        if self._context.joining.awaits("writes") and any(map(_has_data, self._extensions.values())):
             await self._context.catch_up()  # else it would take itself for the last member
         limit_s = deadline - self._context.clock() + OVERDUE_S
         busy = [each for each in self._extensions.values() if not each.is_idle]

@@ -82,7 +82,7 @@ class Release:
         return any(peer.is_present and peer.keeping == "yes" for peer in self._context.peers.values())
 
     async def _has_handed_over(self) -> bool:
-        if self._context.is_new():
+        if self._context.joining.awaits("writes"):
             return False
         try:
             return all([await extension._release() for extension in self._extensions()])

@@ -114,7 +114,7 @@ class RestoreExtension(Extension):
         context = self.context
         if not mark.has_former_writes:
             joining = context.joining
-            if joining.patience_s or joining.state not in ("joined", "alone") or self._awaited():
+            if joining.awaits("first member") or joining.state not in ("joined", "alone") or self._awaited():
                 return
             mark.has_former_writes = True
             context.save_restore()

@@ -254,7 +254,7 @@ class Runtime:
             is_unfinished=lambda stream: stream in self.stack.logs.first_fetches.unfinished,
         )  # fmt: skip
         first_fetches = self.stack.logs.first_fetches
-        first_fetches.is_informed = self.joining.is_informed
+        first_fetches.awaits_directory = partial(self.joining.awaits, "directory")
         if services.has_disk:
             first_fetches.unfinished = load_unfinished(services.storage)
             first_fetches.on_unfinished = partial(store_unfinished, services.journal)
@@ -263,7 +263,7 @@ class Runtime:
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
         reach = Reach(
             table=self.stack.swim.table, directory=self.spaces.holders.directory, tunnel=self.tunnel,
-            links=self.dialer.links, is_informed=self.joining.is_informed, may_return=self.spaces.quorum.counts,
+            links=self.dialer.links, joining=self.joining, may_return=self.spaces.quorum.counts,
         )  # fmt: skip
         self.topics = Topics(
             env, identity, mesh, config.messaging, config.state, feed=self.feed, tell=self.tell,

@@ -69,7 +69,7 @@ class Search:
         self._is_established = False  # it has met a member that is
         self._waiting: dict[NodeId, float] = {}  # neighbours that wait for an address, and when they said so
         self._timer: Timer | None = None  # while it asks
-        self.on_met = Callbacks[Callable[[], object]]()
+        self._on_met = Callbacks[Callable[[], object]]()
         patience_s = JOIN_S if joins else DISCOVERY_S if discovers else 0.0
         self._joining.begin(self, patience_s)
         runtime.delivery.listeners[NOTE] = self._on_note
@@ -86,6 +86,21 @@ class Search:
             timer.cancel()
         self._ticker = None
 
+    async def finished(self) -> None:
+        """Return when the node has met its mesh, or has given up."""
+        while (left_s := self._joining.left_s("first member")) > 0:
+            met = asyncio.Event()
+            unsubscribe = self._on_met.add(met.set)
+            try:
+                async with asyncio.timeout(left_s):
+                    await met.wait()
+            except TimeoutError:
+                was_extended = self._joining.left_s("first member") >= ASK_S
+                if not was_extended:
+                    return
+            finally:
+                unsubscribe()
+
     # -- the surroundings --------------------------------------------------------------------------------------------
 
     def clock(self) -> float:
@@ -98,7 +113,7 @@ class Search:
 
     def _tick(self) -> None:
         env = self._runtime.env
-        is_new = self._joining.patience_s or self._joining.has_met_within(CATCH_UP_S)
+        is_new = self._joining.awaits("first member") or self._joining.has_met_within(CATCH_UP_S)
         self._ticked_ns = env.mono()
         self._ticker = env.call_at(self._ticked_ns + TICK_NS, self._tick) if is_new else None
         if self._joining.met_at is None:
@@ -205,7 +220,7 @@ class Search:
         else:
             self._joining.met_at = now
             self._waiting.clear()
-            self.on_met()
+            self._on_met()
 
     def _takes_part(self, member: Member) -> bool:
         """A member that cannot ask or answer counts as established."""
@@ -216,7 +231,7 @@ class Search:
         joining = self._joining
         met_at = joining.met_at
         has_just_met = met_at is not None and joining.is_in_time(met_at) and joining.has_met_within(SETTLE_S)
-        is_settled = not (joining.patience_s or has_just_met)
+        is_settled = not (joining.awaits("first member") or has_just_met)
         if body == ESTABLISHED:
             self._is_established = True
             if self._timer is not None:

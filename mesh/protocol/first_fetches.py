@@ -22,7 +22,7 @@ class FirstFetches:
     def __init__(self, me: NodeId | None, logs_max: int) -> None:
         self._me = me
         self._logs_max = logs_max
-        self.is_informed: Callable[[], bool] = lambda: False  # see ``Joining``
+        self.awaits_directory: Callable[[], bool] = lambda: True  # asks ``Joining``
         self.has_met = False  # a neighbour; all logs before that are from the disk
         self._stored: set[str] = set()  # streams with writes of others from the disk …
         self._received: set[str] = set()  # … and from neighbours
@@ -36,7 +36,7 @@ class FirstFetches:
         if stream in self.awaited or stream in self.unfinished:
             return False
         # The neighbour that answers first may be new itself, and have only its own writes.
-        return stream in self._stored or (stream in self._received and self.is_informed())
+        return stream in self._stored or (stream in self._received and not self.awaits_directory())
 
     def on_new_log(self, slot: Slot) -> None:
         """This node holds the beginning of a log."""

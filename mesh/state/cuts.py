@@ -89,7 +89,9 @@ class Cuts:
         answered, beyond, may_keep = {self._me, *heard}, self.beyond(keys, heard), self._holders.audience.may_keep
         nodes = {*quorum.counted(), *(key for key, each in trust.standings.items() if not each.is_client)}
         absent = {each for each in nodes - answered if not quorum.why_gone(each)}
-        knows_holders = len(absent) <= len(answered) and network.joining.is_informed() and not network.lacks(DIRECTORY)
+        knows_holders = (
+            len(absent) <= len(answered) and not network.joining.awaits("directory") and not network.lacks(DIRECTORY)
+        )
         for stream, entries in sorted(self._holders.directory.holders.items()):
             name, _ = read_stream(stream)
             authors = {each for each in keys if self._rights.may_have_written(each, name)}

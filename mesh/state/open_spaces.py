@@ -173,11 +173,11 @@ class OpenSpaces:
             self._decisions.look()
             space._replica.writer.check_open()
             is_coming = network.lacks(DECISIONS) or network.announcers(DECISIONS, self._quorum.may_deliver)
-            return network.joining.is_informed() and not is_coming
+            return not network.joining.awaits("directory") and not is_coming
 
         if disks > self._services.has_disk:
             await self._fetch_from_disks(space, disks, timeout_s)
-        if not network.joining.is_informed() and not space._replica.doc.clock:
+        if network.joining.awaits("directory") and not space._replica.doc.clock:
             self._awaited.append(space)
             try:
                 await self._holders.until(lambda: bool(space._replica.doc.clock) or knows_drops(), deadline)
@@ -197,8 +197,8 @@ class OpenSpaces:
             error = SpaceNotReady(replica.title, holding.awaited())
             error.args = (f"space {replica.title!r} is not fetched yet: {remedy}",)
             raise joining.explained(error)
-        has_mesh = bool(self._services.network.table.others) or joining.is_dialing()
-        is_early = joining.misses_mesh() or (has_mesh and joining.is_new(replica.name))
+        has_mesh = bool(self._services.network.table.others) or joining.awaits("connection")
+        is_early = joining.misses_mesh() or (has_mesh and joining.awaits("writes", replica.name))
         if is_early and not self._has_logged_early_export:
             self._has_logged_early_export = True
             logger.warning("space %r may lack values, as this node has not joined its mesh: %s", replica.title, remedy)
@@ -234,7 +234,7 @@ class OpenSpaces:
         is_known = await self._holders.until(is_done, deadline_ns)
         if has_written:
             writer.check_open()
-            if not is_known and (network.table.others or network.joining.is_dialing()):
+            if not is_known and (network.table.others or network.joining.awaits("connection")):
                 raise NotHandedOver(name, [], has_disk=replica not in self._holders.only_here())
         return name in self._closing and not writer.is_closed
 
@@ -251,21 +251,23 @@ class OpenSpaces:
         def is_in_doubt() -> bool:
             """Whether the members that it knows may not be the mesh."""
             replica.writer.check_open()
-            return joining.is_new() or self._is_stranded(replica, logs)
+            return joining.awaits("writes") or self._is_stranded(replica, logs)
 
         async def ask_members() -> None:
             for log in logs:  # mostly one; more after a restored backup or a disk that refused
                 await self._confirmations.confirm(log, level, deadline, disks)
 
-        was_new = joining.is_new()
-        if (level == "all" or not network.table.others) and joining.is_meeting():
-            await self._holders.until(lambda: not joining.is_meeting(), min(deadline, self._deadline(RECORD_S)))
+        was_new = joining.awaits("writes")
+        if (level == "all" or not network.table.others) and joining.awaits("member record"):
+            await self._holders.until(
+                lambda: not joining.awaits("member record"), min(deadline, self._deadline(RECORD_S))
+            )
         try:
             await ask_members()
             while logs and level != "one" and (was_new or self._is_stranded(replica, logs)):
                 was_new = False
                 is_sure = await self._holders.until(lambda: not is_in_doubt(), deadline)
-                if not is_sure and (joining.is_dialing() or self._is_stranded(replica, logs)):
+                if not is_sure and (joining.awaits("connection") or self._is_stranded(replica, logs)):
                     raise self._confirmations.failure_alone(replica.title, level)
                 if not is_sure and network.table.others:
                     raise self._confirmations.failure_alone(replica.title, level, is_syncing=True)
@@ -327,14 +329,14 @@ class OpenSpaces:
         def is_known() -> bool:
             if self._services.journal.is_closed:
                 raise Closed("node.drop_space()")
-            if network.joining.insists():
+            if network.joining.awaits("required member"):
                 return False
             if not network.table.others:
-                return not network.joining.is_new()
+                return not network.joining.awaits("writes")
             self._decisions.look()
             stream = self._decisions.generations.stream_of(name)
             is_coming = stream not in self._replicas and network.lacks(stream)
-            return network.joining.is_informed() and not network.lacks(DECISIONS) and not is_coming
+            return not network.joining.awaits("directory") and not network.lacks(DECISIONS) and not is_coming
 
         if not await self._holders.until(is_known, self._deadline(BORROW_S)):
             raise network.joining.explained(SpaceNotReady(name, []))
@@ -364,5 +366,5 @@ class OpenSpaces:
     def _is_outdated(self, space: Space) -> bool:
         """Whether it was opened before this node met the mesh, which had dropped it."""
         replica, network = space._replica, self._services.network
-        is_early = space in self._awaited or (bool(network.table.others) and not network.joining.is_informed())
+        is_early = space in self._awaited or (bool(network.table.others) and network.joining.awaits("directory"))
         return is_early and may_be_partial(replica.name) and self._decisions.generations.is_over(replica.name)

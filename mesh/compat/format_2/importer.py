@@ -161,7 +161,7 @@ class Importer:
 
     async def _run(self) -> None:
         await self._load()
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         progress_at = self._context.clock()
         has_warned = False
         while True:
@@ -198,11 +198,11 @@ class Importer:
         failures = []
         # Open tasks come first, and wait for the other members. Many finished ones must not delay them after that.
         joining = self._context.joining
-        was_waiting = joining.unheard_wait_s > 0
+        was_waiting = joining.awaits("known members")
 
         async def work() -> None:
             for id in ids:
-                if was_waiting and not joining.unheard_wait_s:
+                if was_waiting and not joining.awaits("known members"):
                     return
                 if id in self._jobs and (failure := await self._try(id)) is not None:
                     failures.append(failure)

@@ -189,7 +189,7 @@ class TaskImport:
         """An old record names no keepers, so any member that starts at about the same time may have a better copy."""
         context = self._context
         appeared = min((peer.since for peer in context.peers.values() if peer.id in sources), default=context.began)
-        is_early = context.joining.unheard_wait_s > 0 or context.clock() < appeared + JOIN_S
+        is_early = context.joining.awaits("known members") or context.clock() < appeared + JOIN_S
         if is_early and (self._members.away() or not self.is_wanted):
             raise self._waits_for(f"the other members, at most {JOIN_S:g} s")
 

@@ -225,7 +225,7 @@ class Caller:
 
     @property
     def _is_new(self) -> bool:
-        return self._context.joining.may_appear(SPACE) or self._context.joining.insists()
+        return self._context.joining.awaits("announcements", SPACE) or self._context.joining.awaits("required member")
 
     def stream(self, selector: Selector, arguments: Any, returns: Any = None, timeout: float | None = None) -> Answers:
         """Return the items that one provider yields. ``timeout`` limits only the wait for a slot."""

@@ -132,7 +132,8 @@ class Search:
 
     async def run(self, query: ArchiveQuery) -> ArchiveList:
         context = self._context
-        misses_mesh = not await context.reach_mesh()
+        await context.wait_for("required member")
+        misses_mesh = context.joining.misses_mesh()
         self._members = [id for id, each in context.peers.items() if each.is_present]
         found = await read_pages(query, self._find, self._shown)
         members = RecordsExtension.of(context.node).records.members

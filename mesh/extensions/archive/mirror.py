@@ -64,7 +64,7 @@ class Mirror:
 
     async def run(self) -> None:
         """Continue for as long as the node runs."""
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         while True:
             await self.flush()
             await asyncio.sleep(WRITE_EVERY_S)

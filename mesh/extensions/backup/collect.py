@@ -103,7 +103,8 @@ async def collect(context: Context, is_all: bool, skip: Collection[str]) -> Asyn
 
 async def _plan(context: Context, skip: Collection[str]) -> _Plan:
     context.require(BACK_UP)
-    is_reached = await context.reach_mesh()
+    await context.wait_for("required member")
+    is_reached = not context.joining.misses_mesh()
     await context.catch_up()
     peers = context.peers.values()
     present = {peer.id: peer.name for peer in peers if peer.has_disk and peer.is_present}

@@ -80,7 +80,7 @@ class Blobs:
 
     async def _wait_for_mesh(self) -> None:
         require_current(self._context, self._taken_for)
-        await self._context.reach_mesh()
+        await self._context.wait_for("required member")
         require_current(self._context, self._taken_for)  # the mesh may have brought the news
 
     # -- putting -----------------------------------------------------------------------------------------------------
@@ -284,7 +284,7 @@ class Blobs:
     async def __aiter__(self) -> AsyncIterator[BlobRef]:
         await self._wait_for_mesh()
         if self._context.joining.misses_mesh():
-            if not self._context.may_be_alone:
+            if not self._context.joining.may_be_alone:
                 raise KeepersUnreachable("the list of blobs", [], UNREACHED)
             log.warning("the list of blobs may be incomplete, since %s", UNREACHED)
         headers, _ = await list_all(self._context, LIST, BLOB)

@@ -77,7 +77,7 @@ class Scrubber:
                     await self._has_work.wait()
                 backoff.reset()
             if self._store.damaged:
-                await self._context.wait_for_mesh()
+                await self._context.wait_for("first member")
                 await asyncio.sleep(SETTLED_S)
             self._has_work.clear()
             for id in sorted(self._store.damaged):

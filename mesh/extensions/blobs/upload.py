@@ -45,7 +45,7 @@ class Upload:
         me = self._context.peers[self._context.id]
         is_client = self._context.joins and not me.has_disk  # a copy in its memory alone is no success
         for attempt, pause in enumerate((0.0, *PAUSES_S, 0.0), 1):
-            if is_client and ([*self._placement.pool] == [me.id] or self._context.joining.insists()):
+            if is_client and ([*self._placement.pool] == [me.id] or self._context.joining.awaits("required member")):
                 why = "this node has no data directory, and reaches no other member that takes blobs"
                 raise KeepersUnreachable(self._id, self._placement.away, why)
             await self._attempt()

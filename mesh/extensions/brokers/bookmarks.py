@@ -23,7 +23,7 @@ class Bookmarks(MutableMapping[str, Any]):
 
     async def open(self) -> Self:
         """Wait until this node has what the other members remember."""
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         await self._context.catch_up(SPACE)
         return self
 

@@ -70,7 +70,7 @@ class Inbound(Flow):
                 self.lose(0, "the connection to the broker is interrupted, and what is sent meanwhile is missed")
 
     async def _join(self) -> None:
-        await (self.context.wait_for_mesh() if self.ends.broker.is_durable else self.enter())
+        await (self.context.wait_for("first member") if self.ends.broker.is_durable else self.enter())
         self.joined.set()
 
     async def _read(self, broker: Broker) -> None:

@@ -180,7 +180,7 @@ class RouteTable:
         return [row for peer, name, row in self.rows() if name == route and peer.id != self._context.id]
 
     def _is_early(self) -> bool:
-        return self._context.joining.may_appear(self._context.title(self._space))
+        return self._context.joining.awaits("announcements", self._context.title(self._space))
 
     def _ranks(self, route: str) -> list[tuple[int, NodeId]]:
         return [(row.rank, peer.id) for peer, name, row in self.rows() if name == route and row.rank]

@@ -126,7 +126,7 @@ class TaskTarget(_Function):
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
         (record,), end = records, self._end
         # With a retry instead, a later record could stop the route while this one pauses.
-        await wait_while(lambda: self._context.joining.may_appear(SPACE) and self._shape() is None)
+        await wait_while(lambda: self._context.joining.awaits("announcements", SPACE) and self._shape() is None)
         has_agent = self._shape() is not None
         shape = self._last_shape()
         try:

@@ -66,7 +66,7 @@ class Agreement:
                 self._answers = await self.ask(members, max(ASK_AGAIN_S, deadline - context.clock()))
                 self._asked_at = context.clock()
             opponents = self.opponents(store)
-            if not opponents and not context.is_new(CHOICES):
+            if not opponents and not context.joining.awaits("writes", CHOICES):
                 return True
             is_refused = any(self._answers[member] != UNKNOWN for member in opponents)
             if is_refused or context.clock() + ASK_AGAIN_S >= deadline:

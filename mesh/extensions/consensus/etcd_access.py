@@ -120,7 +120,7 @@ class OwnEtcd:
 
     def _record_first(self) -> None:
         """A node that has not heard its mesh records nothing: a wrong URL would stop the locks of all members."""
-        is_informed = not self._context.is_new(CHOICES) and not self._context.joining.misses_mesh()
+        is_informed = not self._context.joining.awaits("writes", CHOICES) and not self._context.joining.misses_mesh()
         if self._id is not None and is_informed and self._may_record() and not self._stores():
             with suppress(MeshError):  # its disk fails; the next call tries again
                 self._record(self._id)

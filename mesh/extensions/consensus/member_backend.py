@@ -115,7 +115,7 @@ class MemberBackend(Backend):
         """Former voters continue if the members that brought the etcd run without it, but not if they are only off."""
         consensus = self._consensus
         if consensus.url is None and not consensus.inherited and not consensus.uses_voters and consensus.is_founded:
-            await wait_while(lambda: self._context.is_new(CHOICES), timeout)
+            await self._context.wait_for("writes", CHOICES, timeout)
             present = {peer.name for peer in self._context.peers.values() if peer.is_present}
             locations = [location for store in consensus.stores() for location in self._choices.locations(store)]
             if all(location.member in present for location in locations):
@@ -127,7 +127,7 @@ class MemberBackend(Backend):
         def is_early() -> bool:
             consensus = self._consensus
             is_known = consensus.stores() or (consensus.url is None and consensus.is_founded)
-            return not is_known and self._context.is_new(CHOICES)
+            return not is_known and self._context.joining.awaits("writes", CHOICES)
 
         if not self._has_caught_up:
             await wait_while(is_early, timeout)

@@ -121,7 +121,7 @@ class Quota:
         if self.per is not None:
             return
         returned = self.ledger.give_back(self._amount(units))
-        if returned < units and self._context.is_new(SPACE):
+        if returned < units and self._context.joining.awaits("writes", self._context.title(SPACE)):
             if not self._returning:
                 self._context.spawn(self._catch_up(), "quotas")
             self._returning += units - returned
@@ -209,8 +209,8 @@ class Quota:
         """Return when this node has ``units`` free. There is no await between that and their use."""
         if self.free >= units and not self._returning:  # those must not undo a later take
             return
-        if self._context.joining.insists():
-            await self._context.reach_mesh()
+        if self._context.joining.awaits("required member"):
+            await self._context.wait_for("required member")
         await self._catch_up()
         if self._quotas.is_closed:
             raise Closed("the wait for a quota", "the node stopped")
@@ -228,7 +228,7 @@ class Quota:
     async def _catch_up(self) -> None:
         await self._context.catch_up(SPACE)
         if self._lacks_former_writes():
-            await wait_while(self._lacks_former_writes, min(RESTORED_S, self._context.joining.unheard_wait_s))
+            await wait_while(self._lacks_former_writes, min(RESTORED_S, self._context.joining.left_s("known members")))
         self.settle()
 
     def _name_of(self, node: NodeId) -> str:
@@ -300,7 +300,7 @@ class Quota:
     def settle(self) -> None:
         """Write this node's pending updates to the ledger. If the space is read-only now, the next call does it."""
         with suppress(MeshError):
-            if self._returning and not self._context.is_new(SPACE):
+            if self._returning and not self._context.joining.awaits("writes", self._context.title(SPACE)):
                 self.give_back(self._returning)
                 self._returning = 0
             self.ledger.book_excess()

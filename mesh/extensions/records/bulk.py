@@ -47,7 +47,7 @@ class Bulk:
     async def compare(self, keys: Sequence[str], keepers: Collection[bytes]) -> list[str]:
         """Bring these copies up to date, and verify them. Return the keys for which that has failed."""
         members = self._members
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         failed = []
         for pause in IN_STEP_S + BUSY_S:
             if not keys or (pause in BUSY_S and len(keys) < BULK_MIN):

@@ -20,7 +20,9 @@ def electors(context: Context, absent_s: float = ABSENT_S) -> list[bytes]:
     On a node that may not be alone, it counts until it is retired.
     """
     present = [peer.id for peer in context.peers.values() if peer.is_present and peer.has_disk]
-    absent = [node for node, seconds in context.absences().items() if seconds < absent_s or not context.may_be_alone]
+    absent = [
+        node for node, seconds in context.absences().items() if seconds < absent_s or not context.joining.may_be_alone
+    ]
     return [bytes(node) for node in dict.fromkeys(present + absent) if context.may_keep(node) and context.votes(node)]
 
 

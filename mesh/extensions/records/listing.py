@@ -103,7 +103,7 @@ class Listing:
 
         Each member can apply the limit, since the newest records of the mesh are among the newest on their keepers.
         """
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         received = _Received()
         present = self._members.present()
         await asyncio.gather(*(self._ask(member, query, received) for member in present))

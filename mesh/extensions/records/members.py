@@ -74,7 +74,7 @@ class Members:
 
     def is_expected(self, member: bytes) -> bool:
         """Whether this node has just started, and may be about to hear of it."""
-        return self.peer(member) is None and self._context.joining.unheard_wait_s > 0
+        return self.peer(member) is None and self._context.joining.awaits("known members")
 
     def is_present(self, member: bytes) -> bool:
         """Whether it is alive or only suspected, and so worth asking."""
@@ -191,7 +191,7 @@ class Members:
         context = self._context
         has_waited = False
         while True:
-            left_s = context.joining.unheard_wait_s
+            left_s = context.joining.left_s("known members")
             if left_s <= 0 or len(context.unheard_keepers()) < len(context.peers):
                 return has_waited
             await self.changed(left_s + 0.001)
@@ -369,7 +369,7 @@ class Members:
         peer = self.peer(keeper)
         now = self._context.clock()
         if peer is None:
-            return self._context.joining.unheard_wait_s
+            return self._context.joining.left_s("known members")
         # A keeper that is present but cannot write, or whose process has ended, is not at work behind a partition.
         if peer.is_present or peer.cause in ("closed", "left"):
             return 0.0

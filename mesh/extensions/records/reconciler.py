@@ -66,7 +66,7 @@ class Reconciler:
         row = await self._store.row(key)
         if key in keeper.unverified:
             # Right after a start no other member is present, so this copy would pass for the best.
-            await self._context.wait_for_mesh()
+            await self._context.wait_for("first member")
         keepers = () if row is None else row.header.config.members
         if row is not None and (row.header.is_restored or not any(map(self._members.is_present, keepers))):
             # This is a restored or a kept copy. Its keepers may have handed the record to any member since.
@@ -100,7 +100,7 @@ class Reconciler:
     async def prepare_take_over(self, key: str) -> bool:
         """Fetch the newest copy of a record whose keepers are all retired. Return whether this node continues it."""
         members = self._members
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         # A record does not name the members that have kept a copy.
         present = members.present()
         answers = await self._client.poll(present, Read(key))

@@ -230,7 +230,7 @@ class Records:
 
     async def find(self, id: str, *, everywhere: bool = False) -> Found:
         """Search for a record where a new one would be placed, then on all members. ``everywhere`` asks all at once."""
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         members = self.members
         question = Find(id)
         answers: Answers = {}
@@ -360,7 +360,7 @@ class Records:
         With ``keepers``, create it on these, also if some are absent.
         """
         # A node that has just started would take itself for the only member, and keep the only copy.
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         deadline = self._context.clock() + CREATE_S
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._backoff_rng)
         while True:
@@ -380,7 +380,12 @@ class Records:
     def may_create_unsearched(self, keepers: tuple[bytes, ...]) -> bool:
         """Whether the mesh is healthy enough for ``create_unsearched`` on these keepers."""
         members = self.members
-        if len(keepers) != COPIES or members.away() or members.last_disks() or self._context.joining.insists():
+        if (
+            len(keepers) != COPIES
+            or members.away()
+            or members.last_disks()
+            or self._context.joining.awaits("required member")
+        ):
             return False
         return all(keeper in members.usable for keeper in keepers)
 
@@ -417,7 +422,7 @@ class Records:
             if peer.is_present
         )
         # A script that has not reached its mesh would report success, and lose the task when it exits.
-        is_alone = is_alone or self._context.joining.insists()
+        is_alone = is_alone or self._context.joining.awaits("required member")
         if is_alone and self._context.joins and not self._context.peers[self._context.id].has_disk:
             unreached = KeepersUnreachable(id, [NodeId(member) for member in members.away()])
             unreached.args = (

@@ -107,7 +107,7 @@ class Survivor:
         """Return the electors, without one whose survivor decides alone. Raises ``Closed``."""
         electorate = electors(self._context)
         present = list(filter(self._members.is_present, electorate))
-        if len(electorate) == 2 and len(present) == 1 and self._context.may_be_alone:
+        if len(electorate) == 2 and len(present) == 1 and self._context.joining.may_be_alone:
             answer = await self._client.ask(present[0], FIND_NOTHING)
             if answer is not None and answer.survives in electorate:
                 return present

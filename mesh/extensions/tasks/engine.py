@@ -197,7 +197,7 @@ class Engine(Reasons):
         """
         if self._context.trust is not None:
             # This node may not know yet that the namespace is private, and would store the task where all can read it.
-            await self._context.wait_for_mesh()
+            await self._context.wait_for("first member")
         engine = self.within(submission.namespace)
         if engine is not self:
             return await engine.create(submission, returns, is_first=is_first, unread=unread)
@@ -327,7 +327,7 @@ class Engine(Reasons):
 
     async def _times(self, submission: Submission) -> _Times:
         # Until this node has met the other members, the shared clock is only its own.
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         is_timed = submission.ttl_ms or submission.delay_ms or submission.start_ms is not None
         if is_timed:
             # Another node acts on these times. A wrong clock here would start or expire the task at the wrong moment.

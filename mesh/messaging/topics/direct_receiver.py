@@ -126,7 +126,7 @@ class DirectReceiver:
 
     def _on_owed(self, subscriber: str, origin: Origin) -> None:
         # A note that arrives with the directory, at the start, is about an earlier run of this node.
-        if subscriber == str(self._me) and origin.node != self._me and self._reach.is_informed():
+        if subscriber == str(self._me) and origin.node != self._me and not self._reach.joining.awaits("directory"):
             self._await(self._logs.use(Slot(TOPICS, origin)))
 
     def _await(self, log: TopicLog) -> None:

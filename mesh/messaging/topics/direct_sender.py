@@ -24,6 +24,7 @@ from mesh.messaging.topics.runs import DIRECT, PAUSE_NS, SUMMARISES, Runs, topic
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.topiclogs import TopicLogs
 from mesh.messaging.topics.window import Window
+from mesh.protocol.joining import Joining
 from mesh.protocol.members import LEFT, MemberTable
 from mesh.state.holders.directory import Directory
 from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
@@ -48,7 +49,7 @@ class Reach:
     directory: Directory
     tunnel: Tunnel
     links: Mapping[NodeId, Outlet]
-    is_informed: Callable[[], bool]  # the directory has arrived
+    joining: Joining
     may_return: Callable[[NodeId], bool]  # of a member that is offline
 
 
@@ -125,7 +126,7 @@ class DirectSender:
         return SUMMARISES
 
     def _may_go_direct(self) -> bool:
-        if self._table.others < DIRECT_ABOVE or self._is_stopping or not self._reach.is_informed():
+        if self._table.others < DIRECT_ABOVE or self._is_stopping or self._reach.joining.awaits("directory"):
             return False
         if self._has_unlisted is None:  # a member with a full disk lists no new subscription
             self._has_unlisted = any(

@@ -300,13 +300,15 @@ class Holders:
 
         def is_ready() -> bool:
             replica.writer.check_open()
-            if network.joining.insists() or (not network.joining.may_be_alone and self.misses_insiders(replica.name)):
+            if network.joining.awaits("required member") or (
+                not network.joining.may_be_alone and self.misses_insiders(replica.name)
+            ):
                 return False
             if self._announcers(replica.name) or is_cut_short():
                 return False
             if (holding := self.holdings.get(replica.name)) is not None:
                 return holding.is_ready
-            return network.joining.is_informed() and not network.lacks(replica.name)
+            return not network.joining.awaits("directory") and not network.lacks(replica.name)
 
         if not await self.until(is_ready, deadline_ns):
             holding = self.holdings.get(replica.name)
@@ -344,7 +346,7 @@ class Holders:
         network = self._services.network
         if stream in self.holdings or not may_be_partial(stream):
             return False
-        return not network.joining.is_informed() if network.table.others else network.joining.is_new()
+        return network.joining.awaits("directory") if network.table.others else network.joining.awaits("writes")
 
     def written(self) -> list[Replica]:
         """The program's spaces to which this node has written, as far as it takes them for ordinary ones."""

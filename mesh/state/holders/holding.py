@@ -167,7 +167,9 @@ class Holding:
         }
         asks_all = self._me in keepers or not keepers or (not self.is_ready and len(online) <= SOURCES_MAX)
         invited = [
-            node for node in keepers if node in online or (node != self._me and self._network.joining.is_informed())
+            node
+            for node in keepers
+            if node in online or (node != self._me and not self._network.joining.awaits("directory"))
         ]
         is_allowed = self._audience.allows(self._me, self.stream)
         exchange.set_partners([*invited, *(online if asks_all and is_allowed else ())])
@@ -185,7 +187,7 @@ class Holding:
         if self._is_complete and not self.replica.doc.clock:
             self.replica.writer.keep_name()  # or the next start would take an empty space for a lost one
         before = self.entries.get(self._me)
-        is_decided = self._network.joining.is_informed() and not self.is_stopping
+        is_decided = not self._network.joining.awaits("directory") and not self.is_stopping
         is_keeper = self.is_keeper if is_decided else before is not None and before.is_keeper
         entry = Entry(self.replicas, is_keeper, self._is_complete)
         self._directory.set_holder(self._me, self.stream, entry)
@@ -215,8 +217,8 @@ class Holding:
     def _step(self) -> None:
         self._timer, now, exchange = None, self._env.mono(), self.exchange
         self.place()
-        self.is_placed = self._network.joining.is_informed() or self._audience.fixed(self.stream) is not None
-        if not self.is_ready and self._network.joining.is_informed() and not self.awaited():
+        self.is_placed = not self._network.joining.awaits("directory") or self._audience.fixed(self.stream) is not None
+        if not self.is_ready and not self._network.joining.awaits("directory") and not self.awaited():
             self.is_ready = self._is_complete = True
             self.announcers()  # forgets those whose logs have arrived
             self.place()

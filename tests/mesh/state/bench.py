@@ -122,10 +122,7 @@ class Peer:
             post=self._reach,
             joining=SimpleNamespace(
                 may_be_alone=True,
-                is_new=lambda: False,
-                is_meeting=lambda: False,
-                is_informed=lambda: True,
-                insists=lambda: False,
+                awaits=lambda what, stream="": False,
                 misses_mesh=lambda: False,
                 explained=lambda error: error,
             ),

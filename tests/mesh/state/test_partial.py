@@ -433,7 +433,7 @@ def test_new_nodes_do_not_take_each_other_for_the_mesh(world: World, frozen_s: f
         space.counter("n").increment()
         await space.close()
 
-    waiting = world.start_in(p, HoldersExtension.of(p.node).context.wait_for_mesh())
+    waiting = world.start_in(p, HoldersExtension.of(p.node).context.wait_for("first member"))
     scripts = [world.start_in(each, script(each.node)) for each in (p, q)]
     world.run_for(2.0)
     assert len(p.node.members()) == 2 and not waiting.done()

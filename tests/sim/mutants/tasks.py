@@ -136,8 +136,7 @@ def step_results_are_shared() -> Iterator[None]:
 def submit_does_not_wait_for_the_mesh() -> Iterator[None]:
     """A script that has just started keeps its task by itself, and exits."""
     with (
-        patch.object(Context, "wait_for_mesh", AsyncMock()),
-        patch.object(Context, "catch_up", AsyncMock()),  # else its stop would hand the task over
+        patch.object(Context, "wait_for", AsyncMock()),  # also in its stop, which would hand the task over
         patch.object(Records, "_check_placement", lambda self, id, keepers: None),
     ):
         yield

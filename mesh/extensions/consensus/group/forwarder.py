@@ -174,7 +174,7 @@ class Forwarder:
     def has_no_hope(self, waited_s: float) -> bool:
         """Whether it is useless to wait for a single group."""
         joining = self._context.joining
-        is_early = waited_s < FOUNDING_S or joining.may_appear(SPACE) or joining.insists()
+        is_early = waited_s < FOUNDING_S or joining.awaits("announcements", SPACE) or joining.awaits("required member")
         return bool(self._directory.groups) or not is_early
 
     # -- answers

@@ -87,7 +87,7 @@ class Voters:
         until, directory = self._deadline(timeout), self._directory
         if not 1 <= len(names) <= VOTERS_MAX:
             raise ValueError(f"name 1 to {VOTERS_MAX} members as voters, usually 3 or 5; got {len(names)}")
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         if self._before_founding is not None:
             await self._before_founding(until - self._context.clock())
         if force and directory.groups:

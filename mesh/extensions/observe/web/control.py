@@ -63,9 +63,9 @@ class Readiness(ControlQuery, frozen=True, tag="readiness"):
             return "the node's certificate has ended"
         if not context.can_write:
             return "the node cannot write to its disk"
-        if context.joining.patience_s:
+        if context.joining.awaits("first member"):
             return "the node is looking for other members"
-        return UNREACHED if context.joining.insists() else ""
+        return UNREACHED if context.joining.awaits("required member") else ""
 
 
 class Questions(ControlQuery, frozen=True, tag="questions"):

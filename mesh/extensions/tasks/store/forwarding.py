@@ -83,7 +83,7 @@ def confined(submission: Submission, caller: str) -> Submission:
 async def forward(context: Context, asked: Submit | Steer) -> Any:
     """Return the result of the first writer that answers. Raises its error, or why none has answered."""
     assert context.guard is not None
-    await context.wait_for_mesh()
+    await context.wait_for("first member")
     writers = [peer for peer in context.peers.values() if peer.is_present and context.allows(peer.id, WRITE_RECORDS)]
     # A silent writer costs ``ANSWER_S``, so those that are most likely to answer come first.
     writers.sort(key=lambda peer: (peer.state != "alive", peer.status == "stopping", not context.is_linked(peer.id)))

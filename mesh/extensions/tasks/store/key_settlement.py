@@ -82,7 +82,7 @@ class KeySettlement:
 
     async def _try(self) -> str:
         """Return what keeps the key from being settled, or "" if nothing does."""
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         # The first search shows that the copies are in place. Only one that begins after that is sure to see a rival.
         return await self._search() or await self._search()
 
@@ -96,15 +96,15 @@ class KeySettlement:
         # Going on without the only members that can know the key would repeat every ``once`` that is submitted again.
         needs_successors = self._journal.status.task.key_search is KeySearch.WITHOUT_SUCCESSORS
         if missing and not needs_successors:
-            return self._describe(missing, has_limit=self._context.may_be_alone)
-        if self._context.joining.insists():
+            return self._describe(missing, has_limit=self._context.joining.may_be_alone)
+        if self._context.joining.awaits("required member"):
             return UNREACHED
         census = await self._records.census(own, electorate, needs_successors=needs_successors)
         for rival in census.rivals:
             if not await self._eliminate(rival):
                 return "another task has the same key, and one of the two is being dropped"
         if census.missing:
-            return self._describe(census.missing, has_limit=self._context.may_be_alone and not needs_successors)
+            return self._describe(census.missing, has_limit=self._context.joining.may_be_alone and not needs_successors)
         if census.copies < self._records.survivor.copies_needed(electorate):
             await self._replace_unusable_keepers()
             return "too few members have a copy of the task yet"

@@ -161,9 +161,13 @@ class TaskStore:
         is_valid = isinstance(id, str) and 0 < len(id) <= ID_CHARS_MAX and id.isprintable() and "/" not in id
         if not is_valid:
             raise UnknownRecord(str(id))
-        was_new = self._context.is_new()
+        was_new = self._context.joining.awaits("writes")
         found = await self._search(id)
-        if found.header is None and (was_new or self._context.joining.insists()) and await self.reach_mesh():
+        if (
+            found.header is None
+            and (was_new or self._context.joining.awaits("required member"))
+            and await self.reach_mesh()
+        ):
             await self._context.catch_up()
             found = await self._search(id)
         if found.header is None:
@@ -182,8 +186,9 @@ class TaskStore:
         return source
 
     async def reach_mesh(self) -> bool:
-        """See ``Context.reach_mesh``."""
-        return await self._context.reach_mesh()
+        """Wait for the mesh. Return False if it is unreached, so that this node cannot know what exists."""
+        await self._context.wait_for("required member")
+        return not self._context.joining.misses_mesh()
 
     def _may_see(self, head: Head) -> bool:
         """Whether both the caller and this node may see the task.
@@ -266,7 +271,7 @@ class TaskStore:
         A ``registry`` chooses the keepers, and overrides ``place`` and ``keepers``.
         """
         write = prepare(entry)
-        await self._context.wait_for_mesh()
+        await self._context.wait_for("first member")
         if registry is not None:
             place = None
             keepers = ()
@@ -361,7 +366,7 @@ class TaskStore:
     def _extent_of(self, found: Found, *, is_scheduled: bool) -> KeySearch:
         if found.lacks_only_successors and not is_scheduled:
             return KeySearch.WITHOUT_SUCCESSORS
-        may_be_hidden = found.sole_holders or self._context.joining.insists()
+        may_be_hidden = found.sole_holders or self._context.joining.awaits("required member")
         is_complete = not may_be_hidden and set(found.heard).issuperset(electors(self._context))
         return KeySearch.COMPLETE if is_complete else KeySearch.PARTIAL
 
