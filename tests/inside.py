@@ -173,7 +173,7 @@ def watched_records(node: Any) -> list[str]:
 
 def announce(node: Any, status: str) -> None:
     """Let a node show ``status`` to all members."""
-    node._context.announce(status)
+    node._context.members.announce(status)
 
 
 def blob_shard(node: Any) -> Any:

@@ -135,7 +135,7 @@ class _Import:
         self._size = decoder.total
         self._name = self._request.space or self._export.space
         self._node._protect(self._name)
-        context.require(space_need(self._name, "write"), context.id)
+        context.rights.require(space_need(self._name, "write"), context.id)
 
     async def find_losses(self) -> Answers:
         async with self._copy() as doc:

@@ -44,7 +44,7 @@ class ClientsExtension(Extension):
         super().open(context)
         self._is_leaving = False
         context.accept_clients(self._accept)
-        if context.trust is not None:
+        if context.rights.trust is not None:
             from mesh.control.log_positions import LogPositions
 
             self.log_positions = LogPositions(context)

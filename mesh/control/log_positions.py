@@ -48,8 +48,8 @@ class LogPositions:
     """Asks the members, and answers them. A refusal is raised as ``NotSo``."""
 
     def __init__(self, context: Context) -> None:
-        assert context.admission is not None
-        self._context, self._admission, self._trust = context, context.admission, context.admission.trust
+        assert context.rights.admission is not None
+        self._context, self._admission, self._trust = context, context.rights.admission, context.rights.admission.trust
         self._meetings = Meetings(context, self._trust)
         context.serve(POSITIONS, self._answer)
 
@@ -172,14 +172,20 @@ class LogPositions:
     def _members(self) -> set[NodeId]:
         """The nodes that are online, or may return with their data."""
         context, trust = self._context, self._trust
-        known = {*context.peers, *context.unheard(), *(id for id, it in trust.standings.items() if not it.is_client)}
+        known = {
+            *context.peers,
+            *context.members.unheard(),
+            *(id for id, it in trust.standings.items() if not it.is_client),
+        }
         known -= {id for id, each in context.peers.items() if not each.has_disk and each.has_ended}
-        return {each for each in known if trust.is_member(each) and not context.is_retired(each)}
+        return {each for each in known if trust.is_member(each) and not context.members.is_retired(each)}
 
     def _refuse(self, members: Collection[NodeId], where: str) -> None:
         if members:
             standings = self._trust.standings
-            names = sorted(standings[id].label if id in standings else self._context.name_of(id) for id in members)
+            names = sorted(
+                standings[id].label if id in standings else self._context.members.name_of(id) for id in members
+            )
             raise NotSo(
                 f"these members may hold confirmed writes{where} that would be undone: {', '.join(names)}. "
                 "Nothing was changed. Start or reconnect them, retire those that are lost, or add --force"

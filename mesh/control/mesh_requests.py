@@ -58,7 +58,7 @@ class WatchMesh(ControlQuery, ControlStream, frozen=True, tag="watch-mesh"):
         ends = [context.on_members(changed.set)]
         if extension.agents is not None:
             ends.append(extension.agents.watch(changed.set))
-        if (guard := context.guard) is not None:
+        if (guard := context.rights.guard) is not None:
             ends += guard.on_change.add(lambda *_: changed.set()), guard.on_shut_out.add(changed.set)
         try:
             while True:
@@ -83,13 +83,15 @@ class MemberRights(ControlQuery, frozen=True, tag="member-rights"):
 
 
 def _with_rights(context: Context, members: dict[str, Any], agents: dict[str, Any]) -> Changes:
-    is_revoked = context.guard is not None and context.guard.is_out
-    return Changes(members, agents, _stronger(context), context.sees_less_than_caller(), is_revoked, is_outdated=False)
+    is_revoked = context.rights.guard is not None and context.rights.guard.is_out
+    return Changes(
+        members, agents, _stronger(context), context.rights.sees_less_than_caller(), is_revoked, is_outdated=False
+    )
 
 
 def _stronger(context: Context) -> list[str]:
     """See ``Changes``. A reader as client needs a writer too, which passes on its name and what its grants allow."""
-    guard, trust = context.guard, context.trust
+    guard, trust = context.rights.guard, context.rights.trust
     if guard is None or trust is None or guard.actor == context.id:
         return []
     special = [Need(None, "serve clients", role="admin")]

@@ -73,7 +73,7 @@ class Subscribe(ControlStream, frozen=True, tag="subscribe"):
     pattern: Name
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        reported, guard = 0, Process.of(node).context.guard
+        reported, guard = 0, Process.of(node).context.rights.guard
         async with node.subscribe(self.pattern) as messages:
             async for message in messages:
                 if messages.dropped > reported:

@@ -41,7 +41,7 @@ class Process(Extension):
 
     def standing(self) -> dict[str, Any]:
         """With invitations: the node's standing, and the charter, which differs between meshes of one name."""
-        if self._context is None or (trust := self._context.trust) is None:
+        if self._context is None or (trust := self._context.rights.trust) is None:
             return {}
         own = trust.standing(me := self._context.id)
         return {"charter": trust.root.id.hex(), "revoked": not trust.is_member(me), "role": own and own.role}
@@ -96,7 +96,7 @@ class Members(ControlQuery, frozen=True, tag="members"):
     """All members that the node knows, itself included."""
 
     async def answer(self, node: CoreNode) -> Any:
-        trust = Process.of(node).context.trust
+        trust = Process.of(node).context.rights.trust
         return [member.as_dict() | (trust.describe(member.id) if trust else {}) for member in node.members()]
 
 
@@ -111,7 +111,7 @@ class Invite(ControlRequest, frozen=True, tag="invite"):
     """What another node of this user needs to join through this one; the secret only as the name of its file."""
 
     async def answer(self, node: CoreNode) -> Any:
-        trust = Process.of(node).context.trust
+        trust = Process.of(node).context.rights.trust
         return {
             **({"needs_invite": True} if trust and not trust.is_mixed else {}),
             "mesh": node.mesh_name,
@@ -128,7 +128,7 @@ class Admission(ControlRequest, frozen=True, tag="admission"):
     async def answer(self, node: CoreNode) -> Any:
         mesh = Process.of(node).context.mesh
         keys = {"name": mesh.name, "tag": mesh.tag, "id": mesh.id, "proof_key": mesh.proof_key}
-        own = Process.of(node).context.admission
+        own = Process.of(node).context.rights.admission
         invited = {} if own is None else {"charter": own.trust.root.raw, "seed": own.local_seed}
         return {"mesh": keys, "addresses": list(node.addresses), **invited}
 

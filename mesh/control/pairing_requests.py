@@ -78,12 +78,12 @@ class Pairing(Extension):
         now_ms = context.uptime_ms()
         if self._code is not None and not self._code.end(now_ms):
             raise NotSo("this node already shows a code; use that one, or end its `gossamer pair` with Ctrl-C")
-        if context.is_copy:
+        if context.disk.is_copy:
             raise NotSo("this node is a copy from a backup, and admits no member; pair on a member of the mesh")
-        if context.trust is None:
+        if context.rights.trust is None:
             grant, invited = _secret_of(context.node, invite), ""
         else:
-            invitation = _checked_invitation(context.trust, invite)
+            invitation = _checked_invitation(context.rights.trust, invite)
             grant, invited = invitation.text, invitation.invitation.name
         self._end_exchanges()
         mesh = str(context.mesh.name)  # the default name is of a subclass, which cannot be encoded

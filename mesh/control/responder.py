@@ -69,7 +69,7 @@ class Responder:
             return requests.Head.of(raw).acting_for or self._context.id
         if not request.for_clients:
             raise NotSo(f"{request.__struct_config__.tag!r} is possible only on the machine of a node")
-        return self._context.principal(client)
+        return self._context.rights.principal(client)
 
 
 @asynccontextmanager
@@ -78,13 +78,13 @@ async def authorized(context: Context, request: ControlRequest, who: NodeId | st
 
     Call what it yields before each answer, since the right to a private namespace may have ended meanwhile.
     """
-    if (guard := context.guard) is None or who == context.id:
+    if (guard := context.rights.guard) is None or who == context.id:
         yield lambda: None
         return
     with guard.acting_for(who):
         need = await request.need(context.node)
         guard.require(need, who)
-        yield lambda: context.require_still_inside(need.namespace, who)
+        yield lambda: context.rights.require_still_inside(need.namespace, who)
 
 
 async def _answer(node: CoreNode, request: ControlRequest, channel: Channel, check: Callable[[], None]) -> Any:

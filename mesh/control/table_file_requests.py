@@ -118,7 +118,7 @@ class ImportTable(ControlExchange, frozen=True, tag="table-import"):
         context = imports.context
         job = _Import(self, context, await _received(items))
         node._protect(self.space)
-        context.require(space_need(self.space, "write"), context.id)
+        context.rights.require(space_need(self.space, "write"), context.id)
         # A refusal or a dry run must not create the space.
         async with node._borrow(self.space) if node._has_space(self.space) else nullcontext() as space:
             if space is not None:

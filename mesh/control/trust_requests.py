@@ -21,7 +21,7 @@ STATEMENTS_MAX = 128  # in one request: each costs a signature check
 
 
 def _admission(node: CoreNode) -> Admission:
-    if (admission := Process.of(node).context.admission) is None:
+    if (admission := Process.of(node).context.rights.admission) is None:
         raise NotSo(f"{node.name} was not started with --invite; choose a node that was, with --data")
     return admission
 
@@ -31,8 +31,8 @@ class Statements(ControlQuery, frozen=True, tag="trust.statements"):
 
     async def answer(self, node: CoreNode) -> Any:
         trust, context = _admission(node).trust, Process.of(node).context
-        assert context.guard is not None
-        if context.guard.is_shut_out or not trust.is_member(node.id):  # it hears no news, and could spread none
+        assert context.rights.guard is not None
+        if context.rights.guard.is_shut_out or not trust.is_member(node.id):  # it hears no news, and could spread none
             raise NotSo(f"{node.name} was revoked; choose another node with --data")
         return {
             "statements": trust.statements(), "had_secret": trust.had_secret, "now_ms": context.now_ms(),
@@ -43,11 +43,11 @@ class Statements(ControlQuery, frozen=True, tag="trust.statements"):
 def _absent(context: Context, trust: Trust, states: tuple[str, ...]) -> list[str]:
     """The members in these states, and those that are not listed: a node that has just started lists no other."""
     peers, standings = context.peers, trust.standings
-    names = {id: id.short for id in context.unheard()}
+    names = {id: id.short for id in context.members.unheard()}
     unlisted = [each for id, each in standings.items() if id not in peers and not each.is_client]
     names |= {each.key: each.label for each in unlisted if not each.is_replica or context.may_return(each.key)}
     names |= {id: each.name for id, each in peers.items() if each.state in states}
-    return sorted({name for id, name in names.items() if trust.is_member(id) and not context.is_retired(id)})
+    return sorted({name for id, name in names.items() if trust.is_member(id) and not context.members.is_retired(id)})
 
 
 class Cut(ControlRequest, frozen=True, tag="trust.cut"):

@@ -35,7 +35,7 @@ class HoldersExtension(Extension):
         """It also answers for ordinary spaces and messages, which the neighbours fetch. Writes that are on its disk do
         not delay a node that knows of no mesh."""
         context, runtime, holders = self.context, self._runtime, self._runtime.spaces.holders
-        written = holders.written() if context.joins or context.voters() else holders.only_here()
+        written = holders.written() if context.joins or context.members.voters() else holders.only_here()
         has_sent = runtime.topics.published or runtime.topics.publish_fill()[0] or runtime.delivery.outbox.fill()[0]
         return bool(holders.holdings or written or has_sent)
 
@@ -57,7 +57,7 @@ class HoldersExtension(Extension):
         await self._escrow.hand_over(deadline)
         await self._runtime.topics.direct.hand_over()
         if self._runtime.spaces.holders.holdings:
-            self.context.announce("stopping")
+            self.context.members.announce("stopping")
         self._runtime.spaces.holders.begin_hand_over()
         await hand_over(self.context, self, deadline)
 

@@ -35,6 +35,7 @@ from mesh.core.membership import Membership
 from mesh.core.messenger import Messenger
 from mesh.core.release import Release, keeping_at_start
 from mesh.core.runtime import Runtime
+from mesh.core.search import Search
 from mesh.messaging.content.received import Message, at_work, handling
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.joining import DISCOVERY_S, JoinState
@@ -314,11 +315,14 @@ class CoreNode(SharedState, Messenger, Membership):
         exits = await opened.enter_async_context(contextlib.AsyncExitStack())
         opened.callback(self._end, runtime)
         self._runtime = runtime
-        self._context = Context(
-            self, runtime, self._config, exits,
-            discovers=self._discover, joins=self._joins or not self._may_be_alone, remembers=bool(known),
+        search = Search(
+            runtime,
+            discovers=self._discover or bool(known),
+            joins=self._joins or not self._may_be_alone,
             round_left_s=self._round_left_s,
-        )  # fmt: skip
+        )
+        exits.callback(search.close)
+        self._context = Context(self, runtime, self._config, exits, search)
         self._context.metrics.queue(
             "events",
             "items",

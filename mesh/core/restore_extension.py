@@ -59,7 +59,7 @@ class RestoreExtension(Extension):
 
     def start(self) -> None:
         context = self.context
-        mark = context.restore
+        mark = context.disk.restore
         if mark is None:
             return
         if mark.is_copy or not mark.has_rights:
@@ -90,8 +90,8 @@ class RestoreExtension(Extension):
 
     def _awaited(self) -> list[NodeId]:
         context = self.context
-        members = {*context.unheard()}
-        for member in context.voters():
+        members = {*context.members.unheard()}
+        for member in context.members.voters():
             peer = context.peers.get(member)
             if peer is not None and (peer.has_disk or peer.is_present):
                 members.add(member)
@@ -117,11 +117,11 @@ class RestoreExtension(Extension):
             if joining.awaits("first member") or joining.state not in ("joined", "alone") or self._awaited():
                 return
             mark.has_former_writes = True
-            context.save_restore()
+            context.disk.save_restore()
         with suppress(MeshError, CrdtError):  # a space takes no writes at present
             if self._spaces.inherit_rights():
                 mark.has_rights = True
-                context.save_restore()
+                context.disk.save_restore()
 
     # -- for other extensions ----------------------------------------------------------------------------------------
 
@@ -139,18 +139,18 @@ class RestoreExtension(Extension):
         return max(await asyncio.gather(*map(ask, disks)), default=0)
 
     async def _on_time(self, request: Message[None]) -> int:
-        mark = self.context.restore
+        mark = self.context.disk.restore
         return 0 if mark is None else mark.at_ms
 
     # -- for people --------------------------------------------------------------------------------------------------
 
     def _wait_of_shares(self) -> Wait | None:
-        mark = self.context.restore
+        mark = self.context.disk.restore
         if mark is None or mark.has_rights:
             return None
         if mark.has_former_writes:
             return "its shares of bounded counters are not usable yet", "check its disk"
-        names = ", ".join(map(self.context.name_of, self._awaited()[:NAMES_SHOWN])) or "its mesh"
+        names = ", ".join(map(self.context.members.name_of, self._awaited()[:NAMES_SHOWN])) or "its mesh"
         return (
             f"its shares of quotas and bounded counters wait until it has compared its writes with {names}",
             "start or restore the other members. If one is lost for good: gossamer retire NAME",
@@ -161,7 +161,7 @@ class RestoreExtension(Extension):
 
     def _explain(self) -> list[dict[str, Any]]:
         """Return the row for ``node.explain()``, if this node was restored."""
-        mark = self.context.restore
+        mark = self.context.disk.restore
         if mark is None:
             return []
         waits = [{"text": text, "remedy": remedy} for text, remedy in self._current_waits()]

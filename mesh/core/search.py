@@ -60,7 +60,7 @@ class Search:
         self._has_found_blocked = False  # during the search. The dialer forgets such a node after a minute
         self._table = runtime.stack.swim.table
         self._joining = runtime.joining
-        self._joins = joins
+        self.joins = joins
         self._is_guest = any(member.record.is_guest for member in self._table if member.record.node == self._table.me)
         self._known_hosts: list[NodeId] = []
         self._hosts_version: int | None = None  # of the members, when that list was made
@@ -154,7 +154,7 @@ class Search:
             # Nothing is handed over to a node with ``keeper=False``.
             return bool(others or spaces.quorum.former.names())
         has_discovered = self._joining.met_at is None and self._has_discovered()
-        return self._joins or has_discovered or not all(map(spaces.is_retired, disks))
+        return self.joins or has_discovered or not all(map(spaces.is_retired, disks))
 
     def _has_discovered(self) -> bool:
         """Whether a node may run that this one has not reached."""

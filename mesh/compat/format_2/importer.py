@@ -216,7 +216,7 @@ class Importer:
         """Answer another importer."""
         questions = decode_questions(request.body)
         if not all(isinstance(question, Read) for question in questions):
-            self._context.require(WRITE_RECORDS, request.sender)
+            self._context.rights.require(WRITE_RECORDS, request.sender)
         return encode_reply(await self._ask(questions, request.sender))
 
     async def _ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:

@@ -102,7 +102,7 @@ class TaskImport:
 
     async def run(self) -> bool:
         """One try; whether the task has a record now. After a ``MeshError`` or a ``TimeoutError``, try again."""
-        if not self._context.allows(self._context.id, WRITE_RECORDS):
+        if not self._context.rights.allows(self._context.id, WRITE_RECORDS):
             raise self._waits_for("a member with the role writer")
         # In this order: a tombstone is written after its record, so that record is found unless it was forgotten.
         copies, silent = await self.old_copies()

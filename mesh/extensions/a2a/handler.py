@@ -273,7 +273,7 @@ class Handler(RequestHandler):
     async def _check_target(self, context: Any, task_id: str, config: Any) -> None:
         """Refuse a push target before anything else has happened."""
         if config is not None:
-            if AgentsExtension.of(self._node).context.is_private(info_of(context).access.scope.namespace):
+            if AgentsExtension.of(self._node).context.rights.is_private(info_of(context).access.scope.namespace):
                 raise InvalidParamsError("a task of a private namespace has no push targets: subscribe to it instead")
             try:
                 await self._outbound.check(config.url)

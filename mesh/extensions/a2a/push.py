@@ -88,7 +88,7 @@ class Push:
         _, first = self._targets.of(id).get(name, (None, 0))
         try:
             task = await FirmHandle.of(TasksExtension.of(self._node).engine.task(id))
-            if TasksExtension.of(self._node).context.is_private(task.known.task.namespace):
+            if TasksExtension.of(self._node).context.rights.is_private(task.known.task.namespace):
                 return  # any writer can add a target
             async with aclosing(self._tasks.events(task, after=first)) as events:
                 begun, _ = await anext(events)  # the task as it was then

@@ -141,7 +141,7 @@ class StreamsExtension(Extension):
         return Task.FromString(found.task)
 
     async def _on_request(self, request: Request[Wanted]) -> Any:
-        if not self.context.may_see(request.body.scope.namespace, request.sender):
+        if not self.context.rights.may_see(request.body.scope.namespace, request.sender):
             return None
         return msgspec.to_builtins(self._find(request.body), builtin_types=(bytes,))
 

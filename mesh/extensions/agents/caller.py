@@ -136,7 +136,7 @@ class Caller:
         return call(selector, arguments, timeout, retries, key, returns)
 
     def _attributed(self, selector: Selector) -> Selector:
-        if (guard := self._context.guard) is None:
+        if (guard := self._context.rights.guard) is None:
             return selector
         name = caller.name if (caller := guard.caller) and caller.via else ""
         return selector if name == selector.acting_for else msgspec.structs.replace(selector, acting_for=name)
@@ -316,7 +316,7 @@ class Caller:
 
     def _refusal(self, selector: Selector, tries: _Attempts) -> MeshError:
         """Return the error of a call that no provider is left for. Raises ``AccessDenied``."""
-        self._context.require(Need("capability", selector.capability, selector.namespace))
+        self._context.rights.require(Need("capability", selector.capability, selector.namespace))
         if tries.failed is not None:
             return tries.failed
         offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)

@@ -74,10 +74,10 @@ class Section:
     def listed(self, node: NodeId, entries: list[Entry]) -> list[Entry]:
         """Those agents of ``node`` that belong here. So an outsider cannot attract the calls of a private namespace."""
         context = self.context
-        if not context.may_write(node):
+        if not context.rights.may_write(node):
             return []
         if context.namespace is None:
-            return [each for each in entries if not context.is_private(each.namespace)]
+            return [each for each in entries if not context.rights.is_private(each.namespace)]
         return [each for each in entries if each.namespace == context.namespace]
 
     def publish(self, entries: list[Entry]) -> None:
@@ -90,7 +90,7 @@ class Section:
 
     def _is_outdated(self) -> bool:
         """Whether the record of this node differs from its agents."""
-        return self.entries.get(self._me, []) != self._own and self.context.may_write(self._me)
+        return self.entries.get(self._me, []) != self._own and self.context.rights.may_write(self._me)
 
     def _repair_soon(self) -> None:
         if self._repairing is None and self._is_outdated():
@@ -179,7 +179,7 @@ class Directory:
         self._sections: dict[tuple[Context, str], Section] = {}
         self._is_closed = False
         self._on_rights()
-        self._unwatch = context.on_rights.add(self._on_rights)
+        self._unwatch = context.rights.on_change.add(self._on_rights)
 
     def close(self) -> None:
         """Stop following changes."""
@@ -254,9 +254,9 @@ class Directory:
         """
         context, section = self._context, self._sections[self._context, SPACE]
         now, peers, logs = self._clock(), context.peers, section.space.clock
-        if len(logs) < GONE_LOGS_MIN or not context.may_write(self._me):
+        if len(logs) < GONE_LOGS_MIN or not context.rights.may_write(self._me):
             return False
-        able = (node for node in section.entries if context.is_present(node) and context.may_write(node))
+        able = (node for node in section.entries if context.is_present(node) and context.rights.may_write(node))
         if min(able, default=self._me) != self._me:
             return False
         is_alone = not any(each.is_present and each.id != self._me for each in peers.values())
@@ -271,7 +271,7 @@ class Directory:
 
     def _is_first_writer(self, section: Section) -> bool:
         before = (each.id for each in self._context.peers.values() if each.id < self._me and each.state == "alive")
-        return section.context.may_write(self._me) and not any(map(section.context.may_write, before))
+        return section.context.rights.may_write(self._me) and not any(map(section.context.rights.may_write, before))
 
     def member(self, node: NodeId) -> Peer | None:
         """``node`` as the membership sees it."""
@@ -310,7 +310,7 @@ class Directory:
         ``LISTED_S``, are left out."""
         found = ((node, entry) for node, entries in self._entries.items() for entry in entries)
         for node, entry in sorted(found, key=lambda each: (each[1].namespace, each[1].name, each[0])):
-            if (member := self._context.member(node)) is None or member.state == "left":
+            if (member := self._context.members.get(node)) is None or member.state == "left":
                 continue
             since = None if self._context.is_present(node) else self._context.peers[node].since
             age = 0.0 if since is None else self._clock() - since

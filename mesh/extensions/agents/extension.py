@@ -104,7 +104,7 @@ class AgentsExtension(Extension):
         self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
         namespace: str | None = None,
     ) -> builtins.list[AgentRecord]:  # fmt: skip
-        visible = (each for each in self.host.directory.records() if self.context.may_see(each.namespace))
+        visible = (each for each in self.host.directory.records() if self.context.rights.may_see(each.namespace))
         return matching(visible, capability, type=type, tag=tag, namespace=namespace)
 
     def by_key(self) -> dict[str, AgentRecord]:

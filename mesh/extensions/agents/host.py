@@ -67,11 +67,11 @@ class Host:
         """Start ``agent`` on this node, and publish it in the directory."""
         if agent in self.runners:
             return
-        self._context.require(PROVIDE)
-        self._context.require(Need("namespace", agent.namespace))
+        self._context.rights.require(PROVIDE)
+        self._context.rights.require(Need("namespace", agent.namespace))
         if any((each.namespace, each.name) == (agent.namespace, agent.name) for each in self.runners):
             raise ValueError(f"this node has an agent {agent.name!r} in the namespace {agent.namespace!r} already")
-        if agent.private and not self._context.is_private(agent.namespace):
+        if agent.private and not self._context.rights.is_private(agent.namespace):
             raise NotPrivate(agent.namespace)
         check_listable(agent.entry(), [each.entry() for each in self.runners])
         runner = self.runners[agent] = Runner(
@@ -138,7 +138,7 @@ class Host:
     async def _drain(self, request: Request[bool]) -> bool:
         """Refuse new calls and answer when the running ones have ended, or accept calls again."""
         context = self._context
-        caller = context.name_of(request.sender) if request.caller is None else request.caller.name
+        caller = context.members.name_of(request.sender) if request.caller is None else request.caller.name
         event = "member.drained" if request.body else "member.resumed"
         context.dangers.begin(Danger(event, {"name": context.node.name, "caller": caller}))
         if request.body:
@@ -151,7 +151,9 @@ class Host:
         return bool(self.runners)
 
     async def _load(self, request: Request[None]) -> dict[str, tuple[int, int]]:
-        seen = [each for each in self.runners.values() if self._context.may_see(each.agent.namespace, request.sender)]
+        seen = [
+            each for each in self.runners.values() if self._context.rights.may_see(each.agent.namespace, request.sender)
+        ]
         return {name: load for each in seen for name, load in each.load()}
 
     def close(self) -> None:

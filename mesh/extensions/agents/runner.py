@@ -62,7 +62,7 @@ class Runner:
     ) -> None:
         self._node, self._clock, self._calls, self._on_answered = context.node, context.clock, calls, on_answered
         self.agent, self._changed, self._agents_of = agent, changed, agents_of
-        self._guard, self._require_inside = context.guard, context.require_still_inside
+        self._guard, self._require_inside = context.rights.guard, context.rights.require_still_inside
         self.state: Literal["active", "draining", "maintenance"] = "active"
         self._is_warm, self._is_healthy = not agent.warmups, True
         self.running = 0  # calls in progress

@@ -28,7 +28,7 @@ class Calls:
 
     def record(self, call: Answered) -> None:
         """A call has ended. One in a private namespace is left out, since every member can search the archive."""
-        if self._context.is_private(call.namespace):
+        if self._context.rights.is_private(call.namespace):
             return
         context, span, error = self._context, ACTIVE.get(), call.error
         at_ms, trace_id = valid_time(context.now_ms()), "" if span is None else span.trace_id

@@ -200,7 +200,7 @@ class Collector:
         header = row.header
         if (end := _end_of(row)) is None:
             return None
-        if not self._context.may_see(end.namespace, self._context.id):
+        if not self._context.rights.may_see(end.namespace, self._context.id):
             return None  # it is from before its namespace became private, and this keeper is outside
         if journal is None:
             journal = Journal([each.body for each in row.lines if each.kind is ENTRY])

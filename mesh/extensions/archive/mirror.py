@@ -130,7 +130,7 @@ class Mirror:
         """Whether this node has restarted without the other members with a disk, which may have written meanwhile."""
         context = self._context
         has_met_one = any(each.has_disk and id != context.id for id, each in context.peers.items())
-        return not (has_met_one or self._was_dropped) and bool(context.unheard())
+        return not (has_met_one or self._was_dropped) and bool(context.members.unheard())
 
     async def _compare(self) -> None:
         changed = set() if self._space is None else {each.key for each in self._changes.take_all()}

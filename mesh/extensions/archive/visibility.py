@@ -14,8 +14,8 @@ Find: TypeAlias = Callable[[ArchiveQuery], Awaitable[list[ArchiveRow]]]
 
 def hidden_from(context: Context, asker: NodeId | None = None) -> frozenset[str]:
     """The namespaces that ``asker`` may not see. The default is the caller for which this node acts."""
-    private = () if context.trust is None else context.trust.private
-    return frozenset(namespace for namespace in private if not context.may_see(namespace, asker))
+    private = () if context.rights.trust is None else context.rights.trust.private
+    return frozenset(namespace for namespace in private if not context.rights.may_see(namespace, asker))
 
 
 def namespace_of_space(name: str) -> str | None:

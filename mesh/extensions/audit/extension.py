@@ -23,14 +23,14 @@ class AuditExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         enabled = context.config.audit.enabled
-        if enabled or (enabled is None and context.trust is not None):
+        if enabled or (enabled is None and context.rights.trust is not None):
             from mesh.extensions.audit.log import AuditLog
             from mesh.extensions.audit.recorder import Recorder
             from mesh.extensions.audit.sharing import Sharing
 
             log = AuditLog(context)
             self.log, self._recorder, self.sharing = log, Recorder(context, log), Sharing(context, log)
-        elif context.table("audit").get(b"state") is not None:  # an earlier run has kept a log: mark the gap
+        elif context.disk.table("audit").get(b"state") is not None:  # an earlier run has kept a log: mark the gap
             from mesh.extensions.audit.log import AuditLog
 
             with closing(AuditLog(context)) as log:

@@ -38,7 +38,7 @@ class AuditLog:
     """``head`` covers only what is on disk, so a crash never looks like a shortened log."""
 
     def __init__(self, context: Context) -> None:
-        self._context, self._table = context, context.table(TABLE)
+        self._context, self._table = context, context.disk.table(TABLE)
         self.on_saved: Callable[[], object] = lambda: None
         self.pending: list[tuple[int, str, Fields]] = []
         self._marks: list[bytes] = []  # of the pending entries

@@ -33,22 +33,22 @@ class Recorder:
         log.add("node.started", {"name": context.node.name, "mesh": context.mesh.name})
         self._ends = [context.observe(self._on_event)]
         context.dangers.record = self._on_danger
-        if (admission := context.admission) is not None:
+        if (admission := context.rights.admission) is not None:
             recorded = log.marks()
             new = (each for each in admission.trust.held.values() if _mark(each) not in recorded)
             self._on_statements(sorted(new, key=lambda each: each.order))
             self._ends.append(admission.trust.on_change.add(self._on_statements))
 
     def close(self) -> None:
-        if self._context.guard is not None:
-            self._context.guard.flush()
+        if self._context.rights.guard is not None:
+            self._context.rights.guard.flush()
         self._context.dangers.record = lambda danger: None
         for end in self._ends:
             end()
         self._log.add("node.stopped", {})
 
     def _on_danger(self, danger: Danger) -> None:
-        guard = self._context.guard
+        guard = self._context.rights.guard
         caller = guard and guard.caller
         fields = {"caller": caller and caller.name, **danger.fields, "losses": "; ".join(danger.losses)}
         if danger.event == "blob.deleted":  # a program may do that for each job
@@ -92,7 +92,7 @@ class Recorder:
 
     def _name(self, key: NodeId) -> str | None:
         """The name in its invitation, which a member cannot choose."""
-        standing = self._context.trust and self._context.trust.standing(key)
+        standing = self._context.rights.trust and self._context.rights.trust.standing(key)
         return standing.name if standing else None
 
     def _on_statements(self, added: list[Signed]) -> None:
@@ -101,7 +101,7 @@ class Recorder:
                 self._log.add(entry[0], {**entry[1], "signer": each.signer}, _mark(each))
 
     def _describe(self, signed: Signed) -> tuple[str, dict[str, object]] | None:
-        trust = self._context.trust
+        trust = self._context.rights.trust
         assert trust is not None
         match signed.statement:
             case statements.Invitation(name, role):

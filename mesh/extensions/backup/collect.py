@@ -102,7 +102,7 @@ async def collect(context: Context, is_all: bool, skip: Collection[str]) -> Asyn
 
 
 async def _plan(context: Context, skip: Collection[str]) -> _Plan:
-    context.require(BACK_UP)
+    context.rights.require(BACK_UP)
     await context.wait_for("required member")
     is_reached = not context.joining.misses_mesh()
     await context.catch_up()
@@ -128,7 +128,7 @@ async def _plan(context: Context, skip: Collection[str]) -> _Plan:
         if isinstance(absent, BaseException):
             raise absent
         for id, name in absent.items():
-            if id in seen or context.is_retired(id):
+            if id in seen or context.members.is_retired(id):
                 continue
             seen.add(id)
             if is_skipped(id, name):
@@ -136,7 +136,7 @@ async def _plan(context: Context, skip: Collection[str]) -> _Plan:
             elif str(id) in emptied:
                 plan.left.append(name)
             else:
-                retire = f"run `gossamer retire {id.short}` on {context.name_of(member)}"
+                retire = f"run `gossamer retire {id.short}` on {context.members.name_of(member)}"
                 plan.missing.append(f"{name} ({id.short}) is offline, so start it, or {retire} if it will not return")
     # A name that an offline member shares with its replacement means the offline one.
     skip = set(skip) - set(plan.skipped)
@@ -161,7 +161,7 @@ async def _absent_disks(context: Context, member: NodeId) -> dict[NodeId, str]:
     except NoHandler:
         return {}  # it lacks this extension, which the request for its data reports
     except (MeshError, ValueError, msgspec.ValidationError) as failed:
-        raise BackupError(f"{context.name_of(member)} cannot be backed up: {failed}") from failed
+        raise BackupError(f"{context.members.name_of(member)} cannot be backed up: {failed}") from failed
 
 
 async def _emptied(context: Context, asked: Collection[NodeId]) -> set[str]:
@@ -187,7 +187,7 @@ def _is_transient(failure: BaseException) -> bool:
 
 async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any, None]:
     """The ``BackupMember``, and then exactly the bytes that it announces, so none can pass for another member's."""
-    name = context.name_of(id)
+    name = context.members.name_of(id)
     own = BackupExtension.of(context.node)
     try:
         items = own.own_data(name) if id == context.id else context.stream(id, BACKUP_REQUEST, None)

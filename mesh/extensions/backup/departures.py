@@ -35,7 +35,7 @@ class Departures:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._table = context.table(TABLE)
+        self._table = context.disk.table(TABLE)
         self._known = {
             NodeId(key): msgspec.msgpack.decode(raw, type=Departure) for key, raw in self._table.scan(b"", b"\xff" * 33)
         }
@@ -46,7 +46,7 @@ class Departures:
         """Whether a backup may omit a member, for those of which this node knows that."""
         verdicts = {member: departure.is_empty for member, departure in self._known.items()}
         # Another node may have a note of an earlier run of a member that this one saw fail.
-        return verdicts | dict.fromkeys(self._context.absences(), False)
+        return verdicts | dict.fromkeys(self._context.members.absences(), False)
 
     def announce(self) -> None:
         """Call this after the hand-over."""
@@ -65,7 +65,7 @@ class Departures:
         if context.left_behind or str(context.id) in voters or context.node.pending_letters():
             return True
         try:
-            return context.has_private_records()
+            return context.disk.has_private_records()
         except StorageFault:
             return True
 
@@ -82,7 +82,7 @@ class Departures:
         for member, departure in [*self._known.items()]:
             peer = self._context.peers.get(member)
             has_returned = peer is not None and peer.is_present and peer.incarnation != departure.incarnation
-            if has_returned or self._context.is_retired(member):
+            if has_returned or self._context.members.is_retired(member):
                 del self._known[member]
                 self._table.write([], [(bytes(member), bytes(member) + b"\0")], saved=lambda: None)
 

@@ -86,8 +86,10 @@ class BackupExtension(Extension):
     def absent_disks(self) -> dict[NodeId, str]:
         """The names of the members with a disk that this node has known, and that are neither online nor retired."""
         context = self.context
-        recent = {id: context.name_of(id) for id in (*context.absences(), *context.stopped_disks())}
-        return context.former_disks() | recent
+        recent = {
+            id: context.members.name_of(id) for id in (*context.members.absences(), *context.members.stopped_disks())
+        }
+        return context.members.former_disks() | recent
 
     async def _serve_absent(self, request: Request[None]) -> dict[str, str]:
         return {str(id): name for id, name in self.absent_disks().items()}
@@ -111,7 +113,7 @@ class BackupExtension(Extension):
             if audit.log is not None:
                 await audit.log.flush()
             with suppress(StorageFault):  # a full disk must not prevent a backup of what it has
-                await self.context.flush()
+                await self.context.disk.flush()
             items = read_directory(self._directory, self._directory / SCRATCH, self._on_checked)
             async with aclosing(items):
                 async for item in items:
@@ -126,9 +128,9 @@ class BackupExtension(Extension):
         """A text is the reason for a failure."""
         try:
             self._require_consent()
-            receiver = request.caller.name if request.caller else self.context.name_of(request.sender)
+            receiver = request.caller.name if request.caller else self.context.members.name_of(request.sender)
             if self._key_copies is not None:
-                self._key_copies.record(self.context.name_of(request.sender))
+                self._key_copies.record(self.context.members.name_of(request.sender))
             async with aclosing(self.own_data(receiver)) as items:
                 async for item in items:
                     yield item
@@ -139,5 +141,5 @@ class BackupExtension(Extension):
         context = self.context
         if not context.config.serve_backups:
             raise BackupError("its setting serve_backups is off, so back it up on its own machine")
-        if context.trust is None and context.node._secret is None and not context.node.is_loopback_only:
+        if context.rights.trust is None and context.node._secret is None and not context.node.is_loopback_only:
             raise BackupError("an open mesh admits anyone, so it keeps its key: back it up on its own machine")

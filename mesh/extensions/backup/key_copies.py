@@ -29,7 +29,7 @@ class KeyCopies:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._table = context.table(TABLE)
+        self._table = context.disk.table(TABLE)
         stored = self._table.get(KEY)
         copies = [] if stored is None else msgspec.msgpack.decode(stored, type=list[KeyCopy])
         self._by_name = {copy.by: copy for copy in copies}

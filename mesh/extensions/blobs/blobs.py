@@ -107,7 +107,7 @@ class Blobs:
         return await self._put(as_stream(data), copies, keep)
 
     async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
-        self._context.require(WRITE_BLOBS)
+        self._context.rights.require(WRITE_BLOBS)
         keep_ms = FOREVER_MS if keep is None else round(min(keep * 1000, FOREVER_MS))
         if isinstance(data, AsyncIterable):
             return await self._put_staged(data, copies, keep_ms)
@@ -167,7 +167,7 @@ class Blobs:
         a network partition wins over the delete.
         """
         id = name_of(ref)
-        self._context.require(WRITE_BLOBS)
+        self._context.rights.require(WRITE_BLOBS)
         await self._wait_for_mesh()
         shard, placement = self._shard, self._shard.placement
         placement.require_members(id)

@@ -232,12 +232,12 @@ class BlobCache:
 
     async def _write(self, entry: Entry, may_rely_on_copy: bool) -> None:
         context = self._context
-        if not context.peers[context.id].has_disk or not context.can_write:
+        if not context.peers[context.id].has_disk or not context.disk.can_write:
             return
         parts: list[tuple[str, bytes]] = []
         if not entry.has_stored_parts and not (may_rely_on_copy and await self._is_kept(entry.id)):
             # A cache must not cause the warning about a full disk.
-            if context.is_disk_low(entry.weight):
+            if context.disk.is_low(entry.weight):
                 return
             entry.has_stored_parts = True
             parts = list(zip(self._keys(entry), entry.parts or (), strict=False))

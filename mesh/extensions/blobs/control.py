@@ -33,8 +33,8 @@ class BlobRequest(ControlRequest, frozen=True, kw_only=True):
 
     def blobs(self, node: CoreNode) -> Blobs:
         keepers = BlobsExtension.of(node).within(self.namespace)
-        if (guard := keepers.context.guard) is not None and not isinstance(self, ControlStream):
-            keepers.context.require(WRITE_BLOBS, guard.actor)
+        if (guard := keepers.context.rights.guard) is not None and not isinstance(self, ControlStream):
+            keepers.context.rights.require(WRITE_BLOBS, guard.actor)
         if self.namespace != "default" and keepers.context.namespace is None:
             raise NotSo(f"the namespace {self.namespace!r} is not private, so it has no blobs of its own")
         return keepers.blobs

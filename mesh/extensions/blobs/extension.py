@@ -79,7 +79,7 @@ class BlobsExtension(Extension):
 
     async def _on_deleted(self, request: Request[str]) -> None:
         with suppress(Closed):
-            self.context.require(WRITE_BLOBS, request.sender)
+            self.context.rights.require(WRITE_BLOBS, request.sender)
             await self.cache.discard(request.body)
 
     async def _answer(self, request: Request[bytes]) -> bytes:
@@ -93,7 +93,7 @@ class BlobsExtension(Extension):
 
     async def drain(self, grace_s: float) -> None:
         if self._shard is not None:
-            self.context.announce("stopping")
+            self.context.members.announce("stopping")
 
     async def hand_over(self, deadline: float) -> None:
         if self._shard is not None:

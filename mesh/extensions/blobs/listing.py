@@ -46,6 +46,6 @@ async def list_all(context: Context, request: str, kind: str) -> tuple[list[Head
         except (MeshError, TimeoutError):
             silent.append(member)
 
-    members = [peer.id for peer in context.peers.values() if peer.state != "left" and context.may_write(peer.id)]
+    members = [peer.id for peer in context.peers.values() if peer.state != "left" and context.rights.may_write(peer.id)]
     await asyncio.gather(*map(ask, members))
     return [found[id] for id in sorted(found)], silent

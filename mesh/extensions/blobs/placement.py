@@ -39,16 +39,16 @@ class Placement:
         if self._is_current:
             return
         present = [
-            each for each in self._context.peers.values() if each.is_present and self._context.may_write(each.id)
+            each for each in self._context.peers.values() if each.is_present and self._context.rights.may_write(each.id)
         ]
         here, now = {each.id: each for each in present}, self._context.clock()
         self._joined_at = {id: at for id, at in self._joined_at.items() if id in here}
         for id, each in here.items():
             if id not in self._here or self._here[id].incarnation != each.incarnation:
                 self._joined_at[id] = now
-        able = placement.eligible(peer for peer in present if self._context.may_keep(peer.id))
+        able = placement.eligible(peer for peer in present if self._context.rights.may_keep(peer.id))
         self._pool = {peer.id: peer for peer in placement.staying(able) or able}
-        self._machines = self._context.shared_machines()
+        self._machines = self._context.members.shared_machines()
         self._here, self._keepers, self._is_current = here, {}, True
 
     # -- members -----------------------------------------------------------------------------------------------------
@@ -75,10 +75,12 @@ class Placement:
         """
         context = self._context
         # A present disk that may keep no blobs has taken none from those that left.
-        peers = [peer for peer in context.peers.values() if peer.state != "alive" or context.may_keep(peer.id)]
-        away = [peer.id for peer in placement.away(peers)] + context.unheard_keepers()
-        away = [*dict.fromkeys(away + context.missed_keepers())]
-        return [member for member in away if context.may_write(member) and not context.is_retired(member)]
+        peers = [peer for peer in context.peers.values() if peer.state != "alive" or context.rights.may_keep(peer.id)]
+        away = [peer.id for peer in placement.away(peers)] + context.members.unheard_keepers()
+        away = [*dict.fromkeys(away + context.members.missed_keepers())]
+        return [
+            member for member in away if context.rights.may_write(member) and not context.members.is_retired(member)
+        ]
 
     def has_disk(self, member: NodeId) -> bool:
         """Whether ``member``, online or not, has a disk on which the others rely."""

@@ -67,7 +67,7 @@ class Shard:
         It returns at once if no member remains, and gives up when it makes no progress or at ``deadline``. All
         copies also stay on this node. A warning counts those that no other member has confirmed.
         """
-        self.context.announce("stopping")
+        self.context.members.announce("stopping")
         placement = self.placement
         if not placement.is_leaving and not placement.away:
             return
@@ -89,7 +89,7 @@ class Shard:
         """Answer the questions of another node."""
         questions = decode_questions(request.body)
         if not all(isinstance(each, Read) for each in questions):
-            self.context.require(WRITE_BLOBS, request.sender)
+            self.context.rights.require(WRITE_BLOBS, request.sender)
         try:
             return encode_reply(await self._ask(questions, request.sender))
         except StorageFault:

@@ -74,14 +74,17 @@ class BridgesExtension(Extension):
                 self._keep_table(each)
 
     def _contexts(self) -> list[Context]:
-        return [self.context, *(each for name, each in self.context.private.items() if self.context.may_see(name))]
+        return [
+            self.context,
+            *(each for name, each in self.context.private.items() if self.context.rights.may_see(name)),
+        ]
 
     def _namespace_of(self, end: MeshEnd) -> str:
-        guard = self.context.guard
+        guard = self.context.rights.guard
         return (guard and end.kind == "topic" and guard.topic(end.name).namespace) or end.namespace
 
     def _visible(self) -> dict[str, Route]:
-        may_see = self.context.may_see
+        may_see = self.context.rights.may_see
         return {name: it for name, it in self._routes.items() if may_see(self._namespace_of(it._flow.ends.mesh))}
 
     def _keep_table(self, context: Context) -> None:
@@ -123,11 +126,11 @@ class BridgesExtension(Extension):
 
     async def dismiss(self, route: str) -> None:
         """Forget that ``route`` has stopped. Raises ``AccessDenied``."""
-        guard = self.context.guard
+        guard = self.context.rights.guard
         for context in self._contexts():
             table = self._table(context)
             if any(report.route == route for report in table.reports()):
-                context.require(DISMISS, None if guard is None else guard.actor)
+                context.rights.require(DISMISS, None if guard is None else guard.actor)
                 table.dismiss(route)
                 await context.space(SPACE).flush()
 

@@ -176,8 +176,8 @@ class TaskTarget(_Function):
     def _require_disks(self, *, has_agent: bool) -> None:
         """Raises ``NotNow`` if no task would be safe."""
         context = self._context.within(self._end.namespace)
-        disks = [each for each in context.peers.values() if each.is_keeper and not context.is_retired(each.id)]
-        disks = [each for each in disks if context.may_keep(each.id)]
+        disks = [each for each in context.peers.values() if each.is_keeper and not context.members.is_retired(each.id)]
+        disks = [each for each in disks if context.rights.may_keep(each.id)]
         self._has_seen_disk |= bool(disks)
         if not (self._has_seen_disk or has_agent):
             raise NotNow(f"no member has a data directory, and no agent offers the task {self._end.name!r}")
@@ -256,7 +256,7 @@ class TopicTarget(Target):
         return via.has_left_topic(record.headers.get(via.VIA, ""), self._context.mesh.id, self._topic(record))
 
     def check_present(self) -> None:
-        if self._ends.broker.is_durable and not self._context.has_audience:
+        if self._ends.broker.is_durable and not self._context.members.has_audience:
             raise NotNow("this node reaches no other member, and has no subscriber itself")
 
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
@@ -273,7 +273,7 @@ class TopicTarget(Target):
             body = Encoded(encode_value(value))
         except (ValueError, ValueRefused) as wrong:
             raise Unusable(wrong) from None
-        if (guard := self._context.guard) is not None:  # `publish` checks only after the acknowledgement
+        if (guard := self._context.rights.guard) is not None:  # `publish` checks only after the acknowledgement
             guard.require(guard.topic(topic))
         marks = via.with_mark(headers.get(via.VIA, ""), self._mark)
         cause = Forwarded(self._context.id, headers.get("traceparent", ""), headers.get("tracestate", ""), marks)

@@ -60,7 +60,7 @@ class AdaptersExtension(Extension):
         """
         from mesh.extensions.connections.supervisor import Supervisor
 
-        if self.context.is_copy:
+        if self.context.disk.is_copy:
             create = _refuse_copy
         failures = self._failures.of(kind, str(url))
         made = Supervisor(kind, url, create, emit=self.context.emit, rng=self.context.rng("adapters"), count=failures)

@@ -57,12 +57,12 @@ class Agreement:
         """Whether this node may move the mesh to ``store``. A counted member that is silent may hold a lock."""
         context = self._context
         deadline = context.clock() + timeout
-        while context.allows(context.id, VOTE):
+        while context.rights.allows(context.id, VOTE):
             if not self.opponents(store) or context.clock() >= self._asked_at + ASK_AGAIN_S:
                 # An opponent stays one while it restarts. Else a node with a wrong URL would take over meanwhile.
                 returning = filter(context.may_return, self.opponents(store))
                 present = filter(context.is_present, context.peers)
-                members = [*present, *context.voters(), *returning]
+                members = [*present, *context.members.voters(), *returning]
                 self._answers = await self.ask(members, max(ASK_AGAIN_S, deadline - context.clock()))
                 self._asked_at = context.clock()
             opponents = self.opponents(store)
@@ -80,5 +80,5 @@ class Agreement:
 
     def describe(self, store: str) -> str:
         """The beginning of a remedy, or nothing."""
-        names = ", ".join(map(self._context.name_of, self.opponents(store)))
+        names = ", ".join(map(self._context.members.name_of, self.opponents(store)))
         return names and f"These members use another store, or do not answer: {names}. "

@@ -116,7 +116,7 @@ class OwnEtcd:
         self._choices.choose(store, self._groups())
 
     def _may_record(self) -> bool:
-        return self._context.may_write(self._context.id)
+        return self._context.rights.may_write(self._context.id)
 
     def _record_first(self) -> None:
         """A node that has not heard its mesh records nothing: a wrong URL would stop the locks of all members."""

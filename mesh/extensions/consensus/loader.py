@@ -39,7 +39,7 @@ class ConsensusLoader(Extension):
         context.serve(USED_STORE, self._used_store)
 
     def start(self) -> None:
-        table = self.context.table(TABLE)
+        table = self.context.disk.table(TABLE)
         if table.get(b"h") is not None or table.get(b"o") is not None or table.is_damaged:
             _ = self.consensus.group
 

@@ -73,10 +73,10 @@ class MemberBackend(Backend):
     def _etcd_access(self) -> OwnEtcd | InheritedEtcd:
         """Every way to etcd leads through here, since etcd knows nothing of copies and revocations."""
         context = self._context
-        if context.is_copy:
+        if context.disk.is_copy:
             raise ConsensusRefused("this node is a copy from a backup, and does not use etcd. Ask a member of the mesh")
-        if context.guard is not None:
-            context.guard.require_member("use locks or keys")
+        if context.rights.guard is not None:
+            context.rights.guard.require_member("use locks or keys")
         if self._access is None:
             from mesh.extensions.consensus.etcd_access import InheritedEtcd, OwnEtcd
 
@@ -149,7 +149,7 @@ class MemberBackend(Backend):
                     raise
         access = self._etcd_access()
         if writes and self._consensus.url is None:
-            self._context.require(WRITE_KEYS)  # it has no account in etcd that would decide this
+            self._context.rights.require(WRITE_KEYS)  # it has no account in etcd that would decide this
         try:
             etcd = await self._etcd(time_left())
             if self._consensus.url is None:
@@ -200,7 +200,7 @@ class MemberBackend(Backend):
         """Make the voters, or this node's etcd, the store of the mesh."""
         from mesh.extensions.consensus.etcd_access import OwnEtcd
 
-        self._context.require(VOTE)
+        self._context.rights.require(VOTE)
         await self._context.catch_up(CHOICES)
         self._context.dangers.begin(self.danger_of_move(target))
         if target == VOTERS:
@@ -286,7 +286,7 @@ class MemberBackend(Backend):
                     yield changes
 
     async def _next_unless_outdated(self, watched: AsyncGenerator[Changes, None], stores: set[str]) -> Changes | None:
-        guard = self._context.guard
+        guard = self._context.rights.guard
         interruption = asyncio.timeout(None)
 
         def is_outdated() -> bool:

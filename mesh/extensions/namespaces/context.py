@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
 from contextlib import aclosing
+from functools import cached_property
 from inspect import CORO_CLOSED, getcoroutinestate
 from random import Random
 from typing import Any, cast
 
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import NotReached
+from mesh.core.context_members import ContextMembers
+from mesh.core.context_rights import ContextRights
 from mesh.core.extension import Context, E, Extension, Peer
 from mesh.core.metrics import Metrics
 from mesh.transport.identity import NodeId
@@ -20,6 +23,53 @@ from mesh.trust.trust import Trust
 PRUNE_AT_MIN = 64  # background tasks, from which those that have ended are forgotten
 
 
+class PrivateRights(ContextRights):
+    """Demands the right to the namespace in addition to each other right."""
+
+    namespace: str
+
+    def __init__(self, root: ContextRights, namespace: str) -> None:
+        vars(self).update(vars(root))
+        self.namespace = namespace
+
+    def require(self, need: Need, who: NodeId | str | None = None) -> None:
+        super().require(need, who)
+        super().require(self._implied(need), who)
+
+    def allows(self, who: NodeId | str, need: Need) -> bool:
+        return super().allows(who, need) and super().allows(who, self._implied(need))
+
+    def _implied(self, need: Need) -> Need:
+        """A role alone gives no right here."""
+        return Need("namespace", self.namespace, access="write" if need.kind is None else "read")
+
+
+class PrivateMembers(ContextMembers):
+    """Shows only the members that may read the namespace. One that has lost this right counts as retired."""
+
+    def __init__(self, root: ContextMembers, rights: PrivateRights, trust: Trust) -> None:
+        super().__init__(root._runtime, rights)
+        self._root = root
+        self._trust = trust
+        self._namespace = rights.namespace
+
+    def is_inside(self, member: NodeId) -> bool:
+        return member == self._id or may_read(self._trust, member, self._namespace)
+
+    @cached_property
+    def peers(self) -> Mapping[NodeId, Peer]:
+        return {id: peer for id, peer in self._root.peers.items() if self.is_inside(id)}
+
+    def is_retired(self, member: NodeId) -> bool:
+        return self._root.is_retired(member) or was_removed(self._trust, member, self._namespace)
+
+    def voters(self) -> list[NodeId]:
+        return [*filter(self.is_inside, super().voters())]
+
+    def unheard(self) -> list[NodeId]:
+        return [*filter(self.is_inside, super().unheard())]
+
+
 class PrivateContext(Context):
     """Its members are those inside the namespace, and it sends nothing to any other.
 
@@ -28,13 +78,18 @@ class PrivateContext(Context):
     """
 
     namespace: str
+    members: PrivateMembers
 
     def __init__(self, root: Context, trust: Trust, namespace: str) -> None:
         vars(self).update(vars(root))
-        self.namespace, self._trust = namespace, trust
-        self.metrics, self.spawn, self.began = Metrics(), self._spawn, self.clock()
+        self.namespace = namespace
+        self._trust = trust
+        self.rights = PrivateRights(root.rights, namespace)
+        self.members = PrivateMembers(root.members, self.rights, trust)
+        self.metrics = Metrics()
+        self.spawn = self._spawn
+        self.began = self.clock()
         self.extensions: dict[type[Extension], Extension] = {}
-        self._inside: dict[NodeId, Peer] | None = None
         self._on_members = Callbacks[Callable[[], object]]()
         self._ends = [root.on_members(self._on_root_members)]
         self._spawned: dict[Coroutine[Any, Any, None], Any] = {}
@@ -62,17 +117,6 @@ class PrivateContext(Context):
     def rng(self, stream: str) -> Random:
         return super().rng(f"{self.namespace}/{stream}")
 
-    def require(self, need: Need, who: NodeId | str | None = None) -> None:
-        super().require(need, who)
-        super().require(self._implied(need), who)
-
-    def allows(self, who: NodeId | str, need: Need) -> bool:
-        return super().allows(who, need) and super().allows(who, self._implied(need))
-
-    def _implied(self, need: Need) -> Need:
-        """A role alone gives no right here."""
-        return Need("namespace", self.namespace, access="write" if need.kind is None else "read")
-
     # -- requests ----------------------------------------------------------------------------------------------------
 
     def serve(self, name: str, handler: Callable[[Any], object], *, timeout: float | None = None) -> None:
@@ -88,40 +132,22 @@ class PrivateContext(Context):
                 yield each
 
     def _name_for(self, to: NodeId, name: str) -> str:
-        if not self._is_inside(to):
+        if not self.members.is_inside(to):
             raise NotReached(to, f"it is not in the private namespace {self.namespace!r}")
         return private_name(name, self.namespace)
 
     # -- members -----------------------------------------------------------------------------------------------------
 
-    def _is_inside(self, member: NodeId) -> bool:
-        return member == self.id or may_read(self._trust, member, self.namespace)
-
     def _on_root_members(self) -> None:
-        self._inside = None
+        self.members.invalidate()
         if may_read(self._trust, self.id, self.namespace):  # else it is about to be closed
             self._on_members()
-
-    @property
-    def peers(self) -> Mapping[NodeId, Peer]:
-        if self._inside is None:
-            self._inside = {id: each for id, each in self.root.peers.items() if self._is_inside(id)}
-        return self._inside
 
     def is_present(self, member: NodeId) -> bool:
         return member in self.peers and super().is_present(member)
 
-    def is_retired(self, member: NodeId) -> bool:
-        return self.root.is_retired(member) or was_removed(self._trust, member, self.namespace)
-
-    def voters(self) -> list[NodeId]:
-        return [*filter(self._is_inside, super().voters())]
-
     def may_return(self, member: NodeId) -> bool:
-        return self._is_inside(member) and super().may_return(member)
-
-    def unheard(self) -> list[NodeId]:
-        return [*filter(self._is_inside, super().unheard())]
+        return self.members.is_inside(member) and super().may_return(member)
 
     def on_members(self, callback: Callable[[], object]) -> Callable[[], None]:
         return self._on_members.add(callback)

@@ -25,9 +25,9 @@ class PrivacyExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
-        if context.trust is not None:
-            context.trust.on_change.add(self._on_statements)
-            self._enter(context.trust)
+        if context.rights.trust is not None:
+            context.rights.trust.on_change.add(self._on_statements)
+            self._enter(context.rights.trust)
 
     def start(self) -> None:
         for each in self._extensions():
@@ -38,16 +38,18 @@ class PrivacyExtension(Extension):
 
     def _on_statements(self, added: list[Signed]) -> None:
         root = self._context
-        if root is None or root.trust is None or not any(each.changes_rights for each in added):
+        if root is None or root.rights.trust is None or not any(each.changes_rights for each in added):
             return
         for namespace, (context, could_write) in [*self._open.items()]:
-            if not may_read(root.trust, root.id, namespace) or (could_write and not context.may_write(root.id)):
+            if not may_read(root.rights.trust, root.id, namespace) or (
+                could_write and not context.rights.may_write(root.id)
+            ):
                 self._leave(namespace)
             else:
-                self._open[namespace] = context, context.may_write(root.id)
-        for each in self._enter(root.trust):
+                self._open[namespace] = context, context.rights.may_write(root.id)
+        for each in self._enter(root.rights.trust):
             each.start()
-        root.rights_changed()
+        root.rights.notify_change()
 
     def _enter(self, trust: Trust) -> list[Extension]:
         """Open the namespaces that this node has come into. Returns their extensions."""
@@ -58,8 +60,8 @@ class PrivacyExtension(Extension):
                 from mesh.extensions.tasks.extension import TasksExtension
 
                 context = root.private[namespace] = PrivateContext(root, trust, namespace)
-                self._open[namespace] = context, context.may_write(root.id)
-                root.entered.add(namespace)
+                self._open[namespace] = context, context.rights.may_write(root.id)
+                root.rights.entered.add(namespace)
                 kinds = (QuotaExtension, BlobsExtension, RecordsExtension, TasksExtension)
                 context.extensions = {kind: kind() for kind in kinds}
                 for each in context.extensions.values():

@@ -33,7 +33,7 @@ class Namespace:
     def __init__(self, node: CoreNode, name: str, *, private: bool = False) -> None:
         self.name = check_word("namespace", name)
         self._node, quotas = node, QuotaExtension.of(node)
-        if private and not quotas.context.is_private(name):
+        if private and not quotas.context.rights.is_private(name):
             raise NotPrivate(name)
         _ = quotas.within(name).quotas  # from now on this node settles their ledgers
 
@@ -64,7 +64,7 @@ class Namespace:
     def _topic(self, name: str) -> str:
         """The full name. Rights go by its first part, which must not be the name of another namespace."""
         topic, (first, dot, _) = f"{self.name}.{name}", self.name.partition(".")
-        if dot and (trust := QuotaExtension.of(self._node).context.trust) is not None and not trust.is_mixed:
+        if dot and (trust := QuotaExtension.of(self._node).context.rights.trust) is not None and not trust.is_mixed:
             raise ValueError(
                 f"the namespace {self.name!r} has no topics in a mesh by invitation, since {topic!r:.200} has the "
                 f"rights of the namespace {first!r}. Use a name without dots, such as {self.name.replace('.', '-')!r}"
@@ -85,5 +85,5 @@ class Namespace:
         """
         extension = QuotaExtension.of(self._node).within(self.name)
         context = extension.context
-        context.require(Need("namespace", self.name) if context.is_private(self.name) else USE_QUOTAS)
+        context.rights.require(Need("namespace", self.name) if context.rights.is_private(self.name) else USE_QUOTAS)
         return extension.quotas.quota(f"{self.name}/{check_word('quota', name)}", to_seconds(per))

@@ -138,7 +138,9 @@ class QuotaExtension(Extension):
         """Units of a rate limit are free one period after they were reclaimed, so that does not wait for demand."""
         for key in filter(period_of, self._keys()):
             space = self.context.space(SPACE)
-            retired = [each for each in space.bounded_counter(key).holders if self.context.is_retired(node_of(each))]
+            retired = [
+                each for each in space.bounded_counter(key).holders if self.context.members.is_retired(node_of(each))
+            ]
             if any(each not in space.map(LEDGERS).map(key).set("abandoned") for each in retired):
                 self.context.spawn(self._reclaim(key), "quotas")
 

@@ -63,7 +63,7 @@ class HandOver:
     async def run(self, deadline: float) -> None:
         """Hand over all rights but those of ``hold()`` blocks that do not end in time."""
         self.has_begun = True
-        self._context.announce("stopping")
+        self._context.members.announce("stopping")
         self._settled()
         now = self._context.clock()
         self._holds_end = now + HOLDS_S

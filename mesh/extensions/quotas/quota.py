@@ -248,7 +248,7 @@ class Quota:
         context, asked, vain = self._context, set[NodeId](), 0
         self._empty = {node: at for node, at in self._empty.items() if context.clock() < at + LATELY_S}
         while vain < VAIN_MAX and self.free < units:
-            holders = [node for node in self._holders() if node not in asked and not context.is_retired(node)]
+            holders = [node for node in self._holders() if node not in asked and not context.members.is_retired(node)]
             if not holders:
                 return
             node = min(holders, key=lambda each: (not context.is_present(each), self._empty.get(each, -inf)))
@@ -332,7 +332,7 @@ class Quota:
 
     def _lacks_former_writes(self) -> bool:
         """Whether this node was restored, and does not know yet what it has used since the backup."""
-        return self._context.restore is not None and not self._context.restore.has_former_writes
+        return self._context.disk.restore is not None and not self._context.disk.restore.has_former_writes
 
     def _settle_overdraft(self) -> None:
         before, self._overdraft = self._overdraft, max(0, -self.ledger.balance)

@@ -80,17 +80,17 @@ class Reclaimer:
                 self._ledger.claim(False)
 
     def _retired(self) -> list[str]:
-        return [actor for actor in self._ledger.holders if self._context.is_retired(node_of(actor))]
+        return [actor for actor in self._ledger.holders if self._context.members.is_retired(node_of(actor))]
 
     def _is_due(self) -> bool:
         return self._ledger.balance > 0 or bool(self._retired() or overdue(self._context, self._ledger))
 
     def _is_possible(self) -> bool:
         is_present = self._context.is_present
-        present = {self._context.id, *filter(is_present, self._context.voters())}
+        present = {self._context.id, *filter(is_present, self._context.members.voters())}
         return (
             self._context.clock() >= self._retry_at
-            and self._context.is_majority(present)
+            and self._context.members.is_majority(present)
             and all(is_present(node_of(actor)) for actor in self._rivals())
         )
 
@@ -98,7 +98,9 @@ class Reclaimer:
         """The claims of other nodes. That of a node that failed counts until the node returns or is retired."""
         closed = self._space.retired
         others = (actor for actor in self._ledger.claimants if node_of(actor) != self._context.id)
-        return [actor for actor in others if actor not in closed and not self._context.is_retired(node_of(actor))]
+        return [
+            actor for actor in others if actor not in closed and not self._context.members.is_retired(node_of(actor))
+        ]
 
     async def _reclaim(self) -> None:
         actor = self._space.actor
@@ -121,13 +123,13 @@ class Reclaimer:
 
         It asks all members that are present, as any of them may have the last writes of a retired node.
         """
-        members = self._context.voters()
+        members = self._context.members.voters()
         reserving = [reservation.actor for reservation in self._ledger.unexpired_reservations.values()]
         actors = sorted({*self._retired(), *reserving})
         asked = [*filter(self._context.is_present, members)]
         answers = await asyncio.gather(*(self._clock_of(member, actors) for member in asked))
         clocks = {member: clock for member, clock in zip(asked, answers, strict=True) if clock is not None}
-        if not self._context.is_majority({self._context.id, *clocks}):
+        if not self._context.members.is_majority({self._context.id, *clocks}):
             raise TimeoutError
         await until(lambda: all(covers(self._space, clock) for clock in clocks.values()))
 

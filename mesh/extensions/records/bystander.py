@@ -29,7 +29,7 @@ def has_only_successors(store: Store) -> bool:
 async def remember_successors(context: Context, store: Store) -> None:
     """Add the members that stay to the list, since this node stops."""
     me = context.peers[context.id]
-    keepers = [peer for peer in context.peers.values() if context.may_keep(peer.id)]
+    keepers = [peer for peer in context.peers.values() if context.rights.may_keep(peer.id)]
     staying = [bytes(peer.id) for peer in placement.successors(me, keepers)]
     if staying and me.has_disk and me in keepers:
         with suppress(StorageFault):

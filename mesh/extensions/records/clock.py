@@ -68,7 +68,7 @@ class SharedClock:
     @property
     def is_confirmed(self) -> bool:
         """Whether another member's clock took part in the last ``now_ms``, or no other member is known."""
-        return bool(self._offsets) or not any(map(self._context.votes, self._context.voters()))
+        return bool(self._offsets) or not any(map(self._context.members.votes, self._context.members.voters()))
 
     @property
     def is_doubted(self) -> bool:

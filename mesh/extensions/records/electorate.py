@@ -21,9 +21,15 @@ def electors(context: Context, absent_s: float = ABSENT_S) -> list[bytes]:
     """
     present = [peer.id for peer in context.peers.values() if peer.is_present and peer.has_disk]
     absent = [
-        node for node, seconds in context.absences().items() if seconds < absent_s or not context.joining.may_be_alone
+        node
+        for node, seconds in context.members.absences().items()
+        if seconds < absent_s or not context.joining.may_be_alone
     ]
-    return [bytes(node) for node in dict.fromkeys(present + absent) if context.may_keep(node) and context.votes(node)]
+    return [
+        bytes(node)
+        for node in dict.fromkeys(present + absent)
+        if context.rights.may_keep(node) and context.members.votes(node)
+    ]
 
 
 def silent_max(electorate: Collection[bytes]) -> int:

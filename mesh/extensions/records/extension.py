@@ -38,7 +38,7 @@ class RecordsExtension(Extension):
         if context.namespace is None:
             context.listen(NOTICES, self._on_notices)
             context.reports.explain.append(self._explain)
-        if context.restore is not None:
+        if context.disk.restore is not None:
             RestoreExtension.of(context.node).waits.append(self._describe_held)
         context.metrics.computed(
             "counter",
@@ -94,7 +94,7 @@ class RecordsExtension(Extension):
     def _explain(self) -> list[dict[str, Any]]:
         """Return the row for ``node.explain()`` with the size of finished tasks, if the disk is almost full."""
         context = self.context
-        if not context.is_disk_low():
+        if not context.disk.is_low():
             return []
         sizes = [inner.extension(RecordsExtension).finished_bytes for inner in (context, *context.private.values())]
         # The limit applies to each private namespace by itself.
@@ -134,7 +134,7 @@ class RecordsExtension(Extension):
             await bystander.remember_successors(self.context, self.context.store(STORE))
         # A first record may have arrived during that write.
         if self._records is not None:
-            self.context.announce("stopping")
+            self.context.members.announce("stopping")
             await self._records.repair.hand_over(deadline)
 
     async def _release(self) -> bool:

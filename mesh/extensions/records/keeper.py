@@ -102,8 +102,8 @@ class Keeper:
         self._has_old = has_old
         self.clock = KeeperClock(context, "mesh.records")
         restored = None
-        if context.restore is not None:
-            restored = RestoredRows(context.restore.id, sole_keeper=members.me if context.is_copy else None)
+        if context.disk.restore is not None:
+            restored = RestoredRows(context.disk.restore.id, sole_keeper=members.me if context.disk.is_copy else None)
         self.store = RecordStore(store, self._on_written, self._on_fault, restored)
         self.bulk = BulkAnswers(self.store)
         self.on_change: Callable[[str], object] = lambda key: None  # a copy changed on disk, or was removed
@@ -528,10 +528,10 @@ class Keeper:
         self.fault = fault
         # The failed write may have held the creation of these records, or a promise for them.
         self.grantable.clear()
-        self._context.announce("full")
+        self._context.members.announce("full")
 
     async def try_disk(self) -> None:
         """Accept writes again if the disk works after a fault. Raises ``StorageFault`` if it does not."""
         await self.store.probe()
         self.fault = None
-        self._context.announce("")
+        self._context.members.announce("")

@@ -40,7 +40,9 @@ class Members:
         self.me = bytes(context.id)
         self._peers: object = None  # from which ``_usable`` was computed
         self._usable: list[NodeId] = []
-        self._machines: dict[NodeId, str] = {}  # as in ``Context.shared_machines``, and computed with ``_usable``
+        self._machines: dict[
+            NodeId, str
+        ] = {}  # as in ``Context.members.shared_machines``, and computed with ``_usable``
         self._spread_max = 0  # the number of machines that the keepers of a record can be on
         self._full_since: dict[NodeId, float] = {}
         self._waiting: dict[asyncio.Future[None], None] = {}
@@ -81,12 +83,14 @@ class Members:
         return self._context.is_present(member)  # type: ignore[arg-type]
 
     def is_retired(self, member: bytes) -> bool:
-        return self._context.is_retired(member)  # type: ignore[arg-type]
+        return self._context.members.is_retired(member)  # type: ignore[arg-type]
 
     def is_able(self, member: bytes) -> bool:
         """Whether it can vote: it is present, its disk works, and it has the right to write."""
         peer = self.peer(member)
-        return peer is not None and peer.is_present and peer.status != "full" and self._context.may_write(peer.id)
+        return (
+            peer is not None and peer.is_present and peer.status != "full" and self._context.rights.may_write(peer.id)
+        )
 
     def is_stopping(self, member: bytes) -> bool:
         peer = self.peer(member)
@@ -111,7 +115,7 @@ class Members:
 
     def name(self, member: bytes) -> str:
         """Return its name, or its short id if the name is unknown."""
-        return self._context.name_of(NodeId(member))
+        return self._context.members.name_of(NodeId(member))
 
     def names(self, members: Iterable[bytes]) -> str:
         return ", ".join(map(self.name, members))
@@ -141,9 +145,9 @@ class Members:
     def _permitted_peers(self) -> Collection[Peer]:
         """Return the members that have the right to write."""
         peers = self._context.peers.values()
-        if self._context.trust is None:
+        if self._context.rights.trust is None:
             return peers
-        return [peer for peer in peers if self._context.may_write(peer.id)]
+        return [peer for peer in peers if self._context.rights.may_write(peer.id)]
 
     def away(self) -> list[bytes]:
         """Return the members that may come back with records that no present member has."""
@@ -155,8 +159,10 @@ class Members:
             may_hold_records = peer.has_disk or not (has_any_disk or peer.has_ended)
             if may_hold_records and not self.is_retired(peer.id):
                 silent.append(bytes(peer.id))
-        unheard = [bytes(node) for node in self._context.unheard_keepers() if self._context.may_write(node)]
-        return list(dict.fromkeys([*silent, *unheard, *map(bytes, self._context.missed_keepers())]))
+        unheard = [
+            bytes(node) for node in self._context.members.unheard_keepers() if self._context.rights.may_write(node)
+        ]
+        return list(dict.fromkeys([*silent, *unheard, *map(bytes, self._context.members.missed_keepers())]))
 
     def last_disks(self) -> list[bytes]:
         """Return the members with a disk that have left or crashed, if only members without one are present.
@@ -164,7 +170,7 @@ class Members:
         They still have the records, since nothing is handed over from a disk to memory. A member with
         ``keeper=False`` counts as one without a disk, and also returns those that are only silent: it knows no key.
         """
-        if missed := self._context.missed_keepers():
+        if missed := self._context.members.missed_keepers():
             return list(map(bytes, missed))
         with_disk = [peer for peer in self._permitted_peers() if peer.is_keeper]
         if any(peer.is_present for peer in with_disk):
@@ -177,7 +183,7 @@ class Members:
         crashed = {peer.id for peer in self._permitted_peers() if peer.is_keeper and _has_crashed(peer)}
         if len(crashed) >= COPIES:
             # Members that no longer count, such as retired ones, would block their share of the ids for good.
-            crashed.intersection_update(self._context.voters())
+            crashed.intersection_update(self._context.members.voters())
         if len(crashed) < COPIES:
             return []
         keepers = self._by_hash(id, [*self.usable, *crashed])[:COPIES]
@@ -192,7 +198,7 @@ class Members:
         has_waited = False
         while True:
             left_s = context.joining.left_s("known members")
-            if left_s <= 0 or len(context.unheard_keepers()) < len(context.peers):
+            if left_s <= 0 or len(context.members.unheard_keepers()) < len(context.peers):
                 return has_waited
             await self.changed(left_s + 0.001)
             has_waited = True
@@ -208,10 +214,10 @@ class Members:
             now = self._context.clock()
             full = [peer.id for peer in peers.values() if peer.status == "full"]
             self._full_since = {node: self._full_since.get(node, now) for node in full}
-            permitted = [peer for peer in peers.values() if self._context.may_keep(peer.id)]
+            permitted = [peer for peer in peers.values() if self._context.rights.may_keep(peer.id)]
             candidates = placement.eligible(placement.staying(permitted))
             self._usable = [peer.id for peer in candidates if peer.status != "full" and peer.state == "alive"]
-            self._machines = self._context.shared_machines()
+            self._machines = self._context.members.shared_machines()
             self._spread_max = min(COPIES, self._count_machines(self._usable))
         return self._usable
 
@@ -247,7 +253,7 @@ class Members:
         """Return the keepers for a new record. The result is empty if no member can take it."""
         usable = self.usable
         # Otherwise the last member could create no record while it stops.
-        if not usable and self.is_stopping(self.me) and self._context.may_keep(self._context.id):
+        if not usable and self.is_stopping(self.me) and self._context.rights.may_keep(self._context.id):
             return (self.me,)
         return tuple(self._by_hash(id, usable)[:COPIES])
 
@@ -292,7 +298,7 @@ class Members:
     def should_keep_copy(self, config: Config) -> bool:
         """Whether this node keeps its copy of a record that no longer names it, since no member has taken its place."""
         me = self._context.peers[self._context.id]
-        return len(config.voters) < COPIES and all(placement.tier(me)) and self._context.may_keep(me.id)
+        return len(config.voters) < COPIES and all(placement.tier(me)) and self._context.rights.may_keep(me.id)
 
     def _is_waited_for(self, keeper: bytes, *, has_spare: bool, is_urgent: bool) -> bool:
         """Whether a keeper that is not usable stays for now, so that a short fault does not move all its records."""
@@ -353,7 +359,7 @@ class Members:
         """Whether most of the members are present that may have a kept copy of a record, or are its stand-ins."""
         peers = [peer for peer in self._permitted_peers() if peer.state != "left"]
         holders = [peer.id for peer in peers if peer.is_keeper or (peer.id in config.stand_ins and not peer.has_ended)]
-        holders += filter(self._context.may_write, self._context.unheard_keepers())
+        holders += filter(self._context.rights.may_write, self._context.members.unheard_keepers())
         remaining = [holder for holder in holders if not self.is_retired(holder)]
         return is_majority_of(remaining, self.present())
 

@@ -178,11 +178,11 @@ class Records:
     async def answer(self, request: Request[bytes]) -> bytes:
         """Answer another node. Raises ``Closed``."""
         questions = decode_questions(request.body)
-        if self._context.guard is not None:
+        if self._context.rights.guard is not None:
             # Any write can replace all of a record, so there is one right for all of them.
             only_reads = all(isinstance(question, Read | Find | Time) for question in questions)
             if not only_reads:
-                self._context.require(WRITE_RECORDS, request.sender)
+                self._context.rights.require(WRITE_RECORDS, request.sender)
         answers = await self._ask(questions, request.sender)
         return encode_reply(answers)
 
@@ -205,7 +205,7 @@ class Records:
 
     def on_notices(self, sender: NodeId, body: bytes) -> None:
         """Pass the notices of another node to the keeper."""
-        if self._context.allows(sender, WRITE_RECORDS):
+        if self._context.rights.allows(sender, WRITE_RECORDS):
             with suppress(DecodeError):
                 for notice in decode_notices(body):
                     self._client.send(self.members.me, notice)
@@ -547,7 +547,7 @@ class Records:
 
     async def resume(self, header: Header) -> None:
         """Let the task of a restored record continue. Raises ``NoQuorum`` if a keeper that holds it cannot write."""
-        self._context.require(WRITE_RECORDS)
+        self._context.rights.require(WRITE_RECORDS)
         copies = copies_in(await self._client.survey(header.key, header.config.members, from_all=True))
         holders = [member for member, copy in copies.items() if copy.is_restored]
         answers = await self._client.poll(holders, Resume(header.key))
@@ -559,7 +559,7 @@ class Records:
 
         This is no decision of a majority. In a partition each side may keep its own note.
         """
-        self._context.require(WRITE_RECORDS)
+        self._context.rights.require(WRITE_RECORDS)
         unasked = list(header.config.members)
         while unasked:
             # All callers ask in the same order, so the first keeper in reach decides between them.

@@ -193,7 +193,7 @@ class Repair:
         """Return the seconds until an absent member is replaced as a keeper, or no longer decides about ids."""
         now = self._context.clock()
         replacements = [peer.since + REPLACE_S - now for peer in self._context.peers.values() if not peer.is_present]
-        return next_of(replacements + [ABSENT_S - seconds for seconds in self._context.absences().values()])
+        return next_of(replacements + [ABSENT_S - seconds for seconds in self._context.members.absences().values()])
 
     def _pause_s(self) -> float:
         # A member that is stopping waits for its records to move, so a change that failed is repeated before the tick.
@@ -247,7 +247,7 @@ class Repair:
                 # In the other two cases the record may have moved to a member that this copy does not name.
                 if has_keeper_returned or key in self._keeper.unverified or self._members.missing(config):
                     self._check(key)
-        if self._context.restore is not None:
+        if self._context.disk.restore is not None:
             for key, row in self._store.open.items():
                 if row.header.is_restored and any(map(self._members.is_retired, row.header.config.voters)):
                     self._check(key)

@@ -46,7 +46,7 @@ class Retention:
                     self._index.count()
                     await asyncio.sleep(0)
                 # A full volume still takes removals, and may have no other way to recover.
-                if self._keeper.fault is None or self._context.is_disk_low():
+                if self._keeper.fault is None or self._context.disk.is_low():
                     await self._expire()
                     await self._evict()
             self._report()

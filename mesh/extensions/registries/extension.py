@@ -112,7 +112,7 @@ class Registration:
         agents = sorted(
             each.name if each.namespace == "default" else f"{each.namespace}/{each.name}"
             for each in AgentsExtension.of(node).added
-            if not each.private and not self._context.is_private(each.namespace)
+            if not each.private and not self._context.rights.is_private(each.namespace)
         )
         addresses = next(each.addresses for each in node.members() if each.id == node.id)
         return RegistryEntry(tuple(addresses), str(node.id), node.mesh_name, node.name, tuple(agents[:AGENTS_MAX]))

@@ -18,7 +18,7 @@ class StoredSteps:
 
     def __init__(self, context: Context, name: str) -> None:
         self._context = context
-        self._table = context.table(TABLE)
+        self._table = context.disk.table(TABLE)
         self._key = context.title(name).encode()
         self._is_writing = False
         history = History()

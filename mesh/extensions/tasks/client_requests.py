@@ -252,7 +252,7 @@ class List(ControlQuery, ControlStream, frozen=True, tag="client-list"):
         extension = TasksExtension.of(node)
         tasks = await extension.engine.list(**self.filters)
         # The client may have the right to a private namespace whose tasks this member cannot see.
-        may_miss_tasks = self.filters.get("namespace") is None and extension.context.sees_less_than_caller()
+        may_miss_tasks = self.filters.get("namespace") is None and extension.context.rights.sees_less_than_caller()
         for start in range(0, len(tasks), ROWS):
             yield [task.as_dict() for task in tasks[start : start + ROWS]]
         yield {

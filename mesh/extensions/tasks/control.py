@@ -217,7 +217,7 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
         return await self._for_each(lambda change: change.apply(tasks, node))
 
     async def answer(self, node: CoreNode) -> Any:
-        guard = TasksExtension.of(node).context.guard
+        guard = TasksExtension.of(node).context.rights.guard
         if guard is None or guard.actor == node.id:
             return await self._for_each(lambda change: change.answer(node))
         caller = guard.actor
@@ -458,8 +458,8 @@ def _datetime_of(ms: int | None) -> datetime | None:
 async def task_need(node: CoreNode, id: str, access: Access, *, is_prefix: bool = True) -> Need:
     """Return the right that ``access`` to this task needs. With ``is_prefix``, ``id`` is as for ``find_task``."""
     tasks = TasksExtension.of(node)
-    trust = tasks.context.trust
-    guard = tasks.context.guard
+    trust = tasks.context.rights.trust
+    guard = tasks.context.rights.guard
     assert trust is not None
     assert guard is not None
     by_role = READ_TASKS if access == "read" else WRITE_RECORDS

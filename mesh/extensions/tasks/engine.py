@@ -109,7 +109,7 @@ class Engine(Reasons):
 
     def serves(self, namespace: str) -> bool:
         """Return whether the tasks of that namespace belong to this engine."""
-        if self._context.is_private(namespace):
+        if self._context.rights.is_private(namespace):
             return self._context.namespace == namespace
         return self._context.namespace is None
 
@@ -117,7 +117,7 @@ class Engine(Reasons):
         """Run the tasks of an agent here, and submit those that have a schedule."""
         namespace = runner.agent.namespace
         for function in self.worker.add(runner):
-            if function.cron is not None and not self._context.is_copy:
+            if function.cron is not None and not self._context.disk.is_copy:
                 schedule = Schedule(self._context, self.store.records.clock, namespace, function, self)
                 work = self.spawn(schedule.run(), f"schedule of {function.name}")
                 self._schedules[work] = namespace
@@ -165,10 +165,10 @@ class Engine(Reasons):
     @property
     def is_for_reader(self) -> bool:
         """Whether this node, or the caller for which it acts now, has no right to write records."""
-        guard = self._context.guard
+        guard = self._context.rights.guard
         if guard is None:
             return False
-        return not all(self._context.allows(member, WRITE_RECORDS) for member in (self._context.id, guard.actor))
+        return not all(self._context.rights.allows(member, WRITE_RECORDS) for member in (self._context.id, guard.actor))
 
     def admit(self, submission: Submission, id: str) -> None:
         """Count a task that is about to be created. Raises ``TasksFull``."""
@@ -195,18 +195,18 @@ class Engine(Reasons):
 
         Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
         """
-        if self._context.trust is not None:
+        if self._context.rights.trust is not None:
             # This node may not know yet that the namespace is private, and would store the task where all can read it.
             await self._context.wait_for("first member")
         engine = self.within(submission.namespace)
         if engine is not self:
             return await engine.create(submission, returns, is_first=is_first, unread=unread)
-        guard = self._context.guard
+        guard = self._context.rights.guard
         if guard is not None:
             guard.require(Need("task", submission.name, submission.namespace))
             # Any write to a record could change all of it. So a writer creates the task of a reader, and first removes
             # what could reach another task.
-            if not self._context.allows(self._context.id, WRITE_RECORDS):
+            if not self._context.rights.allows(self._context.id, WRITE_RECORDS):
                 return await self._forward(submission, returns, is_first)
             if self.is_for_reader:
                 submission = forwarding.confined(submission, str(guard.actor))
@@ -249,7 +249,7 @@ class Engine(Reasons):
         return handle
 
     def _first_entry(self, submission: Submission, times: _Times | Plan) -> Submitted:
-        guard = self._context.guard
+        guard = self._context.rights.guard
         return Submitted(
             name=submission.name,
             namespace=submission.namespace,

@@ -34,9 +34,9 @@ class TasksExtension(Extension):
         if context.namespace is None:
             self._metrics = TaskMetrics(context.metrics, self._engines)
             self._runners: dict[Runner, None] = {}
-            context.on_rights.add(self._on_rights)
-            if context.guard is not None:
-                context.guard.on_shut_out.add(self._on_rights)
+            context.rights.on_change.add(self._on_rights)
+            if context.rights.guard is not None:
+                context.rights.guard.on_shut_out.add(self._on_rights)
         else:
             context.extension(RecordsExtension).on_change = self.on_task
             context.serve(FORWARD, self.on_forward)
@@ -66,18 +66,18 @@ class TasksExtension(Extension):
         namespace = runner.agent.namespace
         if runner.agent.tasks:
             self._runners[runner] = None
-        if context.guard is not None and context.guard.is_out:
+        if context.rights.guard is not None and context.rights.guard.is_out:
             # The members continue the tasks of a revoked node. It would run further steps beside the next owner.
             for engine in self._engines():
                 engine.remove(namespace)
             return
-        if not context.is_private(namespace):
+        if not context.rights.is_private(namespace):
             self.engine.add(runner)
             return
         # The namespace may have been public until now. Its tasks must write no more to records that all can read.
         self.engine.remove(namespace)
         private = context.private.get(namespace)
-        if private is not None and private.may_write(context.id):
+        if private is not None and private.rights.may_write(context.id):
             _engine_of(private).add(runner)
 
     def release(self) -> None:
@@ -115,7 +115,7 @@ class TasksExtension(Extension):
         if self._engine is None:
             return
         # This comes first, so that the other members choose other nodes for new work during the grace period.
-        self.context.announce("stopping")
+        self.context.members.announce("stopping")
         deadline = self.context.clock() + grace_s
         await self._engine.stop(grace_s)
         # Running calls get the rest of that period. If they were cut off, their callers would get ``AnswerLost``.

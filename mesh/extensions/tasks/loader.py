@@ -52,7 +52,7 @@ class TasksLoader(Extension):
         RestoreExtension.of(context.node).on_restored.append(self._notify_schedules)
         context.metrics.defer(lambda: self.tasks)
         context.serve(IMPORT_ASK, self._on_import_request)
-        if context.guard is not None:
+        if context.rights.guard is not None:
             context.serve(FORWARD, self._on_forward)
 
     def start(self) -> None:

@@ -63,7 +63,7 @@ def _rows(context: Context) -> list[dict[str, Any]]:
                 row["nodes"].append(agent.node.name)
                 row["next_ms"] = row["next_ms"] or _next_ms(offer, context.now_ms())
     for namespace, name in runs.keys() - unscheduled - {key[:2] for key in rows}:
-        if context.may_see(namespace) and context.may_see(namespace, context.id):
+        if context.rights.may_see(namespace) and context.rights.may_see(namespace, context.id):
             rows[namespace, name] = _row(namespace, Capability(name), runs[namespace, name])
     return [rows[key] for key in sorted(rows)]
 

@@ -12,8 +12,8 @@ class RoomRights(Extension):
 
     def allows(self, space: str, access: Access, caller: str = "") -> bool:
         """Whether ``caller`` has this right. The default is this node."""
-        return self.context.allows(caller or self.context.id, space_need(space, access))
+        return self.context.rights.allows(caller or self.context.id, space_need(space, access))
 
     def require_write(self, space: str) -> None:
         """Raise ``AccessDenied`` unless this node may write."""
-        self.context.require(space_need(space, "write"), self.context.id)
+        self.context.rights.require(space_need(space, "write"), self.context.id)

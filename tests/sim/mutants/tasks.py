@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Any
 from unittest.mock import AsyncMock, patch
 
+from mesh.core.context_members import ContextMembers
 from mesh.core.extension import Context
 from mesh.extensions.records import writer
 from mesh.extensions.records.members import Members
@@ -101,7 +102,10 @@ def failed_steps_are_not_recorded() -> Iterator[None]:
 @mutant("no task lost", 103, 152, 86)
 def no_hand_over() -> Iterator[None]:
     """A node that stops in order takes its records along."""
-    with patch.object(Repair, "hand_over", AsyncMock()), patch.object(Context, "announce", lambda self, status: None):
+    with (
+        patch.object(Repair, "hand_over", AsyncMock()),
+        patch.object(ContextMembers, "announce", lambda self, status: None),
+    ):
         yield
 
 

@@ -61,7 +61,7 @@ async def run(crew: NodeSettings, options: UpOptions, lines: EventLines) -> None
 
 def _member_name(context: Context, crew: NodeSettings, name: str) -> str:
     """Return how the mesh lists a node of this crew."""
-    trust = context.trust
+    trust = context.rights.trust
     if trust is None:
         return crew.full_name(name)
     if trust.standings[context.id].is_replica:

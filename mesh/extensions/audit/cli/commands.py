@@ -64,7 +64,7 @@ def _from_node(data: Path | None, mesh: str | None) -> Iterator[bytes]:
 
 
 def _from_directory(data: Path, absent: NoNode) -> Iterator[bytes]:
-    from mesh.core.table import open_directory
+    from mesh.core.local_disk import open_directory
     from mesh.extensions.audit import log
     from mesh.extensions.audit.chain import encode
     from mesh.transport.base import StorageFault, StorageInUse

@@ -105,9 +105,9 @@ class Directory:
         """Why ``voter`` takes no part, given the report of its node. Empty if it does."""
         if report is not None:
             return report.problem if report.voter == voter or report.successor or report.problem == REJOINS else LOST
-        if self._context.is_revoked(node_of(voter)):
+        if self._context.rights.is_revoked(node_of(voter)):
             return "was revoked"
-        admission = self._context.admission
+        admission = self._context.rights.admission
         if admission is not None and any(map(admission.has_certificate_ended, (self._context.id, node_of(voter)))):
             return "is cut off by an expired certificate (start a node with the role admin)"
         name = self.name(voter)

@@ -51,8 +51,8 @@ class Disk:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self.table = context.table(TABLE)
-        self._restore = b"" if context.restore is None else context.restore.id
+        self.table = context.disk.table(TABLE)
+        self._restore = b"" if context.disk.restore is None else context.disk.restore.id
         self.offered = self.table.get(b"o")
         self._offer_saved = asyncio.Event()
         if self.offered is not None:

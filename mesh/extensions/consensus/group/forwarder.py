@@ -261,7 +261,7 @@ class Forwarder:
 
     def denial(self) -> AccessDenied | None:
         """The error if this node is revoked, so that no voter answers it."""
-        guard = self._context.guard
+        guard = self._context.rights.guard
         return None if guard is None else guard.member_denial("use locks or keys")
 
     def no_quorum(

@@ -70,7 +70,7 @@ class Group:
         self._end_members = context.on_members(self._on_members)
         context.spawn(self._watch(), "voters")
         self._on_directory()
-        if context.is_copy:
+        if context.disk.is_copy:
             if restored := self._restored:
                 self._take_over(restored, self.directory.next_charter(context.rng("voters").randbytes(4).hex()))
         elif self._is_rejoining:
@@ -85,7 +85,7 @@ class Group:
     async def propose(self, command: bytes, *, what: str, timeout: float) -> bytes:
         """Apply ``command`` once, and return its result. Raises ``NoQuorum`` or ``OutcomeUnknown``."""
         self._check(what)
-        self._context.require(WRITE_KEYS)
+        self._context.rights.require(WRITE_KEYS)
         return await self.forwarder.call("write", command, what, timeout)
 
     async def read(self, query: bytes, *, what: str, timeout: float) -> bytes:
@@ -168,7 +168,7 @@ class Group:
         except DecodeError as wrong:
             self._context.emit(PeerMisbehaved(sender, f"a message to voters must be well formed ({wrong})"))
         else:
-            is_call, guard = isinstance(note, wire.Batch), self._context.guard
+            is_call, guard = isinstance(note, wire.Batch), self._context.rights.guard
             is_read = isinstance(note, wire.Probe) or (isinstance(note, wire.Batch) and note.kind == "read")
             if guard is None or is_read or not guard.denial(sender, WRITE_KEYS if is_call else VOTE):
                 self._handle(sender, note)
@@ -234,7 +234,7 @@ class Group:
     async def on_request(self, sender: NodeId, raw: bytes) -> bytes:
         """Answer a request of another member."""
         if not isinstance(request := _decode_request(raw), wire.Inspect | wire.Peek):
-            self._context.require(VOTE, sender)
+            self._context.rights.require(VOTE, sender)
         with Upkeep(handler=asyncio.current_task()) if isinstance(request, wire.Peek) else nullcontext():
             return _encode(await self._answer(request))
 
@@ -272,7 +272,7 @@ class Group:
 
     @property
     def _is_rejoining(self) -> bool:
-        return self._context.restore is not None and not self._context.restore.has_rejoined_voters
+        return self._context.disk.restore is not None and not self._context.disk.restore.has_rejoined_voters
 
     @property
     def _restored(self) -> Replica | None:
@@ -282,12 +282,12 @@ class Group:
     async def _rejoin(self) -> None:
         context = self._context
         await rejoin(context, self.directory, self.voters, self.replica.group if self.replica else "")
-        if self._is_closed or context.restore is None:
+        if self._is_closed or context.disk.restore is None:
             return
         if self.directory.group and (restored := self._restored):
             self._erase(restored)
-        context.restore.has_rejoined_voters = True
-        context.save_restore()
+        context.disk.restore.has_rejoined_voters = True
+        context.disk.save_restore()
 
     def _describe_wait(self) -> Wait | None:
         if self._restored is None:

@@ -211,7 +211,7 @@ class Voters:
 
     def _deadline(self, timeout: float | timedelta) -> float:
         """Each change begins with this. Raises ``AccessDenied``."""
-        self._context.require(VOTE)
+        self._context.rights.require(VOTE)
         return self._context.clock() + to_seconds(timeout)
 
     def _group(self) -> str:
@@ -265,9 +265,9 @@ class Voters:
             raise AmbiguousName(str(name), [each.id for each in present])
         peer = (present or known)[0]
         for is_unfit, why in (
-            (self._context.is_revoked(peer.id), "it was revoked. Invite it again, with a new data directory"),
+            (self._context.rights.is_revoked(peer.id), "it was revoked. Invite it again, with a new data directory"),
             (not peer.is_present, "it is not online. Start it first"),
-            (not self._context.allows(peer.id, VOTE), "it is a reader. Invite it as a writer"),
+            (not self._context.rights.allows(peer.id, VOTE), "it is a reader. Invite it as a writer"),
             (not peer.has_disk, "it has no disk. Start it with a data directory"),
         ):
             if is_unfit:

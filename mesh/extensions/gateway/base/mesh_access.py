@@ -173,7 +173,7 @@ class NodeAccess:
 
     def authorized(self, kind: Kind, name: str) -> AbstractContextManager[None]:
         """The block in which this caller uses a capability or task. Raises ``AccessDenied``."""
-        if (caller := self._named) is None or (guard := AgentsExtension.of(self._node).context.guard) is None:
+        if (caller := self._named) is None or (guard := AgentsExtension.of(self._node).context.rights.guard) is None:
             return nullcontext()
         guard.require(Need(kind, name, self.scope.namespace), caller)
         return guard.acting_for(caller)
@@ -181,18 +181,18 @@ class NodeAccess:
     def require_member(self) -> None:
         """Raises ``AccessDenied`` if this node was revoked, which is then why it knows no agents."""
         context = AgentsExtension.of(self._node).context
-        if (guard := context.guard) is not None and (guard.is_shut_out or context.is_revoked(context.id)):
+        if (guard := context.rights.guard) is not None and (guard.is_shut_out or context.rights.is_revoked(context.id)):
             guard.require(Need(None, "pass on calls"))
 
     def require_inside(self) -> None:
         """Raises ``AccessDenied`` if the namespace is private, and this caller is not in it, or no longer."""
         context, namespace = AgentsExtension.of(self._node).context, self.scope.namespace
-        if self._named is not None and context.guard is not None and context.is_private(namespace):
-            context.guard.require(Need("namespace", namespace, access="read"), self._named)
+        if self._named is not None and context.rights.guard is not None and context.rights.is_private(namespace):
+            context.rights.guard.require(Need("namespace", namespace, access="read"), self._named)
 
     def _may_read(self, namespace: str) -> bool:
         need = Need("namespace", namespace, access="read")
-        return (caller := self._named) is None or AgentsExtension.of(self._node).context.allows(caller, need)
+        return (caller := self._named) is None or AgentsExtension.of(self._node).context.rights.allows(caller, need)
 
     async def offers(self) -> dict[str, Offer]:
         agents = self._available()
@@ -311,8 +311,8 @@ class NodeAccess:
         """Refuse a list that probably lacks many tasks, and warn of one that may lack some. A large mesh always has
         silent members, and they hide a task only if all its keepers fell silent together."""
         context = AgentsExtension.of(self._node).context.within(self.scope.namespace)
-        unheard = context.unheard_keepers()
-        silent = {each: each.short for each in unheard if not listed.is_complete and context.may_write(each)}
+        unheard = context.members.unheard_keepers()
+        silent = {each: each.short for each in unheard if not listed.is_complete and context.rights.may_write(each)}
         silent |= {each.id: each.name for each in listed.silent}
         disks = {id for id, each in context.peers.items() if each.is_keeper and (each.is_present or id in silent)}
         answering = len(disks - silent.keys()) if disks else sum(each.is_present for each in context.peers.values())

@@ -73,7 +73,9 @@ class AgentMetrics(ControlQuery, frozen=True, tag="agent-metrics"):
         rows: Any = Annotated[list[_Calls], Meta(max_length=2 * (SERIES_MAX + 1))]
         context = MetricsExtension.of(node).context
         answers, missing = await _ask_members(context, AGENTS, None, rows)
-        answers = [(peer, [it for it in calls if context.may_see(it.namespace)], at) for peer, calls, at in answers]
+        answers = [
+            (peer, [it for it in calls if context.rights.may_see(it.namespace)], at) for peer, calls, at in answers
+        ]
         members = [
             {
                 "id": str(peer.id),
@@ -91,7 +93,9 @@ async def _ask_members(
 ) -> tuple[list[tuple[Peer, T, int]], list[str]]:
     """Each member with its answer and the time at which that arrived, and the names of those without a valid answer:
     they are down, slow, or lack this extension. Members that have left or were retired are not listed."""
-    peers = [each for each in context.peers.values() if each.state != "left" and not context.is_retired(each.id)]
+    peers = [
+        each for each in context.peers.values() if each.state != "left" and not context.members.is_retired(each.id)
+    ]
     answers: dict[Peer, tuple[T, int]] = {}
     turns = asyncio.Semaphore(ASKED_AT_ONCE)
 

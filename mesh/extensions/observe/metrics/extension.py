@@ -37,7 +37,7 @@ class MetricsExtension(Extension):
         context.metrics.gauge(
             "disk_writable",
             "0 from a failed write to the node's disk until a later one succeeds, else 1.",
-            lambda: int(context.can_write),
+            lambda: int(context.disk.can_write),
         )
         context.metrics.computed(
             "gauge",
@@ -51,7 +51,7 @@ class MetricsExtension(Extension):
             "certificate_lifetime_seconds",
             "How long a certificate lasts. An issuer renews it after a quarter of that. Absent without invitations.",
             (),
-            lambda: {} if context.trust is None else {(): context.trust.charter.lifetime_ms / 1000},
+            lambda: {} if context.rights.trust is None else {(): context.rights.trust.charter.lifetime_ms / 1000},
         )
         _declare_queue_gauges(context.metrics)
         context.serve(HISTORY, self._on_history)
@@ -70,14 +70,14 @@ class MetricsExtension(Extension):
         """See ``Node.metrics``."""
         from mesh.extensions.observe.metrics.exposition import prometheus_text
 
-        return prometheus_text(self.context.metrics, self.context.may_see)
+        return prometheus_text(self.context.metrics, self.context.rights.may_see)
 
     def _info(self) -> dict[Labels, int]:
         node, self._version = self.context.node, self._version or own_version()
         return {(node.mesh_name, node.name, str(node.id), self._version): 1}
 
     def _certificate_remaining(self) -> dict[Labels, float]:
-        admission = self.context.admission
+        admission = self.context.rights.admission
         left_ms = None if admission is None else admission.gate.left_ms(self.context.id)
         return {} if left_ms is None else {(): max(0, left_ms) / 1000}
 
@@ -105,7 +105,7 @@ class MetricsExtension(Extension):
             dict(zip(response_time.labels, labels, strict=True))
             | {"calls": each.count, "errors": errors[labels], "p50_s": each.quantile(0.5), "p99_s": each.quantile(0.99)}
             for labels, each in sorted(times.items())
-            if self.context.may_see(labels[0], request.sender)
+            if self.context.rights.may_see(labels[0], request.sender)
         ]
 
 

@@ -108,13 +108,17 @@ async def _resolve(context: Context, given: str) -> tuple[str, list[str]]:
 
 async def _ask_members(context: Context, name: str, body: Any) -> tuple[list[Report], list[str]]:
     """The reports of the members, and the names of those without one. A member that has left is not counted."""
-    context.require_clearance()
+    context.rights.require_clearance()
     peers, slots = [*context.peers.values()], asyncio.Semaphore(ASKED_MAX)
     reports: dict[NodeId, Report] = {}
-    hidden = [each for each in context.trust.private if not context.may_see(each, context.id)] if context.trust else []
+    hidden = (
+        [each for each in context.rights.trust.private if not context.rights.may_see(each, context.id)]
+        if context.rights.trust
+        else []
+    )
 
     async def ask(member: NodeId) -> None:
-        if any(context.may_see(each, member) for each in hidden):
+        if any(context.rights.may_see(each, member) for each in hidden):
             return  # it would refuse, and log that
         async with slots:
             with suppress(MeshError, msgspec.ValidationError):
@@ -126,7 +130,7 @@ async def _ask_members(context: Context, name: str, body: Any) -> tuple[list[Rep
     missing = [each for each in peers if each.id not in reports and each.state != "left"]
     return (
         [reports[each.id] for each in peers if each.id in reports],
-        [each.name for each in missing if not context.is_retired(each.id)],
+        [each.name for each in missing if not context.members.is_retired(each.id)],
     )
 
 

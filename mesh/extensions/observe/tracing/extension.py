@@ -52,13 +52,13 @@ class TracingExtension(Extension):
     async def _on_spans(self, request: Request[str]) -> Any:
         from mesh.extensions.observe.tracing.reports import spans_of
 
-        self.context.require_clearance(request.sender)
+        self.context.rights.require_clearance(request.sender)
         return msgspec.to_builtins(spans_of(self.context, request.body))
 
     async def _on_latest(self, request: Request[tuple[int, bool]]) -> Any:
         from mesh.extensions.observe.tracing.reports import latest
 
-        self.context.require_clearance(request.sender)
+        self.context.rights.require_clearance(request.sender)
         count, has_failed = request.body
         return msgspec.to_builtins(latest(self.context, min(count, LISTED_MAX), has_failed=has_failed))
 

@@ -57,11 +57,11 @@ class Readiness(ControlQuery, frozen=True, tag="readiness"):
         status = context.peers[context.id].status
         if status == "stopping":
             return "the node is stopping"
-        if context.guard is not None and context.guard.is_out:
+        if context.rights.guard is not None and context.rights.guard.is_out:
             return "the node was revoked"
-        if context.admission is not None and context.admission.has_certificate_ended(context.id):
+        if context.rights.admission is not None and context.rights.admission.has_certificate_ended(context.id):
             return "the node's certificate has ended"
-        if not context.can_write:
+        if not context.disk.can_write:
             return "the node cannot write to its disk"
         if context.joining.awaits("first member"):
             return "the node is looking for other members"

@@ -41,7 +41,7 @@ class LargestBlobs(ControlQuery, frozen=True, tag="largest-blobs"):
         rows = [
             {"ref": ref, "bytes": size, "namespace": namespace}
             for namespace in dict.fromkeys(("default", *context.private))
-            if context.may_see(namespace) and context.may_see(namespace, context.id)
+            if context.rights.may_see(namespace) and context.rights.may_see(namespace, context.id)
             async for ref, size in BlobList(namespace=namespace).items(node)
         ]
         largest = heapq.nlargest(self.limit, rows, key=lambda row: row["bytes"])
@@ -61,7 +61,7 @@ class LatestDeadLetters(ControlRequest, frozen=True, tag="latest-dead-letters"):
         rows = [
             {
                 "id": letter.id,
-                "to": context.name_of(letter.to),
+                "to": context.members.name_of(letter.to),
                 "reason": letter.reason,
                 "tries": letter.tries,
                 "at_ms": letter.created_ms,

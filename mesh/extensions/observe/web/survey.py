@@ -60,9 +60,11 @@ class Survey:
                 **each.as_dict(),
                 "has_disk": each.has_disk,
                 "status": peers[each.id].status if each.id in peers else "",
-                "for_s": now - peers[each.id].since if each.id in peers else context.absences().get(each.id, 0.0),
-                "is_retired": context.is_retired(each.id),
-                **({} if context.trust is None else _rights(context.trust, each.id)),
+                "for_s": now - peers[each.id].since
+                if each.id in peers
+                else context.members.absences().get(each.id, 0.0),
+                "is_retired": context.members.is_retired(each.id),
+                **({} if context.rights.trust is None else _rights(context.rights.trust, each.id)),
             }
             for each in context.node.members()
         ]

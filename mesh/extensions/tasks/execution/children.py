@@ -404,7 +404,7 @@ class Children:
         except Closed:
             return None
         except Exception as bug:
-            guard = self._context.guard
+            guard = self._context.rights.guard
             if guard is not None and guard.is_out:
                 # This node was revoked, which is no failure of the child.
                 return None

@@ -31,7 +31,7 @@ def may_be_blocked(status: Status, cause: str) -> bool:
 def grace_left_s(context: Context, owner: NodeId) -> float:
     """Return how much longer to wait for such an owner: 0 if it has returned, or is known to have ended."""
     peer = context.peers.get(owner)
-    if peer is None or peer.state != "down" or peer.cause != "timeout" or context.is_retired(owner):
+    if peer is None or peer.state != "down" or peer.cause != "timeout" or context.members.is_retired(owner):
         return 0.0
     return max(0.0, round(peer.since + BLOCKED_OWNER_S - context.clock(), 3))
 

@@ -194,7 +194,7 @@ class Worker:
     async def _on_running(self, request: Request[str]) -> Any:
         """Return what the task with this id is doing here."""
         run = next((run for run in self.runs.values() if run.status.id == request.body), None)
-        if run is None or run.attempt is None or not self._context.may_see(run.offer.namespace, request.sender):
+        if run is None or run.attempt is None or not self._context.rights.may_see(run.offer.namespace, request.sender):
             return []
         return msgspec.to_builtins(running_steps(run.attempt))
 

@@ -12,9 +12,9 @@ log = escaping_logger("gossamer.tasks")
 
 def caller_fields(audit: AuditExtension) -> dict[str, str]:
     """Return the authenticated name of the caller, if it has one. ``by`` proves nothing: the caller chooses it."""
-    if not audit.log or not audit.context.guard:
+    if not audit.log or not audit.context.rights.guard:
         return {}
-    caller = audit.context.guard.caller
+    caller = audit.context.rights.guard.caller
     return {"caller": caller.name} if caller else {}
 
 

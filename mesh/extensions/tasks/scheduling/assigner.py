@@ -568,7 +568,7 @@ class Assigner:
             can_run=can_run,
             is_restored=task.header.is_restored,
             is_early=task.is_early,
-            is_exposed=self._context.namespace is None and self._context.is_private(head.namespace),
+            is_exposed=self._context.namespace is None and self._context.rights.is_private(head.namespace),
         )
 
     def _is_orphaned(self, task: OpenTask, owner: Owner, decision: Decision) -> bool:

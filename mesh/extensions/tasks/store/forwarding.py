@@ -82,9 +82,11 @@ def confined(submission: Submission, caller: str) -> Submission:
 
 async def forward(context: Context, asked: Submit | Steer) -> Any:
     """Return the result of the first writer that answers. Raises its error, or why none has answered."""
-    assert context.guard is not None
+    assert context.rights.guard is not None
     await context.wait_for("first member")
-    writers = [peer for peer in context.peers.values() if peer.is_present and context.allows(peer.id, WRITE_RECORDS)]
+    writers = [
+        peer for peer in context.peers.values() if peer.is_present and context.rights.allows(peer.id, WRITE_RECORDS)
+    ]
     # A silent writer costs ``ANSWER_S``, so those that are most likely to answer come first.
     writers.sort(key=lambda peer: (peer.state != "alive", peer.status == "stopping", not context.is_linked(peer.id)))
     failure = MeshError("a reader needs a member with the role writer for this, and none is online; nothing was done")
@@ -111,9 +113,9 @@ async def _chunks(asked: Submit | Steer) -> AsyncIterator[bytes]:
 
 async def answer(context: Context, engine: Tasks, sender: NodeId, chunks: AsyncIterator[bytes]) -> list[Any]:
     """Carry out the request of a reader, with that reader's rights. Return an error or None, and the result."""
-    guard = context.guard
+    guard = context.rights.guard
     assert guard is not None
-    context.require(WRITE_RECORDS)
+    context.rights.require(WRITE_RECORDS)
     raw = bytearray()
     async with asyncio.timeout(ANSWER_S):
         async for chunk in chunks:

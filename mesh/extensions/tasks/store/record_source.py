@@ -96,9 +96,9 @@ class RecordSource:
         return [decode(entry.body) for entry in entries]
 
     async def wait(self, *, for_end: bool) -> None:
-        if self._context is not None and self._context.guard is not None:
+        if self._context is not None and self._context.rights.guard is not None:
             # No change reaches a revoked node, so it would wait for ever.
-            self._context.guard.require_member("wait for a task")
+            self._context.rights.guard.require_member("wait for a task")
         try:
             await self.reader.wait(Watch.COMMIT if for_end else Watch.CHANGE)
         except UnknownRecord:

@@ -138,7 +138,7 @@ class TaskStore:
         return [
             self._store_of(private)
             for name, private in context.private.items()
-            if namespace in (None, name) and context.may_see(name)
+            if namespace in (None, name) and context.rights.may_see(name)
         ]
 
     async def find(self, id: str) -> Source:
@@ -152,9 +152,9 @@ class TaskStore:
                 continue
             except KeepersUnreachable as unreached:
                 failure = unreached
-        if self._context.guard is not None:
+        if self._context.rights.guard is not None:
             # No keeper answers a revoked node, so the advice to wait for them would be wrong.
-            self._context.guard.require_member("look for a task")
+            self._context.rights.guard.require_member("look for a task")
         raise failure
 
     async def _find(self, id: str) -> Source:
@@ -196,7 +196,7 @@ class TaskStore:
         The public store needs this check, since it still has the tasks from before a namespace became private.
         """
         context = self._context
-        return context.may_see(head.namespace) and context.may_see(head.namespace, context.id)
+        return context.rights.may_see(head.namespace) and context.rights.may_see(head.namespace, context.id)
 
     async def _search(self, id: str, *, everywhere: bool = False) -> Found:
         """Search as ``Records.find`` does, but do not take a task that waits for its import for absent."""
@@ -392,13 +392,13 @@ class TaskStore:
             private_store = self._store_of(self._context.within(source.namespace))
             await private_store.command(source, status, command, what)
             return
-        self._context.require(Need("task", status.task.name, status.task.namespace))
+        self._context.rights.require(Need("task", status.task.name, status.task.namespace))
         # A task from before its namespace became private will not run again. A retry could only fail, and an answer
         # would put private data into a public record.
         needs_run = not isinstance(command, Requested) or command.do == "retry"
         if needs_run and self._context.within(status.task.namespace) is not self._context:
             raise MeshError(f"the namespace of the task {status.id} has become private: submit it again")
-        if not self._context.allows(self._context.id, WRITE_RECORDS):
+        if not self._context.rights.allows(self._context.id, WRITE_RECORDS):
             await forward(self._context, Steer(status.id, command, what))
             return
         if isinstance(command, Answered) and (origin := status.origin_of(command.name)):

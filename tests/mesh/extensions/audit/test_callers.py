@@ -39,7 +39,7 @@ class Hall:
         return self.admin.invite(name, role, int(time.time() * 1000), os.urandom).text
 
     def publish(self, statement: Any) -> bytes:
-        AuditExtension.of(self.node).context.trust.add([raw := self.admin.sign(statement)])
+        AuditExtension.of(self.node).context.rights.trust.add([raw := self.admin.sign(statement)])
         return parse(raw).id
 
     def grant(self, kind: Any = "namespace", pattern: str = "default") -> bytes:

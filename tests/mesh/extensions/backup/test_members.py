@@ -106,7 +106,7 @@ async def test_only_an_admin_gets_the_data_of_another_member(tmp_path: Path, mon
         with pytest.raises(AccessDenied, match="role admin"):
             await writer.backup(tmp_path / "file", all=True)
         with monkeypatch.context() as altered, pytest.raises(AccessDenied, match="role admin"):
-            altered.setattr(BackupExtension.of(writer).context.guard, "require", lambda *_: None)
+            altered.setattr(BackupExtension.of(writer).context.rights.guard, "require", lambda *_: None)
             async with aclosing(writer.stream("admin", BACKUP_REQUEST)) as items:
                 await anext(items)
         assert len((await admin.backup(tmp_path / "file", all=True)).members) == 2

@@ -214,7 +214,7 @@ async def test_a_reader_inherits_no_writes_and_a_revoked_node_stops(start, url: 
     with pytest.raises(AccessDenied):
         await keys(guest).put("region", "eu")
     context = ConsensusExtension.of(ann).context
-    context.trust.add([hall.admin.revoke("ann", context.trust, context.now_ms(), lambda keys: b"")])
+    context.rights.trust.add([hall.admin.revoke("ann", context.rights.trust, context.now_ms(), lambda keys: b"")])
     for denied in (watch, keys(ann).put("region", "eu")):
         with pytest.raises(AccessDenied):
             await denied

@@ -27,7 +27,7 @@ def test_the_archive_shows_private_rows_only_inside(kind):
             """``caller``: a client, or a visitor of the page."""
 
             async def ask(node):
-                with ArchiveExtension.of(node).context.guard.acting_for(caller or node.id):
+                with ArchiveExtension.of(node).context.rights.guard.acting_for(caller or node.id):
                     return await node.history(kind=kind, id=id if kind == "event" else "")
 
             return team.on(member, ask)

@@ -1,0 +1,186 @@
+"""``context.members``: which members exist, and which of them may hold data.
+
+The member table has only those that this node has heard of since it started. After a power cut that is too few to
+conclude that some data does not exist, so the methods here also use the members that the node remembers on its disk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+
+from mesh.core.context_rights import ContextRights
+from mesh.core.membership import Member, member_of
+from mesh.core.runtime import Runtime
+from mesh.protocol.effects import Announce
+from mesh.protocol.members import MemberState
+from mesh.protocol.record import Keeping, Status
+from mesh.state.members.majority import shortfall
+from mesh.transport.base import SECOND
+from mesh.transport.identity import NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """A member, this node included, with what decides whether it can keep data.
+
+    ``cause``: why it is down, as in ``MemberDown``. ``since``: when it got its state, by ``Context.clock``.
+    ``version``: of the protocol. ``has_ended``: it left in order, or this node saw its host close the link and refuse
+    a new one. A member that is only silent may still run. ``machine``: as in ``Member``. ``keeping``: "no" once its
+    ``keeper=False`` has taken effect, and "ending" while it hands its copies over.
+    """
+
+    id: NodeId
+    name: str
+    state: MemberState
+    cause: str
+    since: float
+    incarnation: int
+    has_disk: bool
+    version: int
+    status: Status
+    has_ended: bool
+    machine: str = ""
+    keeping: Keeping = "yes"
+
+    @property
+    def is_present(self) -> bool:
+        """Whether it is alive, or only suspected."""
+        return self.state in ("alive", "suspect")
+
+    @property
+    def is_keeper(self) -> bool:
+        """Whether the others rely on its disk for tasks and blobs."""
+        return self.has_disk and self.keeping != "no"
+
+
+class ContextMembers:
+    """The members of the whole mesh. A private namespace has a subclass that shows only its own."""
+
+    def __init__(self, runtime: Runtime, rights: ContextRights) -> None:
+        self._runtime = runtime
+        self._rights = rights
+        self._id = runtime.identity.id
+        self._table = runtime.stack.swim.table
+        self._quorum = runtime.spaces.quorum
+        self._last_peers: dict[NodeId, Peer] = {}  # only the members that have changed since are created again
+        self._last_refusing: set[NodeId] = set()
+
+    # -- members of this run -----------------------------------------------------------------------------------------
+
+    @cached_property
+    def peers(self) -> Mapping[NodeId, Peer]:
+        """All members in the member table, ordered by name. It is the same object until ``invalidate``."""
+        table = self._table
+        refusing = self._runtime.refusing
+        peers = {**self._last_peers}
+        is_sorted = len(peers) == len(table)
+        for id in table.changed | (refusing ^ self._last_refusing):
+            member = table.get(id)
+            if member is None:
+                continue
+            record = member.record
+            state = member.state.word
+            is_sorted = is_sorted and id in peers and peers[id].name == record.name
+            peers[id] = Peer(
+                id=id,
+                name=record.name,
+                state=state,
+                cause=member.cause,
+                since=member.since / SECOND,
+                incarnation=record.incarnation,
+                has_disk=record.durable,
+                version=record.version,
+                status=record.status,
+                has_ended=state == "left" or (state == "down" and member.cause == "closed" and id in refusing),
+                machine=record.machine,
+                keeping=record.keeping,
+            )
+        table.changed.clear()
+        if not is_sorted:
+            peers = {member.record.node: peers[member.record.node] for member in table.by_name()}
+        self._last_peers = peers
+        self._last_refusing = {*refusing}
+        return peers
+
+    def invalidate(self) -> None:
+        """Compute ``peers`` again at its next use."""
+        vars(self).pop("peers", None)
+
+    def get(self, id: NodeId) -> Member | None:
+        """Return a member as ``node.members()`` shows it."""
+        member = self._table.get(id)
+        return None if member is None else member_of(self._runtime.stack.swim.view(member))
+
+    def name_of(self, member: NodeId) -> str:
+        """Return the name of ``member``, also if this node knows it only from its disk, or else its short id."""
+        peer = self.peers.get(member)
+        return self._quorum.remembered_name(member) if peer is None else peer.name
+
+    def shared_machines(self) -> dict[NodeId, str]:
+        """See ``MemberTable.shared_machines``."""
+        return self._table.shared_machines()
+
+    @property
+    def has_audience(self) -> bool:
+        """Whether a published message could reach a reader: another member is present, or this node subscribes."""
+        others = (peer for peer in self.peers.values() if peer.id != self._id)
+        return self._runtime.topics.has_readers or any(peer.is_present for peer in others)
+
+    def announce(self, status: Status) -> None:
+        """Show ``status`` to all members, in ``Peer.status``. The status "stopping" is final."""
+        if status == "stopping":
+            self._quorum.on_stopping()
+        if self.peers[self._id].status != "stopping":
+            self._runtime.feed(Announce(status))
+
+    # -- members over all runs ---------------------------------------------------------------------------------------
+
+    def is_retired(self, member: NodeId) -> bool:
+        """Whether ``member`` was retired or revoked, and has not returned."""
+        was_removed = self._runtime.spaces.is_retired(member) or self._rights.is_revoked(member)
+        return was_removed and not self._runtime.stack.is_present(member)
+
+    def voters(self) -> list[NodeId]:
+        """Return the other members that count for ``space.confirm``."""
+        return self._quorum.counted()
+
+    def votes(self, member: NodeId) -> bool:
+        """Return False if ``keeper=False`` has taken effect for ``member``."""
+        return self._quorum.votes(member)
+
+    def is_majority(self, members: Container[NodeId]) -> bool:
+        """Whether these are a majority of the ``voters`` and this node, as for ``space.confirm``."""
+        return not shortfall([self._id, *self.voters()], members, self.votes)
+
+    def unheard(self) -> list[NodeId]:
+        """Return the ``voters`` with a disk of which this node has not heard since it started."""
+        return self._quorum.unheard()
+
+    def unheard_keepers(self) -> list[NodeId]:
+        """Return the ``unheard`` members that may have tasks and blobs."""
+        return [*filter(self.votes, self.unheard())]
+
+    def missed_keepers(self) -> list[NodeId]:
+        """On a node with a disk and ``keeper=False``, return all keepers that it has known, unless one is present.
+
+        They have handed nothing over to this node, so their data still exists although they are absent.
+        """
+        me = self.peers[self._id]
+        if not me.has_disk or me.is_keeper or any(peer.is_present and peer.is_keeper for peer in self.peers.values()):
+            return []
+        known = dict.fromkeys([*self.absences(), *self.former_disks()])
+        return [member for member in known if self.votes(member) and self._rights.may_keep(member)]
+
+    def former_disks(self) -> dict[NodeId, str]:
+        """Return the names of the members with a disk that no longer count, and are not retired."""
+        return self._quorum.former.names()
+
+    def stopped_disks(self) -> list[NodeId]:
+        """Return the members with a disk that have left, and are not retired."""
+        return self._quorum.stopped_disks()
+
+    def absences(self) -> dict[NodeId, float]:
+        """Return the seconds of absence of each member with a disk that is down, or stopped together with this node."""
+        return self._quorum.absences()
