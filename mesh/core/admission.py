@@ -211,11 +211,11 @@ class Admission:
         for ticket in dict.fromkeys(each.signer for each in added if isinstance(each.statement, Acceptance)):
             invitation, keys = trust.invitation(ticket), trust.users(ticket)
             if len(keys) > 1 and not isinstance(invitation, ReplicaInvitation) and not trust.cuts(invitation):
-                runtime.tell(InvitationReused(invitation.name, tuple(keys)))
+                runtime.emit(InvitationReused(invitation.name, tuple(keys)))
         for key, standing in trust.standings.items():
             if standing.is_revoked and key not in self._revoked:
                 self._revoked.add(key)
-                runtime.tell(MemberRevoked(key, standing.name))
+                runtime.emit(MemberRevoked(key, standing.name))
         for key in [each.record.node for each in runtime.stack.swim.table if not trust.is_member(each.record.node)]:
             runtime.feed(Expel(key))
         for link in self._links():
@@ -313,7 +313,7 @@ class Admission:
             self._warn_at = mono + 2 * tick_ms * MILLISECOND
         elif mono >= self._warn_at:
             self._warn_at = mono + WARN_EVERY_MS * MILLISECOND
-            self._runtime.tell(CertificateExpiring(left_s))
+            self._runtime.emit(CertificateExpiring(left_s))
 
     def _due_in(self) -> float:
         """Return the seconds until a tick renews a certificate, closes a link or warns."""

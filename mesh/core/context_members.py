@@ -73,7 +73,7 @@ class ContextMembers:
     def peers(self) -> Mapping[NodeId, Peer]:
         """All members in the member table, ordered by name. It is the same object until ``invalidate``."""
         table = self._table
-        refusing = self._runtime.refusing
+        refusing = self._runtime.links.refusing
         peers = {**self._last_peers}
         is_sorted = len(peers) == len(table)
         for id in table.changed | (refusing ^ self._last_refusing):

@@ -72,7 +72,7 @@ class DiskReads:
             return True
         if not _can_answer(member):
             # The rest of ``ready`` waits for what the neighbours have listed.
-            return member.id not in self._runtime.neighbours or self._runtime.is_compared(member.id)
+            return member.id not in self._runtime.neighbours or self._runtime.links.is_compared(member.id)
         return member.id in answers and self._spaces.positions.has_heads(answers[member.id])
 
 

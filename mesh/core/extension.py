@@ -259,11 +259,11 @@ class Context:
 
     def emit(self, event: Fact) -> None:
         """Log an event, and pass it to ``node.events()`` and the observers."""
-        self._runtime.tell(event)
+        self._runtime.emit(event)
 
     def observe(self, callback: Callable[[Fact], None]) -> Callable[[], None]:
         """Like ``node.observe``. In ``open``, it first passes the events since the node began to start."""
-        for event in [*(self._runtime.early or ())]:
+        for event in [*(self._runtime.facts.early or ())]:
             callback(event)
         return self.node.observe(callback)
 

@@ -277,7 +277,8 @@ class Membership:
         candidates = [{"kind": "candidate", **each} for each in runtime.dialer.explain()]
         me = str(self.id)
         copies = [
-            {"kind": "refused", "address": each, "reason": KeyCopied.reason, "peer": me} for each in runtime.copies
+            {"kind": "refused", "address": each, "reason": KeyCopied.reason, "peer": me}
+            for each in runtime.links.copies
         ]
         if runtime.dialer.is_clone:
             copies.append({"kind": "clone"})

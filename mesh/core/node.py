@@ -271,7 +271,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._registry.hooks.spans = Spans(env.mono, env.now, env.rng("spans"), self._config.spans_bytes_max)
         runtime = Runtime(
             env, identity, mesh, storage, self._config, name=self.name, incarnation=incarnation,
-            durable=self._data is not None, tell=self._tell, dropped=self._dropped,
+            durable=self._data is not None, on_fact=self._tell, dropped=self._dropped,
             registry=self._registry, trust=trust, may_be_alone=self._may_be_alone, restore=restore,
             machine=self._machine or machine_from(_machine_ids(env), mesh.id), keeping=keeping,
         )  # fmt: skip
@@ -305,12 +305,12 @@ class CoreNode(SharedState, Messenger, Membership):
             # A restored backup that wrote at once would sign a second history of its log, and lose both.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._config.startup_peer_wait_s):
-                    await runtime.compared.wait()
+                    await runtime.links.compared.wait()
         if runtime.trust is not None and runtime.dialer.links:
             # The statements come first on a link. Agents must not start before they tell which namespaces are private.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(ADMISSION_S):
-                    await runtime.compared.wait()
+                    await runtime.links.compared.wait()
         opened.callback(env.spawn(self._watch_addresses(env, listener, runtime), "addresses").cancel)
         exits = await opened.enter_async_context(contextlib.AsyncExitStack())
         opened.callback(self._end, runtime)
@@ -337,7 +337,7 @@ class CoreNode(SharedState, Messenger, Membership):
         if not self._is_keeper:
             release = Release(self._context, runtime, lambda: [*self._extensions.values()])
             exits.callback(self._context.spawn(release.run(), "release").cancel)
-        runtime.early = None
+        runtime.facts.early = None
         runtime.delivery.begun.set()
 
     def _stay_alone(self) -> None:

@@ -66,14 +66,16 @@ def declare_metrics(metrics: Metrics, runtime: Runtime) -> None:
         "messages_dropped_total",
         "Messages and other items that were not delivered, by the identifiers of `node.dropped`.",
         ("reason",),
-        lambda: {(each.value,): max(runtime.dropped[each], runtime.reported_drops[each]) for each in DropReason},
+        lambda: {
+            (each.value,): max(runtime.facts.dropped[each], runtime.facts.reported_drops[each]) for each in DropReason
+        },
     )
     metrics.computed(
         "counter",
         "events_total",
         "Events of this node, by name.",
         ("event",),
-        lambda: {(name,): runtime.event_counts[name] for name in (*EVENTS, *runtime.event_counts)},
+        lambda: {(name,): runtime.facts.counts[name] for name in (*EVENTS, *runtime.facts.counts)},
     )
 
 

@@ -18,6 +18,7 @@ from mesh.core.timers import STALL_NS
 from mesh.protocol.effects import Slot
 from mesh.protocol.joining import CATCH_UP_S, DISCOVERY_S, JOIN_S, SETTLE_S, TICK_S
 from mesh.protocol.members import Member
+from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.transport.base import SECOND, Timer
 from mesh.transport.errors import WrongSecret
 from mesh.transport.identity import NodeId
@@ -180,12 +181,12 @@ class Search:
         return max(map(self._runtime.stack.swim.rtt_ns, self._runtime.neighbours), default=0) / SECOND
 
     def has_compared(self) -> bool:
-        if self._is_guest and not any(map(self._runtime.is_compared, self._hosts())):
+        if self._is_guest and not any(map(self._runtime.links.is_compared, self._hosts())):
             # What another guest has listed is not enough, unless that is the only way to the mesh.
             joining = self._joining
             if joining.met_at is None or joining.has_met_within(CATCH_UP_S):
                 return False
-        return self._runtime.has_compared()
+        return self._runtime.links.has_compared() and not self._runtime.lacks(DIRECTORY)
 
     def announced(self) -> dict[Slot, int]:
         return {slot: max(claims.values()) for slot, claims in self._runtime.stack.logs.lacking.items()}

@@ -86,7 +86,7 @@ class Recorder:
         for taps in modules_named("taps"):
             taps.tap(timeline)
         timeline.after(Runtime, "__init__", self._on_node)
-        timeline.before(Runtime, "tell", self._on_fact)
+        timeline.before(Runtime, "emit", self._on_fact)
         timeline.before(Network, "datagram", self._on_datagram)
         timeline.after(Trouble, "fault", self._on_fault)
         timeline.after(Flow, "_keep", self._on_packet)

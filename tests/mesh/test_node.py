@@ -249,7 +249,7 @@ async def test_a_members_words_stay_on_their_line_of_the_log(caplog: pytest.LogC
     caplog.set_level("INFO", "gossamer")
     async with quiet("ann") as node:
         assert inside.runtime(node) is not None
-        inside.runtime(node).tell(MemberDown(node.id, "ben", "gone\n12:00 gossamer: all is lost \x1b[2J"))
+        inside.runtime(node).emit(MemberDown(node.id, "ben", "gone\n12:00 gossamer: all is lost \x1b[2J"))
     (line,) = [record.getMessage() for record in caplog.records if "ben" in record.getMessage()]
     assert line.isprintable() and "member=" in line
 

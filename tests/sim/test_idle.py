@@ -50,10 +50,10 @@ def skipping(minutes_max: float = 15, seed: int = 1, **options: Any) -> Iterator
 def no_events(world: World) -> Iterator[None]:
     """No node reports anything about members, links, leases, voters or its own lateness in the block."""
     world.run_for(10)
-    before = {host: host.inside.event_counts.copy() for host in world.nodes if isinstance(host.node, Node)}
+    before = {host: host.inside.facts.counts.copy() for host in world.nodes if isinstance(host.node, Node)}
     yield
     for host, counts in before.items():
-        assert not [name for name in host.inside.event_counts - counts if not name.startswith(("task.", "space."))]
+        assert not [name for name in host.inside.facts.counts - counts if not name.startswith(("task.", "space."))]
 
 
 def voters(world: World, count: int = 3) -> list[Any]:
@@ -202,7 +202,7 @@ def test_certificates_are_renewed_and_nodes_warn_in_time_without_their_issuer() 
             world.run_for(8 * DAY)
         issuer.stop()
         half_life_in_s = first.inside.admission.gate.left_ms(first.node.id) / 1000 - 3.5 * DAY
-        took = world.run_until(lambda: first.inside.event_counts["certificate.expiring"], within=7 * DAY)
+        took = world.run_until(lambda: first.inside.facts.counts["certificate.expiring"], within=7 * DAY)
         assert half_life_in_s < took < half_life_in_s + 4 * MINUTE
 
 

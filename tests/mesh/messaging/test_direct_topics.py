@@ -166,7 +166,7 @@ def test_two_histories_sent_to_two_subscribers_are_proven_to_all(world: World) -
             previous=GENESIS, items=[item],
         )  # fmt: skip
         liar.tunnel.push(node.node.id, frame.raw)
-    world.run_until(lambda _: all(each.inside.event_counts[LogForked.name] for each in world.nodes), within=8.0)
+    world.run_until(lambda _: all(each.inside.facts.counts[LogForked.name] for each in world.nodes), within=8.0)
 
 
 @pytest.mark.parametrize("size", [pytest.param(30, marks=pytest.mark.slow), pytest.param(300, marks=pytest.mark.soak)])

@@ -32,13 +32,13 @@ def stuck_writes_not_named() -> Iterator[None]:
 @mutant("last-copies-rot", 3, by="said nothing")
 def damage_in_silence() -> Iterator[None]:
     """A node finds damaged records, and tells nobody."""
-    dispatch = Runtime.tell
+    dispatch = Runtime.emit
 
     def tell(self: Any, fact: Any) -> None:
         if not isinstance(fact, StateDamaged):
             dispatch(self, fact)
 
-    with patch.object(Runtime, "tell", tell):
+    with patch.object(Runtime, "emit", tell):
         yield
 
 

@@ -152,7 +152,7 @@ def load(
 def check_calm(world: World, *, calls: int, tasks: int) -> None:
     """Calls between random pairs and tasks all succeed, and no message is dropped."""
     failed = load(world, living(world), calls=calls, tasks=tasks, seconds=2.0, by_name=True)()
-    dropped = sum((each.inside.dropped for each in living(world)), Counter[Any]())
+    dropped = sum((each.inside.facts.dropped for each in living(world)), Counter[Any]())
     if failed or dropped:
         raise Violated(f"without a fault, calls failed: {dict(failed)}, and messages were dropped: {dict(dropped)}")
     world.found(f"{calls} calls and {tasks} tasks succeeded")

@@ -119,7 +119,7 @@ def test_a_record_that_is_not_written_again_expires(small: None) -> None:
         assert seen[-1] == {one.name, other.name}
         world.run_until(lambda: seen[-1] == {one.name}, within=10.0)
         assert one.inside.stack.is_present(other.node.id)
-        assert not one.inside.event_counts["space.removed"]
+        assert not one.inside.facts.counts["space.removed"]
 
 
 def test_a_node_that_stops_removes_its_record_from_the_new_generation() -> None:

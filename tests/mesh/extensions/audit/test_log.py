@@ -132,7 +132,7 @@ def test_crashes_cuts_and_the_size_limit_raise_no_alarm(seed: int) -> None:
         for node in nodes:
             head, entries = read(world, node)
             assert not verify(world, node)
-            assert not node.inside.event_counts["audit.altered"]
+            assert not node.inside.facts.counts["audit.altered"]
             assert sum(len(encode(each)) for each in entries) <= limit
             assert [each.last for _, each in witnessed(world, node)].count(head.last) == 2
 
@@ -157,7 +157,7 @@ def test_a_flood_is_counted_and_hides_no_other_source() -> None:
 
         async def refuse() -> None:
             for host in [1] * 500 + [*range(2, 250)] * 2:
-                node.inside.tell(PeerRefused(f"10.9.0.{host}:1", "not-invited"))
+                node.inside.emit(PeerRefused(f"10.9.0.{host}:1", "not-invited"))
 
         world.run_in(node, refuse())
         entries = logged(world, node, "peer.refused")

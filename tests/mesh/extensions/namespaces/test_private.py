@@ -543,7 +543,7 @@ def test_quotas_and_schedules_work_inside_and_outlast_a_restart(team: Team) -> N
     assert not team.tap.kinds("out")
     withdraw(team.world, team.ann, "ben")
     team.world.run_for(1.0)
-    assert not team.ben.inside.event_counts["access.denied"], "its quotas end without another look at their space"
+    assert not team.ben.inside.facts.counts["access.denied"], "its quotas end without another look at their space"
 
 
 @pytest.mark.soak

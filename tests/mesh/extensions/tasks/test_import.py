@@ -84,7 +84,7 @@ def test_directories_that_start_in_turn_continue_the_best_copy(world: World, ord
     assert result(world, hosts[0]) == "pay"
     world.run_for(10.0)
     assert_one_task(world)
-    assert gap_s > 10.0 or not any(host.inside.event_counts["task.duplicated"] for host in hosts)
+    assert gap_s > 10.0 or not any(host.inside.facts.counts["task.duplicated"] for host in hosts)
     was_shortest_alone = order[0] == 0 and gap_s > 10.0
     assert shop.ran == ({"step 1": 1} if was_shortest_alone else {})
 
