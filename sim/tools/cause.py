@@ -19,7 +19,7 @@ ACTIONS = frozenset({"change", "task", "lock", "http", "log", "print", "operatio
 
 
 class Cause(NamedTuple):
-    """A guess: the page shows ``why`` it was chosen."""
+    """The moment that probably caused a failure. It is a guess, so the report shows ``why`` it was chosen."""
 
     at: int  # ns
     machine: str
@@ -27,12 +27,16 @@ class Cause(NamedTuple):
 
 
 class Failures:
-    """When each error was first seen. That of a task which is never awaited fails the run only at its end."""
+    """Records when each unhandled error was raised.
+
+    The error of a task that is never awaited fails the run only at its end, which may be much later.
+    """
 
     def __init__(self, loop: SimLoop) -> None:
         self._loop = loop
         self._failed: set[int] = set()  # the numbers of tasks
-        self._seen: dict[int, tuple[int, Owner | None]] = {}  # by id: to hold an error would delay finalizers
+        # Time and owner, by the id of the error. A reference to the error would delay finalizers and change the run.
+        self._seen: dict[int, tuple[int, Owner | None]] = {}
 
     def look(self, at: int) -> None:
         for task in self._loop.tasks._tasks:
@@ -63,7 +67,7 @@ def cause_of(fault: Fault) -> Cause:
 
 
 def likely_cause(world: World, events: Sequence[Event], unhandled: Event | None) -> Cause:
-    """``events`` are in the order of time."""
+    """Choose the most specific evidence that the run offers. ``events`` must be sorted by time."""
     if kept := kept_faults(world):
         return cause_of(next((fault for fault in kept if fault.source_line), kept[0]))
     if unhandled is not None:

@@ -1,6 +1,7 @@
 """``gossamer sim``: run scenarios with one seed or many, reduce failures, and check determinism.
 
-Exit 0: it held. 1: it broke (what, the seed, and the command that replays it go to standard error). 2: used wrongly.
+The exit code is 0 if the run passed, 1 if it failed, and 2 for a usage error. A failure is written to standard error,
+with its seed and the command that replays it.
 """
 
 from __future__ import annotations
@@ -37,15 +38,15 @@ from sim.tools.report import data_of, page
 from sim.tools.shrink import RUNS_MAX, Holds, Shrinker, Shrunk, Size
 from sim.tools.summary import Summary
 from sim.tools.swarm import CHECKED
-from sim.tools.swarm import swarm as swarm_of
+from sim.tools.swarm import swarm as run_swarm
 
-APP_RUNS_MAX = 100  # tries to reduce a failure for a first result; `sim shrink FILE` goes further
-DASK_WITHIN_S = 10  # a scheduler answers sooner, or is not there
-INTERRUPTED = 130  # as a shell says of what Ctrl-C ended
+APP_RUNS_MAX = 100  # runs that `sim app` spends on reducing a failure; `sim shrink FILE` goes further
+DASK_WITHIN_S = 10  # timeout for connecting to the scheduler
+INTERRUPTED = 130  # the exit code that shells use for Ctrl-C
 SEED = click.IntRange(0, (1 << 64) - 1)
 
 
-class _Named(click.ParamType):  # type: ignore[type-arg]  # generic in the newest click only
+class _ScenarioName(click.ParamType):  # type: ignore[type-arg]  # generic in the newest click only
     """A scenario's name, or FILE.py::NAME."""
 
     name = "name"
@@ -53,18 +54,18 @@ class _Named(click.ParamType):  # type: ignore[type-arg]  # generic in the newes
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         try:
             find(str(value))
-        except UnknownScenario as wrong:
-            self.fail(str(wrong), param, ctx)
+        except UnknownScenario as error:
+            self.fail(str(error), param, ctx)
         return str(value)
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[Any]:
         from click.shell_completion import CompletionItem
 
-        return [CompletionItem(each) for each in sorted(shipped()) if each.startswith(incomplete)]
+        return [CompletionItem(name) for name in sorted(shipped()) if name.startswith(incomplete)]
 
 
-def _is_there(path: Path) -> bool:
-    """Raises ``OSError`` where nobody can tell. ``Path.exists`` says False then, from Python 3.14 on."""
+def _exists(path: Path) -> bool:
+    """Like ``Path.exists``, but raises ``OSError`` if the path cannot be examined. Python 3.14 returns False then."""
     try:
         path.stat()
     except (FileNotFoundError, NotADirectoryError):
@@ -73,7 +74,7 @@ def _is_there(path: Path) -> bool:
 
 
 class _NewFile(PathName):
-    """A file to be written at the end. That it cannot be is said at the beginning, before a long run."""
+    """An output file. It is checked at the start, so that a long run does not end with a result it cannot save."""
 
     def __init__(self) -> None:
         super().__init__(dir_okay=False, writable=True)
@@ -81,32 +82,33 @@ class _NewFile(PathName):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         file: Path = super().convert(value, param, ctx)
         try:
-            if not _is_there(file.parent):
+            if not _exists(file.parent):
                 self.fail(f"there is no directory {file.parent}", param, ctx)
-            if not _is_there(file) and not os.access(file.parent, os.W_OK):
+            if not _exists(file) and not os.access(file.parent, os.W_OK):
                 self.fail(f"nothing can be written in {file.parent}", param, ctx)
-        except OSError as wrong:  # a folder one may not look into, a name that is too long
-            self.fail(f"{file} cannot be written: {wrong.strerror}", param, ctx)
+        except OSError as error:  # such as a folder without permission, or a name that is too long
+            self.fail(f"{file} cannot be written: {error.strerror}", param, ctx)
         return file
 
 
-def _plan(file: str) -> Plan:
-    """What a replay file holds, when its scenario is here."""
+def _load_plan(file: str) -> Plan:
+    """Read a replay file, and check that its scenario and its kinds of fault exist."""
     try:
         plan = load(Path(file))
         find(plan.scenario)
-        if unknown := next((each for each in plan.faults or () if each.kind not in CLASSES), None):
-            raise BadReplay(f"{file} is no replay: there is no fault called {unknown.kind}")
-    except UnknownScenario as wrong:
+        for fault in plan.faults or ():
+            if fault.kind not in CLASSES:
+                raise BadReplay(f"{file} is no replay: there is no fault called {fault.kind}")
+    except UnknownScenario as error:
         where = "run this in the directory where it was written"
-        raise click.BadParameter(f"{wrong}, which {file} tells: {where}") from wrong
-    except BadReplay as wrong:
-        raise click.BadParameter(str(wrong)) from wrong
+        raise click.BadParameter(f"{error}, which {file} tells: {where}") from error
+    except BadReplay as error:
+        raise click.BadParameter(str(error)) from error
     return plan
 
 
-class _Told(click.Group):
-    """Commands in the order in which one comes to need them."""
+class _OrderedGroup(click.Group):
+    """Lists the commands in the order of their definition, which is the order in which a user needs them."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.commands)
@@ -114,12 +116,12 @@ class _Told(click.Group):
 
 @click.group(
     name="sim",
-    cls=_Told,
+    cls=_OrderedGroup,
     help="Test nodes in a simulated network, where one seed decides everything.",
     no_args_is_help=True,
 )
 def group() -> None:
-    """The commands of the simulator. What simulated nodes log is part of the story, not of our output."""
+    """Keep the logs of simulated nodes out of the output of every command."""
     logging.getLogger("gossamer").addHandler(logging.NullHandler())
 
 
@@ -163,9 +165,10 @@ def app(
     if not script.endswith(".py"):
         raise click.BadParameter(f"{script} is not a Python script: its name has to end in .py")
     scenario = find(str(ScriptRun(script, nodes, seconds, faults, args, disks=not shared_files)))
-    summary, began = Summary(script), time.perf_counter()
+    summary = Summary(script)
+    began = time.perf_counter()
     with Bar(seeds, script, quiet=as_json) as bar:
-        results = swarm_of(scenario.spelled, range(seeds), jobs or os.cpu_count() or 1, fresh=True)
+        results = run_swarm(scenario.spelled, range(seeds), jobs or os.cpu_count() or 1, fresh=True)
         for result in results:
             summary.add(result)
             bar.advance("")
@@ -174,7 +177,8 @@ def app(
         results.close()  # type: ignore[attr-defined]  # a generator: its processes end with it
     took = time.perf_counter() - began
     lines = summary.lines(took)
-    plan, again = Plan(), scenario.replay(0)
+    plan = Plan()
+    replay_command = scenario.replay(0)
     if summary.broken:
         failure = summary.broken[0]
         if not as_json:
@@ -184,20 +188,21 @@ def app(
         except Holds:
             check_it = f"gossamer sim check-determinism {quote(scenario.spelled)} --seed {failure.seed}"
             raise click.ClickException(f"the same seed passes now, so something else decides: {check_it}") from None
-        plan, file = shrunk.plan, Path(f"{scenario.name}-{failure.seed}.replay.json")
+        plan = shrunk.plan
+        file = Path(f"{scenario.name}-{failure.seed}.replay.json")
         _write(file, plan.encode())
-        again = f"gossamer sim replay {quote(str(file))}"
+        replay_command = f"gossamer sim replay {quote(str(file))}"
         report = report or Path(f"{scenario.name}-{failure.seed}.html")
         lines += [f"reduced from {shrunk.before}", f"to {shrunk.after}"]
         lines += [f"  {fault.name}: {fault}" for fault in plan.faults or ()]
-        lines.append(f"replay: {again}")
-    elif not summary.told(took, False)["sometimes"][MET_FAULTS]:
+        lines.append(f"replay: {replay_command}")
+    elif not summary.as_json(took, False)["sometimes"][MET_FAULTS]:
         lines.append(f"no fault was tested, because {script} exits at once: give a script that keeps running")
     if report is not None:
-        _tell(scenario, plan, None, report, again)
+        _run_plan(scenario, plan, None, report, replay_command)
         lines.append(f"report: {report}")
     if as_json:
-        say(json.dumps({**summary.told(took, False), "replay": again, "report": report and str(report)}))
+        say(json.dumps({**summary.as_json(took, False), "replay": replay_command, "report": report and str(report)}))
     else:
         say("\n".join(lines))
     if summary.broken:
@@ -210,17 +215,19 @@ def list_(as_json: bool) -> None:
     """List the built-in scenarios."""
     known = shipped()
     if as_json:
-        rows = [{"name": name, "nodes": each.nodes, "moral": each.moral} for name, each in sorted(known.items())]
+        rows = [
+            {"name": name, "nodes": scenario.nodes, "moral": scenario.moral} for name, scenario in sorted(known.items())
+        ]
         say(json.dumps(rows))
         return
     width = max(map(len, known), default=0) + 2
     columns = max(60, shutil.get_terminal_size((120, 24)).columns)
-    for name, each in sorted(known.items()):
-        say(textwrap.fill(each.moral, columns, initial_indent=name.ljust(width), subsequent_indent=" " * width))
+    for name, scenario in sorted(known.items()):
+        say(textwrap.fill(scenario.moral, columns, initial_indent=name.ljust(width), subsequent_indent=" " * width))
 
 
 @group.command()
-@click.argument("name", type=_Named())
+@click.argument("name", type=_ScenarioName())
 @click.option("--seed", type=SEED, default=0, show_default=True, help="Decides everything that happens.")
 @click.option(
     "--trace", type=_NewFile(), default=None, help="Write every event to this file; JSON lines if it ends in .jsonl."
@@ -232,11 +239,11 @@ def run(name: str, seed: int, trace: Path | None, save: Path | None, report: Pat
     """Run a scenario with one seed.
 
     NAME is a built-in scenario, or FILE.py::NAME, or FILE.py if the file has only one."""
-    told = find(name)
-    outcome, took = _tell(told, Plan(seed=seed), trace, report, told.replay(seed))
+    scenario = find(name)
+    outcome, took = _run_plan(scenario, Plan(seed=seed), trace, report, scenario.replay(seed))
     if save is not None:
         _write(save, outcome.plan().encode())
-    _show(told, outcome, took, told.replay(seed), as_json, trace, save, report)
+    _show(scenario, outcome, took, scenario.replay(seed), as_json, trace, save, report)
 
 
 @group.command()
@@ -250,9 +257,9 @@ def replay(file: str, trace: Path | None, report: Path | None, as_json: bool) ->
     """Repeat the run in a replay file.
 
     The nodes, faults, operations and times are the same. The exit codes are those of run."""
-    plan = _plan(file)
-    told = find(plan.scenario)
-    outcome, took = _tell(told, plan, trace, report, f"gossamer sim replay {file}")
+    plan = _load_plan(file)
+    scenario = find(plan.scenario)
+    outcome, took = _run_plan(scenario, plan, trace, report, f"gossamer sim replay {file}")
     recorded = plan.broke
     if recorded is not None and not as_json:
         if outcome.broke is None:
@@ -263,7 +270,7 @@ def replay(file: str, trace: Path | None, report: Path | None, as_json: bool) ->
             say("the same failure after other events: the code has changed since the recording", err=True)
         else:
             say(f"a different failure; recorded was: {recorded.text}", err=True)
-    _show(told, outcome, took, f"gossamer sim replay {file}", as_json, trace, report)
+    _show(scenario, outcome, took, f"gossamer sim replay {file}", as_json, trace, report)
 
 
 @group.command()
@@ -279,36 +286,36 @@ def shrink(what: str, seed: int | None, out: Path | None, runs: int, as_json: bo
     if Path(what).is_file() and not what.endswith(".py"):
         if seed is not None:
             raise click.UsageError("a replay file has its own seed: leave --seed out")
-        plan = _plan(what)
-        told = find(plan.scenario)
+        plan = _load_plan(what)
+        scenario = find(plan.scenario)
     else:
-        told = find(_Named().convert(what, None, None))
+        scenario = find(_ScenarioName().convert(what, None, None))
         if seed is None:
-            raise click.UsageError(f"--seed N is missing: the seed with which {told.name} fails")
+            raise click.UsageError(f"--seed N is missing: the seed with which {scenario.name} fails")
         plan = Plan(seed=seed)
-    out = out or Path(f"{told.name}-{plan.seed}.replay.json")
+    out = out or Path(f"{scenario.name}-{plan.seed}.replay.json")
     began = time.perf_counter()
     try:
-        shrunk = _reduce(told, plan, runs, quiet=as_json)
-    except Holds as wrong:
-        raise click.ClickException(str(wrong)) from wrong
+        shrunk = _reduce(scenario, plan, runs, quiet=as_json)
+    except Holds as error:
+        raise click.ClickException(str(error)) from error
     _write(out, shrunk.plan.encode())
-    again = f"gossamer sim replay {out}"
+    replay_command = f"gossamer sim replay {out}"
     took = time.perf_counter() - began
     broke = shrunk.plan.broke
     assert broke is not None
     if as_json:
-        sizes = {"before": _sized(shrunk.before), "after": _sized(shrunk.after)}
-        say(json.dumps({**sizes, "runs": shrunk.runs, "file": str(out), "broke": broke.text, "replay": again}))
+        sizes = {"before": _size_as_json(shrunk.before), "after": _size_as_json(shrunk.after)}
+        say(json.dumps({**sizes, "runs": shrunk.runs, "file": str(out), "broke": broke.text, "replay": replay_command}))
         return
     say(f"from {shrunk.before}\nto   {shrunk.after}, in {shrunk.runs} runs and {took:.1f} s")
-    for each in shrunk.plan.faults or ():
-        say(f"  {each.name}: {each}")
-    say(f"still breaks: {broke.text}\nreplay: {again}")
+    for fault in shrunk.plan.faults or ():
+        say(f"  {fault.name}: {fault}")
+    say(f"still breaks: {broke.text}\nreplay: {replay_command}")
 
 
 @group.command()
-@click.argument("name", type=_Named())
+@click.argument("name", type=_ScenarioName())
 @click.option("--seeds", type=click.IntRange(1), default=100, show_default=True, help="The number of seeds.")
 @click.option("--first", type=click.IntRange(0), default=0, show_default=True, help="The first seed.")
 @click.option("--jobs", type=click.IntRange(1), default=None, help="The number of processes; default: one per core.")
@@ -330,13 +337,14 @@ def swarm(
     began = time.perf_counter()
     summary = Summary(name)
     stopped = False
-    with Bar(seeds, name, quiet=as_json) as bar, _workers(dask) as (executor, there):
-        jobs = jobs or there or os.cpu_count() or 1
-        results = swarm_of(name, range(first, first + seeds), jobs, share=share, fresh=True, executor=executor)
+    with Bar(seeds, name, quiet=as_json) as bar, _workers(dask) as (executor, threads):
+        jobs = jobs or threads or os.cpu_count() or 1
+        results = run_swarm(name, range(first, first + seeds), jobs, share=share, fresh=True, executor=executor)
         try:
             for result in results:
-                if (news := summary.add(result)) and not as_json:
-                    bar.say(news)
+                new_failure = summary.add(result)
+                if new_failure and not as_json:
+                    bar.say(new_failure)
                 bar.advance(f"{len(summary.broken)} broke" if summary.broken else "")
                 if summary.broken and not keep_going:
                     break
@@ -345,7 +353,7 @@ def swarm(
         results.close()  # type: ignore[attr-defined]  # a generator: its processes end with it
     took = time.perf_counter() - began
     if as_json:
-        say(json.dumps(summary.told(took, stopped)))
+        say(json.dumps(summary.as_json(took, stopped)))
     else:
         say("\n".join(summary.lines(took)))
         if stopped:
@@ -355,7 +363,7 @@ def swarm(
 
 
 @group.command("check-determinism")
-@click.argument("name", type=_Named())
+@click.argument("name", type=_ScenarioName())
 @click.option("--seed", type=SEED, default=0, show_default=True, help="Decides everything that happens.")
 def check_determinism(name: str, seed: int) -> None:
     """Check that a seed always gives the same run.
@@ -364,8 +372,8 @@ def check_determinism(name: str, seed: int) -> None:
     that differs, with the file and line that caused it."""
     try:
         compared = check(name, seed)
-    except SimError as wrong:
-        raise click.ClickException(str(wrong)) from wrong
+    except SimError as error:
+        raise click.ClickException(str(error)) from error
     if not compared.equal:
         say(f"seed {seed} of {name} is not deterministic: {compared.difference}", err=True)
         raise SystemExit(1)
@@ -374,7 +382,7 @@ def check_determinism(name: str, seed: int) -> None:
 
 @contextmanager
 def _workers(dask: str | None) -> Iterator[tuple[Executor | None, int]]:
-    """The executor of a Dask cluster and how many threads its workers have; none without an address."""
+    """Yield the executor of a Dask cluster and its number of threads, or ``(None, 0)`` without an address."""
     if dask is None:
         yield None, 0
         return
@@ -384,8 +392,8 @@ def _workers(dask: str | None) -> Iterator[tuple[Executor | None, int]]:
         raise click.UsageError("--dask needs Dask: pip install 'gossamer[dask]'") from None
     try:
         client = distributed.Client(dask, timeout=DASK_WITHIN_S, set_as_default=False)
-    except (OSError, ValueError) as wrong:
-        raise click.ClickException(f"no Dask scheduler answers at {dask}: {wrong}") from wrong
+    except (OSError, ValueError) as error:
+        raise click.ClickException(f"no Dask scheduler answers at {dask}: {error}") from error
     with client:
         threads = sum(client.nthreads().values())
         if not threads:
@@ -393,67 +401,76 @@ def _workers(dask: str | None) -> Iterator[tuple[Executor | None, int]]:
         yield client.get_executor(pure=False), threads
 
 
-# -- what they share -----------------------------------------------------------------------------------------------
+# -- shared by the commands ----------------------------------------------------------------------------------------
 
 
-def _reduce(told: Scenario, plan: Plan, runs: int, *, quiet: bool) -> Shrunk:
+def _reduce(scenario: Scenario, plan: Plan, runs: int, *, quiet: bool) -> Shrunk:
     with Bar(runs, "shrinking", quiet=quiet) as bar:
-        return Shrinker(told, plan, runs_max=runs, on_try=lambda done, size: bar.advance(str(size))).run()
+        return Shrinker(scenario, plan, runs_max=runs, on_try=lambda done, size: bar.advance(str(size))).run()
 
 
-def _tell(told: Scenario, plan: Plan, trace: Path | None, report: Path | None, again: str) -> tuple[Outcome, float]:
+def _run_plan(
+    scenario: Scenario, plan: Plan, trace: Path | None, report: Path | None, replay_command: str
+) -> tuple[Outcome, float]:
+    """Run once, and write the trace and the report if wanted. Return the outcome and the real seconds it took."""
     recorder = None if report is None else Recorder()
     began = time.perf_counter()
-    outcome = told.tell(plan.seed, plan=plan, keep_trace=trace is not None, recorder=recorder)
+    outcome = scenario.tell(plan.seed, plan=plan, keep_trace=trace is not None, recorder=recorder)
     took = time.perf_counter() - began
     if trace is not None:
         lines = map(json_of, outcome.lines) if trace.suffix == ".jsonl" else outcome.lines
         _write(trace, "\n".join(lines) + "\n")
     if report is not None and recorder is not None:
-        _write(report, page(data_of(told, outcome, recorder, again)))
+        _write(report, page(data_of(scenario, outcome, recorder, replay_command)))
     return outcome, took
 
 
 def _write(file: Path, text: str) -> None:
     try:
         file.write_text(text, encoding="utf-8")
-    except OSError as wrong:
-        raise click.ClickException(f"{file} cannot be written: {wrong.strerror}") from wrong
+    except OSError as error:
+        raise click.ClickException(f"{file} cannot be written: {error.strerror}") from error
 
 
-def _show(told: Scenario, outcome: Outcome, took: float, again: str, as_json: bool, *written: Path | None) -> None:
-    """What was run, what became of it, and how to see it again. Exits 1 if it broke."""
+def _show(
+    scenario: Scenario, outcome: Outcome, took: float, replay_command: str, as_json: bool, *written: Path | None
+) -> None:
+    """Print the outcome of a run. If it failed, print the command that replays it, and exit with 1."""
     if as_json:
         report: dict[str, Any] = {
-            "name": told.name, "seed": outcome.seed, "held": outcome.error is None, "broke": None, "replay": again,
-            "trace_hash": outcome.trace_hash, "stats": outcome.stats, "configuration": outcome.configuration(),
+            "name": scenario.name,
+            "seed": outcome.seed,
+            "held": outcome.error is None,
+            "broke": None,
+            "replay": replay_command,
+            "trace_hash": outcome.trace_hash,
+            "stats": outcome.stats,
+            "configuration": outcome.configuration(),
             "findings": outcome.findings,
-        }  # fmt: skip
+        }
         if outcome.error is not None:
             report["broke"] = outcome.explain()
         say(json.dumps(report))
     else:
-        say(f"{told.name}, seed {outcome.seed}" + (f": {told.moral}" if told.moral else ""))
+        say(f"{scenario.name}, seed {outcome.seed}" + (f": {scenario.moral}" if scenario.moral else ""))
         for line in outcome.configuration():
             say(f"  {line}")
         for what in ("frames", "datagrams", "disks", "machines"):
             if values := outcome.stats[what]:
                 say(f"  {what:10} " + ", ".join(f"{key} {value}" for key, value in values.items()))
         say(f"  {outcome.seconds:.1f} simulated seconds in {took:.2f} s, trace {outcome.trace_hash}")
-        for each in written:
-            if each is not None:
-                say(f"  written: {each}")
+        for file in written:
+            if file is not None:
+                say(f"  written: {file}")
     if outcome.error is not None:
-        say(f"{outcome.explain()}\nseed: {outcome.seed}\nreplay: {again}", err=True)
+        say(f"{outcome.explain()}\nseed: {outcome.seed}\nreplay: {replay_command}", err=True)
         raise SystemExit(1)
     if not as_json:
         say("\n  ".join(["  it held", *outcome.findings]))
 
 
-def _sized(size: Size) -> dict[str, Any]:
-    return {
-        "faults": size.faults, "nodes": size.nodes, "operations": size.operations, "seconds": size.seconds,
-    }  # fmt: skip
+def _size_as_json(size: Size) -> dict[str, Any]:
+    return {"faults": size.faults, "nodes": size.nodes, "operations": size.operations, "seconds": size.seconds}
 
 
 if __name__ == "__main__":

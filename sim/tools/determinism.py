@@ -1,7 +1,7 @@
 """Checks that a seed gives the same run in two processes that differ in hash seed, allocator and environment.
 
-The second process has told another seed before, so what a run leaves behind in the globals of a module shows too. The
-first different event is named with the lines of the program that made it happen; the leak is there or just before.
+The second process runs another seed first, which also exposes state that a run leaves in the globals of a module. The
+first event that differs is reported with the source lines that caused it. The nondeterminism is there or just before.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from typing import Any
 from sim.base.errors import NotSimulated, SimError
 from sim.scenario import find
 
-SURROUNDINGS: tuple[dict[str, str], ...] = (
+ENVIRONMENTS: tuple[dict[str, str], ...] = (
     {"PYTHONHASHSEED": "1", "PYTHONMALLOC": "pymalloc"},
     {"PYTHONHASHSEED": "4242", "PYTHONMALLOC": "malloc", "GOSSAMER_PADDING": "x" * 3001},
 )
 TIMEOUT_S = 600.0
-AROUND = 3  # lines shown before the first difference
+CONTEXT_LINES = 3  # lines shown before the first difference
 PROGRAM = "import sys; from sim.tools.determinism import main; main(*sys.argv[1:])"
 
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """``difference`` is empty when both traces are equal; else the lines around the first one that is not."""
+    """The result of ``check``. ``difference`` shows the first event that differs, and is empty if none does."""
 
     seed: int
     trace_hash: str
@@ -42,24 +42,26 @@ class Comparison:
 
 
 def main(name: str, seed: str, file: str, earlier: str, what: str) -> None:
-    """What each of the two processes does: run one seed (after ``earlier``, if any) and write its trace, or only the
-    "hash" of it."""
-    told = find(name)
+    """The entry point of a subprocess: run ``earlier`` if given, then ``seed``, and write the result to ``file``.
+
+    ``what`` is "trace" for the whole trace, or "hash" for its hash only.
+    """
+    scenario = find(name)
     if earlier:
-        told.tell(int(earlier))
+        scenario.tell(int(earlier))
     if what == "hash":
-        Path(file).write_text(json.dumps({"hash": told.tell(int(seed)).trace_hash}))
+        Path(file).write_text(json.dumps({"hash": scenario.tell(int(seed)).trace_hash}))
         return
-    recorder = _Origins()
-    outcome = told.tell(int(seed), keep_trace=True, recorder=recorder)
+    recorder = _OriginRecorder()
+    outcome = scenario.tell(int(seed), keep_trace=True, recorder=recorder)
     ending = "" if outcome.error is None else f"{type(outcome.error).__name__}: {outcome.error}"
     left = outcome.broke.where if outcome.broke is not None and _leaves_the_world(outcome.error) else ""
-    said = {"lines": outcome.lines, "origins": recorder.origins(), "hash": outcome.trace_hash, "end": ending}
-    Path(file).write_text(json.dumps({**said, "left": left}))
+    result = {"lines": outcome.lines, "origins": recorder.origins(), "hash": outcome.trace_hash, "end": ending}
+    Path(file).write_text(json.dumps({**result, "left": left}))
 
 
-class _Origins:
-    """Has a world remember where its events came from."""
+class _OriginRecorder:
+    """Makes a world record the source lines that caused each event."""
 
     def attach(self, world: Any) -> None:
         self._trace = world.trace
@@ -79,31 +81,32 @@ def _leaves_the_world(error: BaseException | None) -> bool:
 
 
 def check(name: str, seed: int) -> Comparison:
-    """Run ``seed`` of scenario ``name`` in two unlike processes and compare the traces, event by event."""
+    """Run ``seed`` of the scenario ``name`` in two different processes, and compare the traces event by event."""
     find(name)
     with tempfile.TemporaryDirectory() as folder:
-        one, other = (
-            _told(name, seed, Path(folder) / f"trace{number}", surroundings, "" if number == 0 else str(seed ^ 1))
-            for number, surroundings in enumerate(SURROUNDINGS)
-        )
+        one = _run_in_subprocess(name, seed, Path(folder) / "trace0", ENVIRONMENTS[0], earlier="")
+        other = _run_in_subprocess(name, seed, Path(folder) / "trace1", ENVIRONMENTS[1], earlier=str(seed ^ 1))
     return Comparison(seed, one["hash"], len(one["lines"]), _difference(one, other))
 
 
 def difference_to(name: str, seed: int, trace_hash: str) -> str:
-    """The same for a seed that was just told in this process: one more telling elsewhere says whether there is any."""
+    """Check a seed that has just run in this process. Return the difference, or "" if there is none.
+
+    This needs only one more run if the hashes agree.
+    """
     with tempfile.TemporaryDirectory() as folder:
-        other = _told(name, seed, Path(folder) / "hash", SURROUNDINGS[1], str(seed ^ 1), "hash")
+        other = _run_in_subprocess(name, seed, Path(folder) / "hash", ENVIRONMENTS[1], str(seed ^ 1), "hash")
     if other["hash"] == trace_hash:
         return ""
     return check(name, seed).difference or "only what earlier seeds left behind in this process told them apart"
 
 
-def _told(
-    name: str, seed: int, file: Path, surroundings: dict[str, str], earlier: str, what: str = "trace"
+def _run_in_subprocess(
+    name: str, seed: int, file: Path, environment: dict[str, str], earlier: str, what: str = "trace"
 ) -> dict[str, Any]:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, name, str(seed), str(file), earlier, what],
-        env={**os.environ, "PYTHONPATH": os.pathsep.join(each or "." for each in sys.path), **surroundings},
+        env={**os.environ, "PYTHONPATH": os.pathsep.join(folder or "." for folder in sys.path), **environment},
         capture_output=True,
         text=True,
         timeout=TIMEOUT_S,
@@ -111,24 +114,25 @@ def _told(
     )
     if done.returncode != 0:
         raise SimError(f"a process for seed {seed} failed: {done.stderr.strip()[-500:]}")
-    told: dict[str, Any] = json.loads(file.read_text())
-    return told
+    result: dict[str, Any] = json.loads(file.read_text())
+    return result
 
 
 def _difference(one: dict[str, Any], other: dict[str, Any]) -> str:
     if one["left"]:
         return f"it left the world, so no seed decides what follows: {one['end']} ({one['left']})"
-    lines, others = one["lines"], other["lines"]
+    lines = one["lines"]
+    others = other["lines"]
     if lines == others:
         if one["end"] == other["end"]:
             return ""
         return f"alike to the last event, and then they end differently\none:   {one['end']}\nother: {other['end']}"
     at = next(n for n in range(max(len(lines), len(others))) if lines[n : n + 1] != others[n : n + 1])
-    before = [f"        {line}" for line in lines[max(0, at - AROUND) : at]]
+    before = [f"        {line}" for line in lines[max(0, at - CONTEXT_LINES) : at]]
     sides = []
-    for side, told in (("one:   ", one), ("other: ", other)):
-        here = told["lines"][at : at + 1] or ["(nothing more)"]
-        sides.append(f"{side} {here[0]}")
-        if at < len(told["origins"]):
-            sides.append(f"        by {told['origins'][at]}")
+    for side, result in (("one:   ", one), ("other: ", other)):
+        line = result["lines"][at] if at < len(result["lines"]) else "(nothing more)"
+        sides.append(f"{side} {line}")
+        if at < len(result["origins"]):
+            sides.append(f"        by {result['origins'][at]}")
     return "\n".join([f"first difference at event {at}", *before, *sides])

@@ -17,62 +17,63 @@ from mesh.transport.base import Lane
 from mesh.transport.identity import NodeId
 from sim.tools.taps.writes import is_internal
 
-PARTS_MAX = 8  # of one message; more are counted
-CHANGES_MAX = 1000  # of one frame that are looked up
+PARTS_MAX = 8  # parts of a message that are listed; the others are only counted
+CHANGES_MAX = 1000  # changes of a frame that are looked up
 OWN_HANDLERS = re.compile(r"([^/]+/)?mesh/")  # in any namespace
-BODY_MAX = 120  # of an application's value in it
-_CREDIT = 0x10  # as in ``transport.lanes``: credit for a lane, and no frame
-_NOBODY = NodeId(bytes(32))
+BODY_MAX = 120  # characters shown of an application's value
+_CREDIT = 0x10  # as in ``transport.lanes``: such an entry grants credit to a lane, and carries no frame
+_UNKNOWN_PEER = NodeId(bytes(32))
 
 
-class Said(NamedTuple):
-    """``kind``: "write" (what others wrote), "message" (an application's) or "upkeep"."""
+class MessageText(NamedTuple):
+    """How the report shows one message."""
 
-    kind: str
+    kind: str  # "write" for replicated changes, "message" for an application's messages, or "upkeep"
     words: str
 
 
 class Describer:
-    """``changes`` are those of ``Writes``."""
+    """Decodes the messages on links. ``changes`` is ``Writes.changes``, which has the text of each write."""
 
     def __init__(self, changes: Mapping[tuple[str, str, int], str]) -> None:
         self._changes = changes
-        self._calls: set[tuple[str, str, int]] = set()  # of the app: caller, handler, number
+        self._calls: set[tuple[str, str, int]] = set()  # the app's requests: sender, receiver and number
 
-    def describe(self, raw: bytes, sender: str, receiver: str) -> Said:
-        """Describe one message of a link. That of another protocol has no words."""
+    def describe(self, raw: bytes, sender: str, receiver: str) -> MessageText:
+        """Describe one message of a link. The text is empty for a message of another protocol."""
         try:
             parts = [self._frame(part, sender, receiver) for part in _frames(raw)]
         except (ValueError, IndexError):
-            return Said("upkeep", "handshake") if 0x91 <= raw[0] <= 0x9F else Said("message", "")
-        except Exception:  # noqa: BLE001 - altered by a liar, or of a version to come: a report shows it all the same
-            return Said("message", "unreadable")
+            is_msgpack_array = 0x91 <= raw[0] <= 0x9F
+            return MessageText("upkeep", "handshake") if is_msgpack_array else MessageText("message", "")
+        except Exception:  # noqa: BLE001 - the report also shows messages of Byzantine nodes and of newer versions
+            return MessageText("message", "unreadable")
         if not parts:
-            return Said("upkeep", "credit")
+            return MessageText("upkeep", "credit")
         kind = next((kind for kind in ("message", "write") if any(part.kind == kind for part in parts)), "upkeep")
-        return Said(kind, _listed(part.words for part in parts if kind == "upkeep" or part.kind != "upkeep"))
+        return MessageText(kind, _listed(part.words for part in parts if kind == "upkeep" or part.kind != "upkeep"))
 
-    def _frame(self, raw: bytes, sender: str, receiver: str) -> Said:
+    def _frame(self, raw: bytes, sender: str, receiver: str) -> MessageText:
         if frame.is_signed_frame(raw):
             return self._signed(frame.parse(raw))
-        message: Any = decode(_NOBODY, raw)
+        message: Any = decode(_UNKNOWN_PEER, raw)
         words = re.sub("(?<=[a-z])(?=[A-Z])", " ", type(message).__name__).lower()
         name = getattr(message, "name", "")
         if message.purpose != "message":
-            return Said("upkeep", words)
+            return MessageText("upkeep", words)
         if not self._is_of_app(message, sender, receiver):
-            return Said("upkeep", f"{words} {name}".strip())
+            return MessageText("upkeep", f"{words} {name}".strip())
         about = (words, name, getattr(message, "error", ""), _value(getattr(message, "body", b"")))
-        return Said("message", " ".join(filter(None, about)))
+        return MessageText("message", " ".join(filter(None, about)))
 
-    def _signed(self, signed: frame.SignedFrame) -> Said:
+    def _signed(self, signed: frame.SignedFrame) -> MessageText:
         stream = signed.stream.strip("\0")
         keys = ((signed.stream, str(signed.origin), seq) for seq in range(signed.first, signed.last + 1))
         if changes := [self._changes[key] for key in islice(keys, CHANGES_MAX) if key in self._changes]:
-            return Said("write", f"{stream}: {_listed(changes)}")
+            return MessageText("write", f"{stream}: {_listed(changes)}")
         span = f"{signed.first}" if signed.last == signed.first else f"{signed.first}–{signed.last}"
         is_topic = signed.stream.startswith(TRANSIENT) and not is_internal(stream)
-        return Said("message" if is_topic else "upkeep", f"{stream} {span} of {signed.origin}")
+        return MessageText("message" if is_topic else "upkeep", f"{stream} {span} of {signed.origin}")
 
     def _is_of_app(self, message: object, sender: str, receiver: str) -> bool:
         """Tasks and consensus use the same messages as an app. A reply counts as its request does."""
@@ -98,14 +99,21 @@ def _listed(texts: Iterable[str]) -> str:
 
 
 def _frames(raw: bytes) -> list[bytes]:
-    """The frames in it. Raises ``ValueError`` or ``IndexError`` when it is none of a link's messages."""
-    found, at = [], 0
+    """Split a message of a link into frames. Raises ``ValueError`` or ``IndexError`` for other data."""
+    found = []
+    at = 0
     while at < len(raw):
-        kind, number, shift, at = raw[at], 0, 0, at + 1
+        # Each entry begins with its kind and a varint, which is the length of a frame or an amount of credit.
+        kind = raw[at]
+        at += 1
+        number = 0
+        shift = 0
         while True:
-            number |= (raw[at] & 0x7F) << shift
-            shift, at = shift + 7, at + 1
-            if raw[at - 1] < 0x80:
+            byte = raw[at]
+            at += 1
+            number |= (byte & 0x7F) << shift
+            shift += 7
+            if byte < 0x80:
                 break
         if kind < len(Lane):
             found.append(raw[at : at + number])

@@ -10,10 +10,11 @@ from mesh.cli.output.printer import say
 
 
 class Bar:
-    """A bar on standard error, where somebody looks at it; what is said meanwhile stands above it."""
+    """Shows progress while it is entered. Print through ``say``, so that the text appears above the bar."""
 
     def __init__(self, total: int, what: str, *, quiet: bool) -> None:
-        self._total, self._what = total, what
+        self._total = total
+        self._what = what
         self._quiet = quiet or not sys.stderr.isatty()
         self._bar: Any
         self._task: Any
@@ -25,21 +26,24 @@ class Bar:
         from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
         columns = (
-            TextColumn("{task.fields[what]}", markup=False), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn(),
-            TextColumn("{task.fields[said]}", markup=False),
-        )  # fmt: skip
+            TextColumn("{task.fields[what]}", markup=False),
+            BarColumn(),
+            MofNCompleteColumn(),
+            TimeRemainingColumn(),
+            TextColumn("{task.fields[status]}", markup=False),
+        )
         self._bar = Progress(*columns, console=Console(stderr=True), transient=True, auto_refresh=False)
         self._bar.start()
-        self._task = self._bar.add_task("", total=self._total, what=self._what, said="")
+        self._task = self._bar.add_task("", total=self._total, what=self._what, status="")
         return self
 
     def advance(self, text: str) -> None:
-        """One more is done; ``text`` stands beside the bar."""
+        """Count one more item as done, and show ``text`` beside the bar."""
         if not self._quiet:
-            self._bar.update(self._task, advance=1, said=text, refresh=True)
+            self._bar.update(self._task, advance=1, status=text, refresh=True)
 
     def say(self, text: str) -> None:
-        """Something that cannot wait until the end."""
+        """Print ``text`` to standard error at once."""
         if self._quiet:
             say(text, err=True)
         else:

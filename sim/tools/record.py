@@ -23,7 +23,7 @@ from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
 from sim.machine.stream import Flow
 from sim.tools.cause import Failures
-from sim.tools.message_text import Describer, Said
+from sim.tools.message_text import Describer, MessageText
 from sim.tools.taps.output import tap_output
 from sim.tools.taps.storage import tap_storage
 from sim.tools.taps.timeline import Timeline, machine_of
@@ -34,20 +34,23 @@ from sim.trouble import Trouble
 if TYPE_CHECKING:
     from sim.world import World
 
-LOOK_EVERY_NS = (  # until when (ns of the world), and how often: much happens at the start
-    (200 * MILLISECOND, 2 * MILLISECOND), (2 * SECOND, 10 * MILLISECOND), (600 * SECOND, 50 * MILLISECOND),
-)  # fmt: skip
-LOOKS_MAX = 100_000  # of all nodes together; past that only facts and the trace are kept
-SAID_MAX = 400_000  # messages that are put into words; later ones are shown by their size
-VALUE_CHARS_MAX = 240  # of what is at one key, as JSON; of longer ones both ends are kept, and a hash
-KEYS_MAX = 40  # of a node's state; how many more there are is said
+# Pairs of a simulated time and the interval between samples until then. Much happens at the start of a run.
+SAMPLE_INTERVALS_NS = (
+    (200 * MILLISECOND, 2 * MILLISECOND),
+    (2 * SECOND, 10 * MILLISECOND),
+    (600 * SECOND, 50 * MILLISECOND),
+)
+LOOKS_MAX = 100_000  # samples of all nodes together; beyond it only facts and the trace are kept
+MESSAGE_TEXTS_MAX = 400_000  # later messages are shown by their size only
+VALUE_CHARS_MAX = 240  # per key, as JSON; a longer value is shown by its two ends and a hash
+KEYS_MAX = 40  # per node; further keys are only counted
 OF_A_PROCESS = ("crash", "kill", "pause")
 MAIN = "main"  # its keys are shown without the name of the space
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
-    """What one node held from ``at`` (ns) on, until the next look that differs."""
+class NodeSample:
+    """The state of one node from ``at`` (ns) until its next sample."""
 
     at: int
     error: int  # of its wall clock, ns
@@ -58,22 +61,23 @@ class Look:
 
 
 class Recorder:
-    """Attach it to a world before its first node. ``looks`` are by machine, each later than the one before."""
+    """Collects the data for a report. Attach it to a world before the first node starts."""
 
     def __init__(self) -> None:
-        self.looks: dict[str, list[Look]] = {}
-        self.names: dict[str, str] = {}  # the text of a node's id: the name of its machine
-        self.said: dict[tuple[str, str], Said] = {}  # by the path of a message, and what the trace calls it
+        self.looks: dict[str, list[NodeSample]] = {}  # by machine, in the order of time
+        self.names: dict[str, str] = {}  # the names of machines, by node id
+        self.message_texts: dict[tuple[str, str], MessageText] = {}  # by network path and text in the trace
         self.waits: dict[Fault, str] = {}  # where the app waited when a crash, kill or pause began
-        self.left_out = 0
-        self._count = 0
+        self.left_out = 0  # samples beyond LOOKS_MAX
+        self._count = 0  # samples kept
         self._next_look = 0
         self._last_step = 0
         self._runtimes: dict[str, Runtime] = {}  # of the latest node of each machine
 
     def attach(self, world: World) -> None:
         self._world = world
-        self.timeline = timeline = Timeline(world.loop)
+        timeline = Timeline(world.loop)
+        self.timeline = timeline
         world.trace.keep_lines()
         world.on_end.append(self._end)
         world.on_step.append(self._on_step)
@@ -110,20 +114,22 @@ class Recorder:
         self.timeline.add(kind, f"{fact.name} {fields}", machine_of(runtime.env))
 
     def _on_packet(self, text: str, flow: Flow, verb: str, raw: bytes) -> None:
-        if verb == "send" and flow.label not in self.traffic.labels and len(self.said) < SAID_MAX:
+        if verb == "send" and flow.label not in self.traffic.labels and len(self.message_texts) < MESSAGE_TEXTS_MAX:
             path = flow.path
-            self.said[path.name, text] = self._describer.describe(raw, path.sender.name, path.receiver.name)
+            self.message_texts[path.name, text] = self._describer.describe(raw, path.sender.name, path.receiver.name)
 
     def _on_datagram(
         self, _: Network, sender: Machine, receiver: Machine, raw: bytes, deliver: object, name: str = ""
     ) -> None:
-        if name and len(self.said) < SAID_MAX:  # only an app's datagrams have names
-            self.said[f"{sender.name}>{receiver.name}", f"{len(raw)} {name}"] = Said("message", f"UDP · {preview(raw)}")
+        if name and len(self.message_texts) < MESSAGE_TEXTS_MAX:  # only an app's datagrams have names
+            self.message_texts[f"{sender.name}>{receiver.name}", f"{len(raw)} {name}"] = MessageText(
+                "message", f"UDP · {preview(raw)}"
+            )
 
     def _on_step(self) -> None:
         now = self._world.loop.now
         if now >= self._next_look:
-            self._next_look = now + next((often for until, often in LOOK_EVERY_NS if now < until), SECOND)
+            self._next_look = now + next((interval for until, interval in SAMPLE_INTERVALS_NS if now < until), SECOND)
             self.failures.look(self._last_step)
             self.look()
         self._last_step = now
@@ -131,11 +137,11 @@ class Recorder:
     def _end(self) -> None:
         self.timeline.close()
         self.failures.look(self._last_step)
-        with suppress(Exception):  # a broken world may have nothing to show; what broke it is told elsewhere
+        with suppress(Exception):  # a failed world may be unreadable, and that must not hide its failure
             self.look()
 
     def look(self) -> None:
-        """Look at every node, and keep what is new."""
+        """Sample every node, and keep the samples that show a change."""
         for runtime in self._runtimes.values():
             process = cast(SimEnv, runtime.env).process
             documents = _documents(runtime)
@@ -158,15 +164,16 @@ class Recorder:
             self.left_out += 1
             return
         if last is not None and last.clock == clock:
-            digest, value = last.digest, last.value
+            digest = last.digest
+            value = last.value
         else:
             digest = mark(" ".join(prefix + doc.digest() for prefix, doc in documents.items() if doc.clock).encode())
             value = shown({prefix + key: held for prefix, doc in documents.items() for key, held in doc.value.items()})
         self._count += 1
-        looks.append(Look(self._world.loop.now, error, clock, digest, value, members))
+        looks.append(NodeSample(self._world.loop.now, error, clock, digest, value, members))
 
     def _short(self, origin: str) -> str:
-        """An origin by its node's name in this world, and four characters of its log."""
+        """Abbreviate an origin to the name of its node and four characters of its log id."""
         for text, name in self.names.items():
             if origin.startswith(text[:40]):
                 return f"{name}·{origin[-4:]}"
@@ -182,7 +189,7 @@ def _documents(runtime: Runtime) -> dict[str, Document]:
 
 
 def shown(state: dict[str, Any]) -> str:
-    """A state as JSON by key, the same for the same state, and another for another one."""
+    """Return a state as JSON for the page, with sorted keys and long values abbreviated."""
     short = {key: _shortened(state[key]) for key in sorted(state)[:KEYS_MAX]}
     if len(state) > KEYS_MAX:
         short["…"] = f"{len(state) - KEYS_MAX} keys more"

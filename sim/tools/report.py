@@ -1,7 +1,8 @@
 """Writes the report of a run: one HTML file that needs no network and no server.
 
-Everything a node, a peer or a story made goes in as data, never as markup: JSON with ``<``, ``>`` and ``&`` escaped,
-put on the page by ``textContent`` and on a canvas. A content security policy lets only the page's own script run.
+Text from nodes and scenarios is untrusted, so it enters the page as data and never as markup. It is embedded as JSON
+with ``<``, ``>`` and ``&`` escaped, and shown through ``textContent`` or on a canvas. A content security policy lets
+only the page's own script run.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import json
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any
 
@@ -30,15 +32,38 @@ from sim.tools.taps.traffic import Message
 from sim.trouble import NEVER_FIRED
 
 TEMPLATE = Path(__file__).with_name("report.html")
-MESSAGES_MAX = 400_000  # how many were left out is said on the page
+MESSAGES_MAX = 400_000  # the page shows how many were left out
 MESSAGES = ("write", "message", "upkeep", "datagram", "http")  # kinds, as the page numbers them
 UPKEEP = frozenset({"upkeep", "datagram", "fact", "commit", "open"})
 _LIFE_KINDS = ("crash", "kill", "life")
 _LIVES = frozenset({"start", "crash", "kill", "exit", "pause", "resume"})
 
 
-class _Texts:
-    """Each text once, by number."""
+@dataclass(slots=True)
+class _MessageRow:
+    """A message on the page. ``report.html`` relies on the order of the fields."""
+
+    at: int  # us
+    took: int  # us, or -1 if it never arrived
+    sender: int
+    receiver: int
+    size: int
+    text: int
+    kind: int  # an index into MESSAGES
+
+
+@dataclass(slots=True)
+class _EventRow:
+    """An event on the page. ``report.html`` relies on the order of the fields."""
+
+    at: int  # us
+    kind: str
+    node: int  # -1 for the world
+    text: int
+
+
+class _TextTable:
+    """Numbers the distinct texts, so that the page holds each of them once."""
 
     def __init__(self) -> None:
         self.numbers: dict[str, int] = {}
@@ -48,7 +73,7 @@ class _Texts:
 
 
 def page(data: dict[str, Any]) -> str:
-    """The template with ``data`` in it."""
+    """Return the HTML of the report, with ``data`` embedded."""
     html = TEMPLATE.read_text(encoding="utf-8")
     script = re.search(r"<script>(.*?)</script>", html, re.S)
     assert script is not None
@@ -57,86 +82,112 @@ def page(data: dict[str, Any]) -> str:
 
 
 def inert(data: Any) -> str:
-    """JSON that no HTML parser sees markup in, whatever strings it holds."""
+    """Encode ``data`` as JSON that cannot be parsed as HTML, whatever strings it holds."""
     text = json.dumps(data, ensure_ascii=False, separators=(",", ":"))
     for char in "<>&\u2028\u2029":
         text = text.replace(char, f"\\u{ord(char):04x}")
     return text.encode("utf-8", "backslashreplace").decode("utf-8")  # half a surrogate pair is shown as its number
 
 
-def data_of(told: Scenario, outcome: Outcome, recorder: Recorder, again: str) -> dict[str, Any]:
-    """Everything the page shows, as plain values: times in us, nodes, kinds and texts by number."""
+def data_of(scenario: Scenario, outcome: Outcome, recorder: Recorder, replay_command: str) -> dict[str, Any]:
+    """Return all that the page shows, as plain values. Times are in us. Nodes and texts are given by number."""
     world = outcome.world
     assert world is not None
-    names = [each.name for each in world.nodes]
+    names = [node.name for node in world.nodes]
     sent = recorder.traffic.messages
     recorded = recorder.timeline.events
     has_outsider = any(OUTSIDER[0] in (message.sender, message.receiver) for message in sent)
     if has_outsider:
         names.append(OUTSIDER[0])
-    known = {name: number for number, name in enumerate(names)}
-    texts = _Texts()
-    messages, events, lives = _told(outcome.lines, names, texts, recorder)
+    node_numbers = {name: number for number, name in enumerate(names)}
+    texts = _TextTable()
+    messages, events, lives = _parse_trace(outcome.lines, names, texts, recorder)
     if has_outsider:
         lives[-1].append([0, "start"])
-    messages += [_row(message, known, texts) for message in sent]
+    messages += [_row(message, node_numbers, texts) for message in sent]
     unhandled = recorder.failures.event_of(outcome.error)
     for event in filter(None, [*recorded, unhandled]):
         text = _readable(event.text, recorder.names)
-        events.append([event.at // 1000, event.kind, known.get(event.machine, -1), texts.number(text)])
+        events.append(_EventRow(event.at // 1000, event.kind, node_numbers.get(event.machine, -1), texts.number(text)))
     ends = {texts.number(word) for word in ("crash", "kill", "exit", "pause")}
-    events.sort(key=lambda row: (row[1] == "loss", row[3] in ends))  # in an instant, they follow what the program did
-    _name_faults(events, [fault for fault in world.faults if not fault.muted], known, texts, recorder)
+    # Within one instant, a crash and its losses follow what the program did. The later sort by time is stable.
+    events.sort(key=lambda row: (row.kind == "loss", row.text in ends))
+    _name_faults(events, [fault for fault in world.faults if not fault.muted], node_numbers, texts, recorder)
     skipped = (
-        _trim(messages, MESSAGES_MAX, lambda row: MESSAGES[row[6]] in UPKEEP) + recorder.traffic.count - len(sent),
-        _trim(events, EVENTS_MAX, lambda row: row[1] in UPKEEP) + recorder.timeline.count - len(recorded),
+        _trim(messages, MESSAGES_MAX, lambda row: MESSAGES[row.kind] in UPKEEP) + recorder.traffic.count - len(sent),
+        _trim(events, EVENTS_MAX, lambda row: row.kind in UPKEEP) + recorder.timeline.count - len(recorded),
     )
     requests = [Event(message.at, "http", message.sender, "") for message in sent]
     cause = likely_cause(world, sorted([*recorded, *requests], key=lambda event: event.at), unhandled)
     looks = {
         name: [
             [
-                each.at // 1000,
-                each.error // 1000,
-                *map(texts.number, (each.clock, each.digest, each.value, each.members)),
+                sample.at // 1000,
+                sample.error // 1000,
+                *map(texts.number, (sample.clock, sample.digest, sample.value, sample.members)),
             ]
-            for each in rows
+            for sample in rows
         ]
         for name, rows in recorder.looks.items()
     }
     return {
-        "name": told.name, "moral": told.moral, "seed": str(outcome.seed), "held": outcome.error is None,
-        "broke": _failure(outcome, cause, known), "again": again,
-        "seconds": outcome.seconds, "hash": outcome.trace_hash, "epoch": EPOCH // 1000, "settings": world.settings(),
+        "name": scenario.name,
+        "moral": scenario.moral,
+        "seed": str(outcome.seed),
+        "held": outcome.error is None,
+        "broke": _failure(outcome, cause, node_numbers),
+        "again": replay_command,
+        "seconds": outcome.seconds,
+        "hash": outcome.trace_hash,
+        "epoch": EPOCH // 1000,
+        "settings": world.settings(),
         "findings": [*outcome.findings, *outcome.warnings],
         "stats": {key: value for key, value in outcome.stats.items() if isinstance(value, dict) and key != "faults"},
         "demands": [
-            {"name": each.name, "at": each.began // 1000, "within": each.within, "held": each.held, "took": each.took}
-            for each in world.demands
+            {
+                "name": demand.name,
+                "at": demand.began // 1000,
+                "within": demand.within,
+                "held": demand.held,
+                "took": demand.took,
+            }
+            for demand in world.demands
         ],
-        "ends": _ends(outcome),
+        "ends": _final_checks(outcome),
         "faults": [
             {
-                "key": each.key, "kind": each.kind, "text": each.text, "from": each.began // 1000,
-                "to": None if each.ended is None else each.ended // 1000, "fired": each.fired, "muted": each.muted,
-                "nodes": _about(each.text, names),
+                "key": fault.key,
+                "kind": fault.kind,
+                "text": fault.text,
+                "from": fault.began // 1000,
+                "to": None if fault.ended is None else fault.ended // 1000,
+                "fired": fault.fired,
+                "muted": fault.muted,
+                "nodes": _affected_nodes(fault.text, names),
             }
-            for each in world.faults
+            for fault in world.faults
         ],
-        "nodes": names, "lives": lives, "looks": [looks.get(name, []) for name in names],
-        "messages": list(map(list, zip(*messages, strict=True))) or [[], [], [], [], [], [], []],
-        "events": list(map(list, zip(*events, strict=True))) or [[], [], [], []],
-        "texts": list(texts.numbers), "skipped": [*skipped, recorder.left_out],
+        "nodes": names,
+        "lives": lives,
+        "looks": [looks.get(name, []) for name in names],
+        "messages": _columns(_MessageRow, messages),
+        "events": _columns(_EventRow, events),
+        "texts": list(texts.numbers),
+        "skipped": [*skipped, recorder.left_out],
         "operations": len(world.operations),
-    }  # fmt: skip
+    }
 
 
-def _failure(outcome: Outcome, cause: Cause, known: dict[str, int]) -> dict[str, Any] | None:
+def _columns(row_type: type, rows: Sequence[object]) -> list[list[Any]]:
+    return [[getattr(row, field.name) for row in rows] for field in fields(row_type)]
+
+
+def _failure(outcome: Outcome, cause: Cause, node_numbers: dict[str, int]) -> dict[str, Any] | None:
     if outcome.error is None or outcome.world is None:
         return None
 
     def moment(cause: Cause) -> dict[str, Any]:
-        return {"at": cause.at // 1000, "node": known.get(cause.machine, 0), "why": cause.why}
+        return {"at": cause.at // 1000, "node": node_numbers.get(cause.machine, 0), "why": cause.why}
 
     line = failing_line(outcome.error)
     return {
@@ -149,84 +200,96 @@ def _failure(outcome: Outcome, cause: Cause, known: dict[str, int]) -> dict[str,
 
 
 def _name_faults(
-    events: list[list[Any]], faults: Sequence[Fault], known: dict[str, int], texts: _Texts, recorder: Recorder
+    events: list[_EventRow],
+    faults: Sequence[Fault],
+    node_numbers: dict[str, int],
+    texts: _TextTable,
+    recorder: Recorder,
 ) -> None:
     """Put the place in the source into the rows of crashes, kills and pauses, and add rows for connections."""
     words = list(texts.numbers)
-    rows = {(row[0], row[2], words[row[3]].partition(" ")[0]): row for row in events if row[1] in _LIFE_KINDS}
+    rows = {(row.at, row.node, words[row.text].partition(" ")[0]): row for row in events if row.kind in _LIFE_KINDS}
     for fault in faults:
-        at, node = fault.began // 1000, known.get(cause_of(fault).machine, -1)
+        at = fault.began // 1000
+        node = node_numbers.get(cause_of(fault).machine, -1)
         text = f"{fault.kind} {fault.text}"
         if fault.source_line:
             text += f": {fault.source_line}"
         elif waits := recorder.waits.get(fault):
             text += f", while it waited at {waits}"
-        if fault.kind in OF_A_PROCESS and (row := rows.get((at, node, fault.kind))) is not None:
-            row[3] = texts.number(text)
+        row = rows.get((at, node, fault.kind))
+        if fault.kind in OF_A_PROCESS and row is not None:
+            row.text = texts.number(text)
         elif fault.kind in OF_CONNECTIONS and fault.fired:
-            events.append([at, "fault", node, texts.number(text)])
+            events.append(_EventRow(at, "fault", node, texts.number(text)))
 
 
-def _row(message: Message, known: dict[str, int], texts: _Texts) -> list[int]:
+def _row(message: Message, node_numbers: dict[str, int], texts: _TextTable) -> _MessageRow:
     at = message.at // 1000
     took = -1 if message.arrived is None else message.arrived // 1000 - at
-    ends = known[message.sender], known[message.receiver]
-    return [at, took, *ends, message.size, texts.number(message.text), MESSAGES.index(message.kind)]
+    sender = node_numbers[message.sender]
+    receiver = node_numbers[message.receiver]
+    return _MessageRow(
+        at, took, sender, receiver, message.size, texts.number(message.text), MESSAGES.index(message.kind)
+    )
 
 
 def _trim(rows: list[Any], limit: int, is_upkeep: Callable[[Any], bool]) -> int:
     """Sort by time and keep at most ``limit``. The oldest upkeep is dropped first. Returns how many were dropped."""
     excess = max(0, len(rows) - limit)
     if excess:
-        rows.sort(key=lambda row: (not is_upkeep(row), row[0]))
+        rows.sort(key=lambda row: (not is_upkeep(row), row.at))
         del rows[:excess]
-    rows.sort(key=lambda row: row[0])
+    rows.sort(key=lambda row: row.at)
     return excess
 
 
-def _ends(outcome: Outcome) -> list[dict[str, Any]]:
-    """What every world demands when it ends."""
+def _final_checks(outcome: Outcome) -> list[dict[str, Any]]:
+    """Return the results of the checks that every world makes at its end."""
     kind = None if outcome.error is None else type(outcome.error).__name__
-    bit = {None: True, "NeverFired": False}.get(kind)  # any other failure ended the run before that was asked
+    all_fired = {None: True, "NeverFired": False}.get(kind)  # any other failure ended the run before this check
     if any(warning.startswith(NEVER_FIRED) for warning in outcome.warnings):
-        bit = False
+        all_fired = False
     return [
         {"name": "no error in a node that nobody handled", "held": kind != "NodeFailed"},
-        {"name": "every fault asked for took effect", "held": bit},
+        {"name": "every fault asked for took effect", "held": all_fired},
         {"name": "all that the story checks", "held": kind is None},
     ]
 
 
-def _about(text: str, names: Sequence[str]) -> list[list[int]]:
-    """The nodes a fault is about, by side, read from its own text."""
-    known = {name: number for number, name in enumerate(names)}
+def _affected_nodes(text: str, names: Sequence[str]) -> list[list[int]]:
+    """Parse the text of a fault, and return the numbers of its nodes, grouped by partition."""
+    node_numbers = {name: number for number, name in enumerate(names)}
     if text.startswith("ring ") and len(names) >= RING_MIN:
-        return [[known[name]] for name in text.removeprefix("ring ").split("~") if name in known]
+        return [[node_numbers[name]] for name in text.removeprefix("ring ").split("~") if name in node_numbers]
     head = text.split(" ", 1)[0]
-    sides = [[known[name] for name in re.split(r"[,]", side) if name in known] for side in re.split(r"[|>]", head)]
+    sides = [
+        [node_numbers[name] for name in re.split(r"[,]", side) if name in node_numbers]
+        for side in re.split(r"[|>]", head)
+    ]
     return [side for side in sides if side]
 
 
 def _readable(text: str, names: dict[str, str]) -> str:
-    """Ids of this world's nodes by their names."""
+    """Replace the node ids in ``text`` with the names of their machines."""
     return re.sub(r"NodeId\(([a-z2-7]{8})\)|\b[a-z2-7]{8}\b|[a-z2-7]{40,}", lambda found: _name(found, names), text)
 
 
 def _name(found: re.Match[str], names: dict[str, str]) -> str:
     text = found[1] or found[0]
-    for known, name in names.items():
-        if text[:40] == known[: min(40, len(text))]:
-            return name if len(text) <= len(known) else f"{name}·{text[-4:]}"
+    for node_id, name in names.items():
+        if text[:40] == node_id[: min(40, len(text))]:
+            return name if len(text) <= len(node_id) else f"{name}·{text[-4:]}"
     return found[0]
 
 
-def _told(
-    lines: Iterable[str], names: Sequence[str], texts: _Texts, recorder: Recorder
-) -> tuple[list[Any], list[Any], list[Any]]:
-    """Messages (sent, took or -1, sender, receiver, size, text, kind), events (at, kind, node, text), lives by node."""
-    known = {name: number for number, name in enumerate(names)}
-    messages: list[list[int]] = []
-    events: list[list[Any]] = []
+def _parse_trace(
+    lines: Iterable[str], names: Sequence[str], texts: _TextTable, recorder: Recorder
+) -> tuple[list[_MessageRow], list[_EventRow], list[Any]]:
+    """Return the messages and events of a trace, and for each node the times at which it started and stopped."""
+    node_numbers = {name: number for number, name in enumerate(names)}
+    messages: list[_MessageRow] = []
+    events: list[_EventRow] = []
     lives: list[list[list[Any]]] = [[] for _ in names]
     under_way: dict[tuple[str, str], deque[int]] = {}
     for line in lines:
@@ -234,29 +297,36 @@ def _told(
         at = int(when) // 1000
         what, _, rest = text.partition(" ")
         sender, arrow, receiver = source.partition(">")
-        if arrow and sender in known and receiver in known:
+        if arrow and sender in node_numbers and receiver in node_numbers:
             if what == "send" and rest.rsplit(" ", 2)[0] in recorder.traffic.labels:
                 continue  # recorded as whole requests, not as packets
             if what in ("send", "datagram"):
                 size = int(rest.split(" ")[-2])
                 under_way.setdefault((source, rest), deque()).append(len(messages))
-                kind, words = recorder.said.get((source, rest), ("upkeep", "") if what == "send" else (what, what))
+                kind, words = recorder.message_texts.get(
+                    (source, rest), ("upkeep", "") if what == "send" else (what, what)
+                )
                 number = texts.number(_readable(words, recorder.names) or rest.rsplit(" ", 2)[0])
-                messages.append([at, -1, known[sender], known[receiver], size, number, MESSAGES.index(kind)])
-            elif what in ("recv", "heard") and (sent := under_way.get((source, rest))):
-                message = messages[sent.popleft()]
-                message[1] = at - message[0]
+                messages.append(
+                    _MessageRow(
+                        at, -1, node_numbers[sender], node_numbers[receiver], size, number, MESSAGES.index(kind)
+                    )
+                )
+            elif what in ("recv", "heard") and under_way.get((source, rest)):
+                message = messages[under_way[source, rest].popleft()]
+                message.took = at - message.at
             elif what == "open":
-                events.append([at, "open", known[sender], texts.number(text)])
-        elif source in known:
-            node = known[source]
+                events.append(_EventRow(at, "open", node_numbers[sender], texts.number(text)))
+        elif source in node_numbers:
+            node = node_numbers[source]
             if what in _LIVES:
                 lives[node].append([at, what])
-                events.append([at, what if what in ("crash", "kill") else "life", node, texts.number(text)])
+                kind = what if what in ("crash", "kill") else "life"
             elif " commit " in text:
-                events.append([at, "commit", node, texts.number(text)])
+                kind = "commit"
             else:
-                events.append([at, "note", node, texts.number(text)])
+                kind = "note"
+            events.append(_EventRow(at, kind, node, texts.number(text)))
         elif not arrow:
-            events.append([at, "world", -1, texts.number(text)])
+            events.append(_EventRow(at, "world", -1, texts.number(text)))
     return messages, events, lives

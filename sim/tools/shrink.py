@@ -1,10 +1,10 @@
 """Reduces a failing run to fewer faults, nodes and operations that still fail in the same way.
 
-Delta debugging (Zeller, Hildebrandt 2002, algorithm ddmin) on each part in turn, again until nothing more goes. A
-smaller run counts only if it fails in the same way at the same place of the source. If the story holds without any
-fault, it has to go on doing so, and in a part of the time: one that is cut so short that nothing gets done would fail
-alike, and show nothing. Everything draws from a stream of its own, so what is left stays as it was: this finds small
-runs where a seed alone would give another story.
+It applies delta debugging (ddmin; Zeller and Hildebrandt 2002) to each part of the plan in turn, until nothing more can
+be removed. Each part of the simulator has its own random stream, so removing one fault leaves the others as they were.
+
+A smaller run counts only if it fails with the same error at the same source line. And if the scenario passes without
+faults, the smaller run must pass without them too. Otherwise it may fail merely because it has become too short.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from sim.tools.silence import silent_hosts
 
 T = TypeVar("T")
 
-RUNS_MAX = 400  # tries, all parts together; a guess: half a minute to two of a story of five nodes
-SHORTEST_NS = 100_000_000  # a wait is not made shorter than that
-ALONE_MAX = 10  # aimed faults that are tried without all others: the last ones
-SLOWER = 8  # so many times as long as without faults, a wait that was cut has to last; a guess
+RUNS_MAX = 400  # a guess: takes half a minute to two minutes with five nodes
+SHORTEST_NS = 100_000_000  # the lower limit for a wait
+ALONE_MAX = 10  # how many of the last aimed faults are tried alone
+SLOWER = 8  # a shortened wait must be this many times what the run needs without faults; a guess
 
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """What a run is made of."""
+    """The size of a run, in the dimensions that shrinking reduces."""
 
     faults: int
     nodes: int
@@ -43,7 +43,7 @@ class Size:
 
 @dataclass(frozen=True, slots=True)
 class Shrunk:
-    """The smaller run, and from what and after how many tries."""
+    """The reduced plan, the sizes before and after, and the number of runs that it took."""
 
     plan: Plan
     before: Size
@@ -52,78 +52,88 @@ class Shrunk:
 
 
 class Holds(Exception):
-    """The run does not break, so there is nothing to shrink."""
+    """The run passes, so there is nothing to shrink."""
 
 
 class Shrinker:
-    """One failing run of ``told``, made smaller by ``run``. ``on_try(runs, size)`` is told of each try."""
+    """Reduces one failing run of ``scenario``. It calls ``on_try(runs, size)`` after each attempt."""
 
     def __init__(
-        self, told: Scenario, plan: Plan, *, runs_max: int = RUNS_MAX, on_try: Callable[[int, Size], None] | None = None
+        self,
+        scenario: Scenario,
+        plan: Plan,
+        *,
+        runs_max: int = RUNS_MAX,
+        on_try: Callable[[int, Size], None] | None = None,
     ) -> None:
-        self._told, self._first, self._runs_max, self._on_try = told, plan, runs_max, on_try
+        self._scenario = scenario
+        self._original = plan
+        self._runs_max = runs_max
+        self._on_try = on_try
         self.runs = 0
-        self._best: Outcome
-        self._plan: Plan
-        self._wanted: Broke
-        self._faults: frozenset[str]  # of the story's own, by name
-        self._sound: Plan | None = None  # the latest that held without any fault; None if the first one did not
+        self._plan: Plan  # the smallest failing plan so far
+        self._best: Outcome  # the outcome of that plan
+        self._failure: Broke  # what each smaller run must reproduce
+        self._faults: frozenset[str]  # the keys of all faults of the original run
+        self._sound: Plan | None = None  # the latest plan that passed without faults; None if the original did not
 
     def run(self) -> Shrunk:
-        """Raises ``Holds`` when the run does not break in the first place."""
-        outcome = self._tell(self._first)
+        """Return the smallest failing plan that was found. Raises ``Holds`` if the original run passes."""
+        outcome = self._run_plan(self._original)
         if outcome.broke is None:
-            raise Holds(f"{self._told.name} holds with seed {self._first.seed}: there is nothing to shrink")
-        self._wanted, self._best = outcome.broke, outcome
+            raise Holds(f"{self._scenario.name} holds with seed {self._original.seed}: there is nothing to shrink")
+        self._failure = outcome.broke
+        self._best = outcome
         self._plan = replace(outcome.plan(), broke=outcome.broke)
         before = self._size()
         assert outcome.world is not None
-        self._faults = frozenset(each.key for each in outcome.world.faults)
-        bare = self._bare(self._plan)
-        if self._faults and self._tell(bare).broke is None:
+        self._faults = frozenset(fault.key for fault in outcome.world.faults)
+        bare = self._without_faults(self._plan)
+        if self._faults and self._run_plan(bare).broke is None:
             self._sound = bare
         self._try_each_alone()
         while True:
-            at = self._plan
+            previous = self._plan
             self._shrink_waits()
             self._shrink_faults()
             self._shrink_operations()
             self._shrink_nodes()
             self._shrink_lengths()
-            if self._plan == at or self.runs >= self._runs_max:
+            if self._plan == previous or self.runs >= self._runs_max:
                 return Shrunk(replace(self._plan, is_shrunk=True), before, self._size(), self.runs)
 
     # -- one try ---------------------------------------------------------------------------------------------------
 
-    def _tell(self, plan: Plan) -> Outcome:
+    def _run_plan(self, plan: Plan) -> Outcome:
         self.runs += 1
         with silent_hosts():
-            return self._told.tell(plan.seed, plan=plan)
+            return self._scenario.tell(plan.seed, plan=plan)
 
     def _try(self, plan: Plan) -> bool:
-        """Keep it if it fails alike."""
+        """Run ``plan``, and keep it if it fails in the same way. Return whether it was kept."""
         if self.runs >= self._runs_max:
             return False
-        outcome = self._tell(plan)
-        alike = outcome.broke is not None and outcome.broke.where == self._wanted.where and self._is_sound(plan)
-        if alike:
-            self._plan, self._best = replace(plan, broke=outcome.broke), outcome
+        outcome = self._run_plan(plan)
+        fails_alike = outcome.broke is not None and outcome.broke.where == self._failure.where and self._is_sound(plan)
+        if fails_alike:
+            self._plan = replace(plan, broke=outcome.broke)
+            self._best = outcome
         if self._on_try is not None:
             self._on_try(self.runs, self._size())
-        return alike
+        return fails_alike
 
-    def _bare(self, plan: Plan) -> Plan:
-        """The same without any fault, in a part of the time."""
+    def _without_faults(self, plan: Plan) -> Plan:
+        """Return ``plan`` without any fault, and with its waits divided by ``SLOWER``."""
         waits = {number: ns // SLOWER for number, ns in plan.waits.items()}
         faults = None if plan.faults is None else ()
         return replace(plan, faults=faults, left_out=self._faults, waits=waits, broke=None)
 
     def _is_sound(self, plan: Plan) -> bool:
-        """Whether what holds without faults still does, cut down like this."""
-        bare = self._bare(plan)
+        """Whether ``plan`` still passes without faults. Always true if the original did not."""
+        bare = self._without_faults(plan)
         if self._sound is None or self._sound == bare:
             return True
-        if self._tell(bare).broke is not None:
+        if self._run_plan(bare).broke is not None:
             return False
         self._sound = bare
         return True
@@ -131,20 +141,22 @@ class Shrinker:
     def _size(self) -> Size:
         world = self._best.world
         assert world is not None
-        faults = {each.key for each in world.faults if not each.muted}
+        faults = {fault.key for fault in world.faults if not fault.muted}
         return Size(len(faults), len(world.nodes), len(world.operations), self._best.seconds)
 
-    def _least(self, items: Sequence[T], attempt: Callable[[Sequence[T]], bool]) -> None:
-        """ddmin: ``attempt`` fewer and fewer of ``items``, as long as it says that they still fail."""
-        kept, parts = list(items), 2
+    def _ddmin(self, items: Sequence[T], attempt: Callable[[Sequence[T]], bool]) -> None:
+        """Remove ever smaller chunks of ``items``. ``attempt`` returns whether the run still fails with the rest."""
+        kept = list(items)
+        parts = 2
         if kept and attempt([]):
             return
         while len(kept) >= 2:
-            size = -(-len(kept) // parts)
+            size = (len(kept) + parts - 1) // parts
             for start in range(0, len(kept), size):
                 fewer = kept[:start] + kept[start + size :]
                 if attempt(fewer):
-                    kept, parts = fewer, max(parts - 1, 2)
+                    kept = fewer
+                    parts = max(parts - 1, 2)
                     break
             else:
                 if size == 1:
@@ -167,49 +179,50 @@ class Shrinker:
 
     def _shrink_faults(self) -> None:
         if self._plan.faults:
-            self._least(self._plan.faults, lambda fewer: self._try(replace(self._plan, faults=tuple(fewer))))
+            self._ddmin(self._plan.faults, lambda fewer: self._try(replace(self._plan, faults=tuple(fewer))))
         world = self._best.world
         assert world is not None
-        planned = {each.name for each in self._plan.faults or ()}
-        own = [each.key for each in world.faults if not each.muted and each.key not in planned]
+        planned = {fault.name for fault in self._plan.faults or ()}
+        own = [fault.key for fault in world.faults if not fault.muted and fault.key not in planned]
         left_out = self._plan.left_out
 
         def without(fewer: Sequence[str]) -> bool:
             return self._try(replace(self._plan, left_out=left_out | (set(own) - set(fewer))))
 
-        self._least(own, without)
+        self._ddmin(own, without)
 
     def _shrink_operations(self) -> None:
         world = self._best.world
         assert world is not None
         if world.operations:
-            self._least(world.operations, lambda fewer: self._try(replace(self._plan, operations=frozenset(fewer))))
+            self._ddmin(world.operations, lambda fewer: self._try(replace(self._plan, operations=frozenset(fewer))))
 
     def _shrink_nodes(self) -> None:
-        if not self._told.nodes:
-            return  # the story spawns them itself
+        if not self._scenario.nodes:
+            return  # the scenario spawns its nodes itself
         for name in reversed(self._plan.nodes or ()):
-            rest = tuple(each for each in self._plan.nodes or () if each != name)
+            rest = tuple(other for other in self._plan.nodes or () if other != name)
             if len(rest) < 1:
                 return
             faults = self._plan.faults
             if faults is not None:
-                faults = tuple(less for each in faults if (less := _without(each, name)) is not None)
+                reduced = [_without_node(fault, name) for fault in faults]
+                faults = tuple(fault for fault in reduced if fault is not None)
             self._try(replace(self._plan, nodes=rest, faults=faults))
 
     def _shrink_waits(self) -> None:
         world = self._best.world
         assert world is not None
         for number, asked in enumerate(world.waits):
-            lasts = self._plan.waits.get(number, asked)
-            while lasts > SHORTEST_NS and self._try(
-                replace(self._plan, waits={**self._plan.waits, number: max(SHORTEST_NS, lasts // 2)})
-            ):
-                lasts = self._plan.waits[number]
+            duration = self._plan.waits.get(number, asked)
+            while duration > SHORTEST_NS:
+                duration = max(SHORTEST_NS, duration // 2)
+                if not self._try(replace(self._plan, waits={**self._plan.waits, number: duration})):
+                    break
 
     def _shrink_lengths(self) -> None:
-        for number, each in enumerate(self._plan.faults or ()):
-            if (shorter := _halved(each)) is not None:
+        for number, fault in enumerate(self._plan.faults or ()):
+            if (shorter := _halved(fault)) is not None:
                 faults = list(self._plan.faults or ())
                 faults[number] = shorter
                 self._try(replace(self._plan, faults=tuple(faults)))
@@ -223,13 +236,14 @@ def _halved(planned: Planned) -> Planned | None:
     return replace(planned, length=planned.length // 2) if planned.length > SHORTEST_NS else None
 
 
-def _without(planned: Planned, node: str) -> Planned | None:
+def _without_node(planned: Planned, node: str) -> Planned | None:
     """The fault in a world that lacks this node; None if nothing is left of it."""
     if node in planned.parameters:
         return None
     parameters = tuple(
-        [name for name in each if name != node] if isinstance(each, list) else each for each in planned.parameters
+        [name for name in parameter if name != node] if isinstance(parameter, list) else parameter
+        for parameter in planned.parameters
     )
-    if any(each == [] for each in parameters):
+    if any(parameter == [] for parameter in parameters):
         return None
     return replace(planned, parameters=parameters)

@@ -26,6 +26,6 @@ class _WithoutHosts:
 
 @contextmanager
 def silent_hosts() -> Iterator[None]:
-    """The output of the test itself stays."""
+    """Discard what hosts print, but not what the test itself prints."""
     with redirect_stdout(_WithoutHosts(sys.stdout)), redirect_stderr(_WithoutHosts(sys.stderr)):
         yield

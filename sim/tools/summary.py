@@ -9,27 +9,28 @@ from sim.tools.swarm import Result
 
 
 class Summary:
-    """Add each result as it comes; ``lines`` and ``told`` say what they came to."""
+    """Collects results as they arrive. ``lines`` and ``as_json`` return the totals."""
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._kinds: dict[str, list[Result]] = {}  # failures, by where they are
-        self._logged: list[Result] = []
-        self._marks: dict[str, int] = {}  # what was to happen sometimes: with how many seeds it did
+        self._failures: dict[str, list[Result]] = {}  # by error and source line
+        self._logged: list[Result] = []  # the runs in which a node logged an error
+        self._marks: dict[str, int] = {}  # for each ``world.sometimes``, the number of seeds with which it happened
         self._warnings: dict[str, str] = {}  # the first of each subject, which is the text before its comma
-        self.seeds = self._checked = 0
-        self._world_s = 0.0
+        self.seeds = 0
+        self._checked = 0  # seeds that ran twice
+        self._simulated_s = 0.0
 
     @property
     def broken(self) -> list[Result]:
-        """Those that broke, by seed."""
-        return sorted(each for alike in self._kinds.values() for each in alike)
+        """The failed runs, sorted by seed."""
+        return sorted(result for alike in self._failures.values() for result in alike)
 
     def add(self, result: Result) -> str:
-        """What to say at once: a failure that is another one than those before. Else nothing."""
+        """Count a result. Return its description if it is a new kind of failure, and otherwise an empty string."""
         self.seeds += 1
         self._checked += result.checked
-        self._world_s += result.seconds
+        self._simulated_s += result.seconds
         if result.logged:
             self._logged.append(result)
         for line in result.warnings:
@@ -38,20 +39,20 @@ class Summary:
             self._marks[mark] = self._marks.get(mark, 0) + happened
         if not result.broke:
             return ""
-        alike = self._kinds.setdefault(result.where, [])
+        alike = self._failures.setdefault(result.where, [])
         alike.append(result)
         return f"{result.broke}\nseed: {result.seed}\nreplay: {result.replay}" if len(alike) == 1 else ""
 
     def lines(self, took_s: float) -> list[str]:
-        """For people; the failures themselves were told by ``add``."""
+        """Return the summary as text, without the failures that ``add`` has described."""
         broken = len(self.broken)
         lines = [
-            f"seed {first.seed} and {len(others)} more fail alike: {', '.join(str(each.seed) for each in others)}"
-            for first, *others in self._kinds.values()
+            f"seed {first.seed} and {len(others)} more fail alike: {', '.join(str(other.seed) for other in others)}"
+            for first, *others in self._failures.values()
             if others
         ]
         seeds = counted(self.seeds, "seed", "seeds")
-        rate = f"{self.seeds / took_s:.1f} a second, {self._world_s / took_s:.1f} times real time"
+        rate = f"{self.seeds / took_s:.1f} a second, {self._simulated_s / took_s:.1f} times real time"
         lines.append(f"{seeds} in {took_s:.1f} s ({rate}), {broken} broke")
         if self._checked:
             lines.append(f"{self._checked} of them ran twice, to check determinism")
@@ -62,15 +63,20 @@ class Summary:
             lines.append(f"  {first.logged}")
         return [*lines, *self._warnings.values()]
 
-    def told(self, took_s: float, interrupted: bool) -> dict[str, Any]:
-        """For programs."""
+    def as_json(self, took_s: float, interrupted: bool) -> dict[str, Any]:
+        """Return the summary for ``--json``."""
         return {
-            "name": self._name, "seeds": self.seeds, "seconds": took_s, "simulated_s": self._world_s,
-            "checked": self._checked, "interrupted": interrupted, "sometimes": self._marks,
-            "logged": [{"seed": each.seed, "error": each.logged} for each in self._logged],
+            "name": self._name,
+            "seeds": self.seeds,
+            "seconds": took_s,
+            "simulated_s": self._simulated_s,
+            "checked": self._checked,
+            "interrupted": interrupted,
+            "sometimes": self._marks,
+            "logged": [{"seed": result.seed, "error": result.logged} for result in self._logged],
             "warnings": list(self._warnings.values()),
             "broken": [
-                {"seed": each.seed, "broke": each.broke, "where": each.where, "replay": each.replay}
-                for each in self.broken
+                {"seed": result.seed, "broke": result.broke, "where": result.where, "replay": result.replay}
+                for result in self.broken
             ],
-        }  # fmt: skip
+        }

@@ -1,42 +1,48 @@
-"""Runs a scenario with many seeds, on several processes or on another executor. A process ends after some seeds.
+"""Runs a scenario with many seeds, on a pool of processes or on any executor, such as a Dask cluster.
 
-One seed in twenty is told a second time in a process with another allocator and another past: its trace has to be the
-same, else the seed would not bring the failure back.
+A share of the seeds runs a second time, in a process with another allocator and other earlier runs. The two traces must
+be equal, or a seed would not reproduce its failure.
 """
 
 from __future__ import annotations
 
+import json
 import logging
 import multiprocessing
+import os
 import signal
+import subprocess
+import sys
+import tempfile
+from collections import deque
 from collections.abc import Iterator, Sequence
-from concurrent.futures import Executor
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
 from sim.base.errors import SimError
 from sim.base.seed import Seed
-from sim.scenario import find
+from sim.scenario import Scenario, UnknownScenario, find
 from sim.tools.determinism import difference_to
 from sim.tools.silence import silent_hosts
 
-BATCH = 20  # seeds per process: what one run leaves behind in globals reaches few others
-STEP = 5  # seeds told between two words to the one who waits
-CHECKED = 0.05  # of the seeds are also checked for determinism
+BATCH = 20  # seeds per process of the pool, so that state which a run leaves in globals reaches few others
+STEP = 5  # seeds that such a process runs before it reports results
+CHECKED = 0.05  # the share of seeds that is also checked for determinism
 
 
 class Result(NamedTuple):
     """The outcome of a scenario for one seed. ``broke`` describes the failure, and is empty if the run passed."""
 
     seed: int
-    broke: str  # one paragraph; empty if it held
+    broke: str  # one paragraph
     replay: str
     trace_hash: str
-    seconds: float  # of the world's time
-    where: str = ""  # the same for the same failure
-    checked: bool = False  # told again elsewhere; a difference is in ``broke``
-    logged: str = ""  # the first error that a node logged, though the run may have held
-    marks: tuple[tuple[str, bool], ...] = ()  # what the story wants to happen sometimes, and whether it did
+    seconds: float  # simulated
+    where: str = ""  # the error and its source line, which identify a kind of failure
+    checked: bool = False  # whether the seed ran twice; a difference is reported in ``broke``
+    logged: str = ""  # the first error that a node logged, even if the run passed
+    marks: tuple[tuple[str, bool], ...] = ()  # each ``world.sometimes``, and whether it happened
     warnings: tuple[str, ...] = ()  # what the run did not test
 
 
@@ -46,25 +52,28 @@ def is_checked(seed: int, share: float = CHECKED) -> bool:
 
 
 def run_batch(name: str, seeds: Sequence[int], share: float = 0.0) -> Iterator[Result]:
-    """Tell the scenario for these seeds, here, and check the determinism of a share of them."""
-    told = find(name)
+    """Run these seeds in this process, and check the determinism of a share of them."""
+    scenario = find(name)
     for seed in seeds:
         with silent_hosts():
-            outcome = told.tell(seed)
-        broke, where = "", ""
+            outcome = scenario.tell(seed)
+        broke = ""
+        where = ""
         if outcome.broke is not None:
-            broke, where = outcome.explain(), outcome.broke.where
-        replay = told.replay(seed)
+            broke = outcome.explain()
+            where = outcome.broke.where
+        replay = scenario.replay(seed)
         checked = is_checked(seed, share)
         if checked and not broke:
             try:
                 difference = difference_to(name, seed, outcome.trace_hash)
-            except SimError as wrong:
-                difference = str(wrong)
+            except SimError as error:
+                difference = str(error)
             if difference:
-                broke, where = f"seed {seed} is not one trace: {difference}", "not deterministic"
-                replay = f"gossamer sim check-determinism {told.spelled} --seed {seed}"
-        logged = next((each.strip() for each in outcome.logged()), "")
+                broke = f"seed {seed} is not one trace: {difference}"
+                where = "not deterministic"
+                replay = f"gossamer sim check-determinism {scenario.spelled} --seed {seed}"
+        logged = next((line.strip() for line in outcome.logged()), "")
         yield Result(
             seed,
             broke,
@@ -79,34 +88,37 @@ def run_batch(name: str, seeds: Sequence[int], share: float = 0.0) -> Iterator[R
         )
 
 
-def _begin() -> None:
-    """In each process: Ctrl-C is for the one who started it, which ends the others."""
+def _ignore_interrupts() -> None:
+    """Leave Ctrl-C to the parent process."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
-def _batch(work: tuple[str, Sequence[int], float]) -> list[Result]:
-    logging.getLogger("gossamer").addHandler(logging.NullHandler())  # what simulated nodes log is no output of ours
+def _run_in_pool(work: tuple[str, Sequence[int], float]) -> list[Result]:
+    logging.getLogger("gossamer").addHandler(logging.NullHandler())  # hides the logs of simulated nodes
     return list(run_batch(*work))
 
 
 def swarm(
-    name: str, seeds: Sequence[int], jobs: int = 1, *, share: float = 0.0, fresh: bool = False,
+    name: str,
+    seeds: Sequence[int],
+    jobs: int = 1,
+    *,
+    share: float = 0.0,
+    fresh: bool = False,
     executor: Executor | None = None,
-) -> Iterator[Result]:  # fmt: skip
+) -> Iterator[Result]:
     """Run a scenario for many seeds, and yield the results in the order of the seeds.
 
     With one job, everything runs in this process, unless ``fresh`` is set. ``executor`` is any object with the
     ``submit`` method of ``concurrent.futures``, with ``jobs`` workers on this or other machines. They need gossamer,
     and the scenario's file under the same path. The results do not depend on where they run.
     """
-    told = find(name)  # an unknown name fails here, not in every process
+    scenario = find(name)  # an unknown name fails here, not in every process
     if executor is not None:
-        from sim.tools.spread import Spread
-
         file, colons, wanted = name.partition("::")
         if file.endswith(".py"):
             name = f"{Path(file).resolve()}{colons}{wanted}"
-        yield from Spread(executor, told, jobs).results(name, seeds, share)
+        yield from BatchRunner(executor, scenario, jobs).results(name, seeds, share)
         return
     if jobs == 1 and not fresh:
         yield from run_batch(name, seeds, share)
@@ -114,6 +126,135 @@ def swarm(
     size = max(1, min(STEP, len(seeds) // (4 * jobs)))  # small swarms still use every core
     batches = [(name, seeds[at : at + size], share) for at in range(0, len(seeds), size)]
     context = multiprocessing.get_context("spawn")
-    with context.Pool(min(jobs, len(batches) or 1), initializer=_begin, maxtasksperchild=max(1, BATCH // size)) as pool:
-        for results in pool.imap(_batch, batches):
+    with context.Pool(
+        min(jobs, len(batches) or 1), initializer=_ignore_interrupts, maxtasksperchild=max(1, BATCH // size)
+    ) as pool:
+        for results in pool.imap(_run_in_pool, batches):
             yield from results
+
+
+# -- on an executor ----------------------------------------------------------------------------------------------------
+
+EXECUTOR_BATCH = 100  # seeds per process at most: its start takes as long as a hundred short runs
+PROGRAM = "import sys; from sim.tools.swarm import main; main(*sys.argv[1:])"
+
+
+class SeedBatch(NamedTuple):
+    """Seeds that one process runs, in order."""
+
+    name: str
+    seeds: tuple[int, ...]
+    share: float  # the fraction of them that is checked for determinism
+
+
+class BatchOutcome(NamedTuple):
+    """What one process has produced."""
+
+    spelled: str  # the scenario's name in that process
+    results: list[Result]  # of the first seeds, or of all
+    lost: str  # why the others are missing
+
+
+def main(file: str, name: str, share: str, *seeds: str) -> None:
+    """The entry point of a subprocess. It writes JSON lines to ``file``: the scenario's name, then each result.
+
+    Each line is flushed, so a seed that crashes the process does not lose the results before it.
+    """
+    _ignore_interrupts()
+    logging.getLogger("gossamer").addHandler(logging.NullHandler())
+    with Path(file).open("w", encoding="utf-8") as out:
+        try:
+            print(json.dumps(find(name).spelled), file=out, flush=True)
+        except UnknownScenario as error:
+            print(json.dumps({"unknown": str(error)}), file=out)
+            return
+        for result in run_batch(name, [int(seed) for seed in seeds], float(share)):
+            print(json.dumps(result), file=out, flush=True)
+
+
+def run_in_subprocess(batch: SeedBatch) -> BatchOutcome:
+    """Run a batch on a worker of the executor. Raises ``SimError`` if the scenario is not found there."""
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder) / "results"
+        done = subprocess.run(
+            [sys.executable, "-c", PROGRAM, str(file), batch.name, str(batch.share), *map(str, batch.seeds)],
+            env={**os.environ, "PYTHONPATH": os.pathsep.join(path or "." for path in sys.path)},
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            text=True,
+            check=False,
+        )
+        text = file.read_text(encoding="utf-8") if file.exists() else ""
+    spelled, *lines = [json.loads(line) for line in text.splitlines(keepends=True) if line.endswith("\n")] or [""]
+    if isinstance(spelled, dict):
+        raise UnknownScenario(spelled["unknown"])
+    results = [Result._make([*plain, tuple(map(tuple, marks)), tuple(warned)]) for *plain, marks, warned in lines]
+    lost = ""
+    if len(results) != len(batch.seeds):
+        lost = done.stderr.strip()[-500:] or f"exit code {done.returncode}"
+    return BatchOutcome(spelled, results, lost)
+
+
+class BatchRunner:
+    """Runs seeds on an executor with ``at_once`` workers, such as a Dask cluster.
+
+    The worker starts a new Python process for each batch. So its own threads and state cannot affect a run, and a seed
+    that crashes its process crashes no worker. A lost batch is retried on this machine. A seed that ends its process
+    twice is reported as failed.
+    """
+
+    def __init__(self, executor: Executor, scenario: Scenario, at_once: int) -> None:
+        self._executor = executor
+        self._scenario = scenario
+        self._at_once = at_once
+        self._local_pool = ThreadPoolExecutor(os.cpu_count() or 1)  # for batches that were lost
+        self._is_broken = False  # whether the executor refuses new work
+
+    def results(self, name: str, seeds: Sequence[int], share: float) -> Iterator[Result]:
+        """Yield the result of each seed, in order."""
+        size = max(1, min(EXECUTOR_BATCH, len(seeds) // (4 * self._at_once)))
+        todo = deque(SeedBatch(name, tuple(seeds[at : at + size]), share) for at in range(0, len(seeds), size))
+        under_way: deque[tuple[SeedBatch, Future[BatchOutcome]]] = deque()
+        try:
+            while todo or under_way:
+                while todo and len(under_way) < 2 * self._at_once:
+                    batch = todo.popleft()
+                    under_way.append((batch, self._submit(batch)))
+                yield from self._finish(*under_way.popleft())
+        finally:
+            for _, future in under_way:
+                future.cancel()
+            self._local_pool.shutdown(wait=False, cancel_futures=True)
+
+    def _submit(self, batch: SeedBatch) -> Future[BatchOutcome]:
+        if not self._is_broken:
+            try:
+                return self._executor.submit(run_in_subprocess, batch)
+            except RuntimeError:  # a process pool raises this forever once one of its processes was killed
+                self._is_broken = True
+        return self._local_pool.submit(run_in_subprocess, batch)
+
+    def _finish(self, batch: SeedBatch, future: Future[BatchOutcome]) -> Iterator[Result]:
+        """Yield the results of a batch, and retry the seeds that have none."""
+        try:
+            answer = future.result()
+        except (SimError, ImportError) as error:
+            raise SimError(f"a worker cannot run {batch.name}: {error}") from error
+        except Exception as error:  # noqa: BLE001 - each executor has its own errors for a worker that died
+            answer = BatchOutcome("", [], f"{type(error).__name__}: {error}")
+        yield from self._translated(answer)
+        left = batch.seeds[len(answer.results) :]
+        lost = answer.lost
+        while left:
+            answer = self._local_pool.submit(run_in_subprocess, batch._replace(seeds=left)).result()
+            yield from self._translated(answer)
+            left = left[len(answer.results) :]
+            if left and not answer.results:  # the previous process ended at the same seed
+                text = f"seed {left[0]} ended its process twice: {answer.lost or lost}"
+                yield Result(left[0], text, self._scenario.replay(left[0]), "", 0.0, "process ended")
+                left = left[1:]
+
+    def _translated(self, answer: BatchOutcome) -> Iterator[Result]:
+        """Rewrite the replay commands for this directory. A worker may have another path to the scenario's file."""
+        for result in answer.results:
+            yield result._replace(replay=result.replay.replace(answer.spelled, self._scenario.spelled))

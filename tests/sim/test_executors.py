@@ -12,8 +12,7 @@ from typing import Any
 import pytest
 
 from sim import World, scenario
-from sim.tools.spread import run
-from sim.tools.swarm import Result, swarm
+from sim.tools.swarm import Result, SeedBatch, run_in_subprocess, swarm
 
 STORIES = Path(__file__).with_name("stories.py")
 NAME = f"{STORIES}::breaks-sometimes"
@@ -93,7 +92,5 @@ def test_a_dask_cluster_that_loses_a_worker_finds_the_same(alone: list[Result], 
 
 def test_a_worker_without_the_file_says_so(tmp_path: Path) -> None:
     from sim.scenario import UnknownScenario
-    from sim.tools.spread import Batch
-
     with pytest.raises(UnknownScenario, match="there is no file"):
-        run(Batch(str(tmp_path / "missing.py"), (1,), 0.0))
+        run_in_subprocess(SeedBatch(str(tmp_path / "missing.py"), (1,), 0.0))

@@ -115,7 +115,7 @@ def test_a_swarm_says_what_happened_sometimes_and_what_never() -> None:
     summary = Summary("tosses")
     for each in swarm(f"{__file__}::tosses", range(20)):
         assert not summary.add(each)
-    marks = summary.told(1.0, False)["sometimes"]
+    marks = summary.as_json(1.0, False)["sometimes"]
     assert 0 < marks["heads"] < 20 and marks["heads"] + marks["tails"] == 20
     assert "an edge: never" in summary.lines(1.0) and f"heads: with {marks['heads']} of 20 seeds" in summary.lines(1.0)
 

@@ -38,15 +38,19 @@ def tap_output(timeline: Timeline) -> None:
 
 
 def _tap_silenced(timeline: Timeline, name: str, level: int) -> None:
-    """Record the app's lines also below the level of their logger. To lower that level would change the run."""
+    """Also record the app's lines that are below their logger's level. Lowering the level would change the run."""
     method = getattr(logging.Logger, name)
 
     def tapped(logger: logging.Logger, msg: object, *args: Any, stacklevel: int = 1, **options: Any) -> None:
         if logger.isEnabledFor(level):
             method(logger, msg, *args, stacklevel=stacklevel + 1, **options)
         elif level >= logging.ERROR or not _is_library(logger.name):
-            given = options.get("exc_info")
-            error = given if isinstance(given, BaseException) else sys.exception() if given else None
+            exc_info = options.get("exc_info")
+            error = None
+            if isinstance(exc_info, BaseException):
+                error = exc_info
+            elif exc_info:
+                error = sys.exception()
             values = args[0] if len(args) == 1 and isinstance(args[0], dict) else args
             _add_line(timeline, logger.name, level, _format(msg, values), error)
 
@@ -67,7 +71,7 @@ def _format(message: object, values: object) -> str:
 
 
 def describe_error(error: BaseException) -> str:
-    """One line, and then the traceback."""
+    """Return a summary of one line, followed by the traceback."""
     return f"{type(error).__name__}: {error} ({line_of(error)})\n{''.join(traceback.format_exception(error))}"
 
 

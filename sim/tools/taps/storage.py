@@ -29,8 +29,9 @@ def tap_storage(timeline: Timeline, world: World[Any]) -> None:
 
 
 def _caller() -> str:
-    """The app's line that is running."""
+    """Return the app's innermost running line, as a suffix for the text of an event."""
     for frame, line in traceback.walk_stack(sys._getframe()):
-        if not is_of_library(file := frame.f_code.co_filename):
+        file = frame.f_code.co_filename
+        if not is_of_library(file):
             return f" · {Path(file).name}:{line}"
     return ""

@@ -51,13 +51,13 @@ class Event:
 
 
 class Timeline(ExitStack):
-    """``close`` removes all taps."""
+    """Holds the latest events, and installs the taps. ``close`` removes all taps."""
 
     def __init__(self, loop: SimLoop) -> None:
         super().__init__()
         self.loop = loop
         self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
-        self.count = 0
+        self.count = 0  # includes the events that were dropped
 
     def add(self, kind: str, text: str, machine: str = "") -> Event:
         event = Event(self.loop.now, kind, machine or current_machine(), shorten(text, TEXT_CHARS_MAX))

@@ -1,4 +1,4 @@
-"""Records what apps send over TCP, as HTTP where it is that. TLS is read before it is encrypted."""
+"""Records what apps send over TCP, and recognises HTTP. Data sent over TLS is captured before it is encrypted."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ PIPELINED_MAX: Final = 100
 
 
 def preview(data: bytes) -> str:
-    """The start of ``data``, as text if it is that."""
+    """Return the start of ``data`` as text, or as a bytes literal if it is binary."""
     text = data[:VALUE_CHARS_MAX].decode(errors="replace")
     is_cut = len(data) >= VALUE_CHARS_MAX
     if CONTROL.search(text[:-1] if is_cut else text):
@@ -52,7 +52,7 @@ class Message:
     size: int = 0
     missing: int = 0  # bytes of the body that are not written yet
     end: int = 0  # its position in the stream
-    arrived: int | None = None  # when its last byte did
+    arrived: int | None = None  # when its last byte arrived
 
     @property
     def text(self) -> str:
@@ -61,6 +61,8 @@ class Message:
 
 @dataclass(slots=True)
 class _Direction:
+    """The state of one direction of a connection. ``sent`` and ``received`` count bytes."""
+
     sent: int = 0
     received: int = 0
     last: Message | None = None
@@ -69,12 +71,12 @@ class _Direction:
 
 
 class Traffic:
-    """``labels`` are the names that the trace has for these connections. Headers are left out, as they hold secrets."""
+    """Reassembles the writes on sockets into messages. HTTP headers are left out, because they hold secrets."""
 
     def __init__(self, timeline: Timeline) -> None:
         self.messages: deque[Message] = deque(maxlen=EVENTS_MAX)
-        self.count = 0
-        self.labels: set[str] = set()
+        self.count = 0  # includes the messages that were dropped
+        self.labels: set[str] = set()  # the names of these connections in the trace
         self._timeline = timeline
         self._directions: dict[Flow, _Direction] = {}
         self._outgoing: WeakKeyDictionary[ssl.SSLObject, ssl.MemoryBIO] = WeakKeyDictionary()
@@ -97,13 +99,13 @@ class Traffic:
         if outgoing is None or not size:
             return
         ciphertext = outgoing.read()
-        outgoing.write(ciphertext)  # it has no way to peek
+        outgoing.write(ciphertext)  # a MemoryBIO cannot be read without consuming it
         self._plaintexts[ciphertext[-TAG_BYTES:]] = bytes(data[: min(size, START_BYTES_MAX)]), size
         if len(self._plaintexts) > UNSENT_MAX:
             self._plaintexts.popitem(last=False)
 
     def _decrypt(self, data: bytes) -> Iterator[tuple[bytes, int]]:
-        """The writes that end in these records."""
+        """Yield the start and the size of each captured plaintext that ends in these TLS records."""
         end = 0
         while header := TLS_HEADER.match(data, end):
             end = header.end() + int.from_bytes(header[1])
@@ -130,7 +132,8 @@ class Traffic:
         message = direction.last
         title = self._title(flow, start)
         if title or message is None or message.missing <= 0:
-            message = direction.last = Message(self._timeline.loop.now, flow.path.sender.name, flow.path.receiver.name)
+            message = Message(self._timeline.loop.now, flow.path.sender.name, flow.path.receiver.name)
+            direction.last = message
             self.messages.append(message)
             self.count += 1
         if title:

@@ -22,10 +22,10 @@ def is_internal(name: str) -> bool:
 
 
 class Writes:
-    """``changes`` describes each change by its stream, its log and its number, for the frames that carry it."""
+    """Adds an event for each write, and keeps its text so that the frames which carry it can be described."""
 
     def __init__(self, timeline: Timeline) -> None:
-        self.changes: dict[tuple[str, str, int], str] = {}
+        self.changes: dict[tuple[str, str, int], str] = {}  # by stream, actor and sequence number
         self._timeline = timeline
         self._elements_read = 0
         timeline.before(Replica, "_on_change", self._on_change)
