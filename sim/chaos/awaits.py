@@ -1,8 +1,8 @@
-"""Finds the moments at which the app's own code waits, writes or sends, so that a fault can fall there.
+"""Finds the places at which the app's own code waits, writes or sends, so that a fault can be injected there.
 
-A fault at a random time seldom hits the millisecond between two writes. An aimed one strikes at such a place. Each
-place has the same chance per second, so a rare ``await`` is hit about as often as one in a busy loop. The place is then
-recorded, and a replay strikes there also when it leaves out other faults.
+A fault at a random time seldom hits the millisecond between two writes. An *aimed* fault waits until the app reaches
+such a place, and then *strikes*. The chance of a place is per second and not per visit, so a rare ``await`` is hit
+about as often as one in a busy loop. The place is recorded, so a replay strikes there even without the other faults.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from sim.machine.machine import Process
 from sim.machine.stream import Flow
 from sim.process.scheduler import Scheduler
 
-PLACES_MAX = 1000  # known for one machine
+PLACES_MAX = 1000  # per machine
 WAITS_SHOWN_MAX = 3
 STRIKES_PER_S = (0.5, 1.5, 4.0)  # on one machine, by seed: few let an app get far, and many try more places
 PLACES_MIN = 4  # assumed in the first two seconds, or the first place would get all strikes
@@ -39,28 +39,28 @@ GAP_MAX_S = 4.0  # a place that is reached less often gains no further chance
 CHANCE_MAX = 0.4  # at one visit, so that the places after it get their turn
 IDLE_S = 0.2  # faults at random times find a sleep of this length
 RESTS_S = (0.0, 0.0, 2.0)  # before each strike on a machine, by seed: many bugs show only after finished work
-AFTER_CHANGE = 2.0  # the weight of the place after a write or a commit, where half of some work is stored
-LESS = 0.25  # the weight of such a sleep, of the beginning of a wait, and of a place that was struck before
+AFTER_CHANGE_WEIGHT = 2.0  # of the place after a write or a commit, where half of some work is stored
+LOW_WEIGHT = 0.25  # of a long sleep, of the beginning of a wait, and of a place that was struck before
 
 _is_of_library = cache(is_of_library)
 
 
-class _Call(NamedTuple):
-    """What a frame showed at one moment."""
+class _FrameSnapshot(NamedTuple):
+    """The position of a stack frame, kept for use after the frame has moved on."""
 
     f_code: CodeType
     f_lineno: int
 
 
 class Visit(NamedTuple):
-    """The app has reached ``place``, at the ``moment`` that people are shown. ``frames`` are its open calls."""
+    """The arrival of the app at a place where a fault may strike."""
 
-    place: str
+    place: str  # identifies it in a replay file
     weight: float
-    moment: str
-    frames: Sequence[FrameType | _Call] = ()
-    is_answer: bool = False  # it cannot be stopped here, so a crash follows when its answer has left
-    is_call: bool = False  # of a file or of SQLite
+    moment: str  # describes it in a report
+    frames: Sequence[FrameType | _FrameSnapshot] = ()  # the app's stack, the outermost call first
+    is_answer: bool = False  # the app cannot be stopped here, so a crash follows when its answer has left
+    is_call: bool = False  # whether it is a call on a file or on SQLite
     may_pause: bool = True
     flow: Flow | None = None  # on which it has just sent
 
@@ -77,9 +77,9 @@ class Visit(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Trap:
-    """Waits from ``begin`` to ``end`` for ``place``, or with "" for a drawn one.
+    """An aimed fault that waits from ``begin`` to ``end`` for ``place``, or for a random place if that is empty.
 
-    ``strike`` returns False to go on waiting.
+    ``strike`` returns False to continue waiting.
     """
 
     begin: int
@@ -89,7 +89,7 @@ class Trap:
 
 
 @dataclass(slots=True)
-class _Place:
+class _PlaceStats:
     weight: float
     visited: int  # ns
     strikes: int = 0
@@ -107,50 +107,67 @@ class Traps:
         self._sends: dict[tuple[str, str], tuple[Process, Visit]] = {}  # of this instant, by place and connection
         self._struck: dict[str, int] = {}  # when each machine was struck last
         self._traps: defaultdict[str, list[Trap]] = defaultdict(list)  # by machine, the earliest first
-        self._places: defaultdict[str, dict[str, _Place]] = defaultdict(dict)  # by machine and name
+        self._places: defaultdict[str, dict[str, _PlaceStats]] = defaultdict(dict)  # by machine and name
 
     def add(self, machine: str, trap: Trap) -> None:
         insort(self._traps[machine], trap, key=attrgetter("begin"))
 
     def extend(self, now: int, end: int) -> None:
-        """Let those that still wait for a drawn place do so at least until ``end``."""
+        """Keep the traps that still wait for a random place open at least until ``end``."""
         for trap in chain.from_iterable(self._traps.values()):
             if now < trap.end < end and not trap.place:
                 trap.end = end
 
     def on_wait(self, owner: Owner | None, handle: Any, is_over: bool) -> None:
-        if (process := self._target(owner)) and (visit := _visit(process, handle, is_over)):
+        process = self._target(owner)
+        if process is None:
+            return
+        visit = _visit(process, handle, is_over)
+        if visit is not None:
             self._on_visit(process, visit)
 
     def on_send(self, flow: Flow) -> None:
-        """A server may answer without ever waiting, and before its writes are safe."""
+        """Offer a send as a place, since a server may answer without ever waiting, before its writes are durable."""
         if process := self._target(OWNER.get()):
-            moment, frames = f"after sending to {flow.path.receiver.name}", _of_app(_thread_frames(), process)
+            moment = f"after sending to {flow.path.receiver.name}"
+            frames = _app_frames(_thread_frames(), process)
             self._on_visit(process, Visit("after sending on a socket", 1.0, moment, frames, is_answer=True))
 
     def on_call(self, owner: Owner, name: str, is_over: bool, may_pause: bool) -> None:
-        """Blocking code changes files and databases without ever waiting."""
-        if (process := self._target(owner)) and (frames := _of_app(_thread_frames(), process)):
-            moment = f"{'after' if is_over else 'before'} {name}"
-            place = f"{moment} in {_place_of(frames)}"
-            weight = LESS if not is_over else 2 * LESS if name in ("open", "fsync") else AFTER_CHANGE
-            self._on_visit(process, Visit(place, weight, moment, frames, is_call=True, may_pause=may_pause))
+        """Offer a call on a file or a database as a place, since blocking code makes it without ever waiting."""
+        process = self._target(owner)
+        if process is None:
+            return
+        frames = _app_frames(_thread_frames(), process)
+        if not frames:
+            return
+        moment = f"{'after' if is_over else 'before'} {name}"
+        place = f"{moment} in {_place_of(frames)}"
+        if not is_over:
+            weight = LOW_WEIGHT
+        elif name in ("open", "fsync"):
+            weight = 2 * LOW_WEIGHT
+        else:
+            weight = AFTER_CHANGE_WEIGHT
+        self._on_visit(process, Visit(place, weight, moment, frames, is_call=True, may_pause=may_pause))
 
     def on_connection(self, flow: Flow) -> None:
-        """For faults of the connection on which the app is about to send."""
+        """Offer the connection on which the app is about to send as a place for a reset or a stall."""
         process = flow.path.sender.process
         if process is None or flow.path.sender is flow.path.receiver or not self._traps[process.machine.name]:
             return
         if not self._sends:
             process.loop.soon(self._visit_sends)
-        calls = [_Call(frame.f_code, frame.f_lineno) for frame in _of_app(_thread_frames(), process)]
+        calls = [_FrameSnapshot(frame.f_code, frame.f_lineno) for frame in _app_frames(_thread_frames(), process)]
         moment = f"while sending to {flow.path.receiver.name}"
         place = f"{moment} in {_place_of(calls)}"
         self._sends[place, flow.label] = process, Visit(place, 1.0, moment, calls, flow=flow)
 
     def _visit_sends(self) -> None:
-        """After the app's turn, and sorted: programs send to the members of a set, whose order differs between runs."""
-        sends, self._sends = self._sends, {}
+        """Visit the sends of the app's last turn."""
+        sends = self._sends
+        self._sends = {}
+        # Sorted, because programs send to the members of a set, whose order differs between runs.
         for key in sorted(sends):
             self._on_visit(*sends[key])
 
@@ -166,7 +183,7 @@ class Traps:
         if visit.place not in places:
             if len(places) >= PLACES_MAX:
                 return
-            places[visit.place] = _Place(visit.weight, self._began - SECOND // 2)
+            places[visit.place] = _PlaceStats(visit.weight, self._began - SECOND // 2)
         for trap in self._due(machine, visit.place, process.loop.now):
             if trap.strike(visit):
                 self._traps[machine].remove(trap)
@@ -176,17 +193,18 @@ class Traps:
 
     def _due(self, machine: str, name: str, now: int) -> list[Trap]:
         """Record a visit of a place, and return the traps that may strike at it."""
-        places, traps = self._places[machine], self._traps[machine]
+        places = self._places[machine]
+        traps = self._traps[machine]
         place = places[name]
         gap_s = min((now - place.visited) / SECOND, GAP_MAX_S)
         place.visited = now
         while traps and traps[0].end <= now:
             del traps[0]
         waiting = [trap for trap in takewhile(lambda trap: trap.begin <= now, traps) if now < trap.end]
-        if not waiting or not gap_s:  # a replay could not tell two visits in one instant apart
+        if not waiting or not gap_s:  # a replay could not distinguish two visits in one instant
             return []
         least = PLACES_MIN if now < self._began + 2 * SECOND else 1
-        share = place.weight * LESS**place.strikes / max(least, sum(other.weight for other in places.values()))
+        share = place.weight * LOW_WEIGHT**place.strikes / max(least, sum(other.weight for other in places.values()))
         drawn = int.from_bytes(self._seed.digest(f"aim/{machine}/{name}/{now}", 4), "big") / (1 << 32)
         has_rested = now >= self._struck.get(machine, self._began) + self._rest_ns
         is_drawn = has_rested and drawn < min(CHANCE_MAX, self._strikes_per_s * gap_s * share)
@@ -196,7 +214,9 @@ class Traps:
 def waits_in_app(process: Process) -> bool:
     """Whether a task of the process is the app's own."""
     coroutines: list[Any] = [task.get_coro() for task in process.loop.tasks.of(process)]
-    return bool(_of_app((each.cr_frame for each in coroutines if getattr(each, "cr_frame", None)), process))
+    return bool(
+        _app_frames((coroutine.cr_frame for coroutine in coroutines if getattr(coroutine, "cr_frame", None)), process)
+    )
 
 
 def describe_waits(process: Process, scheduler: Scheduler) -> str:
@@ -204,34 +224,39 @@ def describe_waits(process: Process, scheduler: Scheduler) -> str:
     tasks = [task for owner in (process, *process.siblings) for task in process.loop.tasks.of(owner)]
     threads = [thread for thread in scheduler.threads if thread.process is process]
     stacks = [*map(_task_frames, tasks), *(_calls_from(thread.blocked_at) for thread in threads)]
-    lines = [*dict.fromkeys(describe_calls(frames[-1:]) for stack in stacks if (frames := _of_app(stack, process)))]
+    app_stacks = [_app_frames(stack, process) for stack in stacks]
+    lines = list(dict.fromkeys(describe_calls(frames[-1:]) for frames in app_stacks if frames))
     return ", ".join(lines[:WAITS_SHOWN_MAX]) + (" and elsewhere" if len(lines) > WAITS_SHOWN_MAX else "")
 
 
 def _visit(process: Process, handle: Any, is_over: bool) -> Visit | None:
-    """Where the app is in the task of ``handle``, or without one in this thread. ``None``: this is not its code."""
+    """Return the app's place in the task of ``handle``, or else in this thread. Return None outside its code."""
     if handle is None:
         stack = _thread_frames()
-    elif not isinstance(task := getattr(handle._callback, "__self__", None), asyncio.Task):
-        return None
-    elif task.done():
-        return _end_of(task, is_handler=handle._context.get(at_work) is task)
     else:
+        task = getattr(handle._callback, "__self__", None)
+        if not isinstance(task, asyncio.Task):
+            return None
+        if task.done():
+            return _end_of(task, is_handler=handle._context.get(at_work) is task)
         stack = _task_frames(task)
-    if not (frames := _of_app(stack, process)):
+    frames = _app_frames(stack, process)
+    if not frames:
         return None
     when = "after" if is_over else "during"
-    weight = (1.0 if is_over else LESS) * (LESS if _is_idle(stack[-1]) else 1.0)
+    weight = 1.0 if is_over else LOW_WEIGHT
+    if _is_idle(stack[-1]):
+        weight *= LOW_WEIGHT
     return Visit(f"{when} {_place_of(frames)}", weight, f"{when} the wait", frames)
 
 
-def _place_of(frames: Sequence[FrameType | _Call]) -> str:
-    """Lines count from the start of their function, so that a replay survives edits elsewhere."""
+def _place_of(frames: Sequence[FrameType | _FrameSnapshot]) -> str:
+    """Name a place. Lines count from the start of their function, so that a replay survives edits elsewhere."""
     return ">".join(f"{frame.f_code.co_name}+{frame.f_lineno - frame.f_code.co_firstlineno}" for frame in frames)
 
 
-def describe_calls(frames: Sequence[FrameType | _Call]) -> str:
-    """The innermost three, each with its file and line."""
+def describe_calls(frames: Sequence[FrameType | _FrameSnapshot]) -> str:
+    """Describe the three innermost calls, each with its file and line."""
     return " < ".join(
         f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno} in {frame.f_code.co_name}"
         for frame in reversed(frames[-3:])
@@ -239,12 +264,14 @@ def describe_calls(frames: Sequence[FrameType | _Call]) -> str:
 
 
 def _end_of(task: asyncio.Task[Any], *, is_handler: bool) -> Visit | None:
-    """A handler may answer without ever waiting, and before its writes are safe."""
+    """Offer the end of a task as a place, since a handler may answer without waiting, before its writes are durable."""
     code = getattr(task.get_coro(), "cr_code", None)
     if code is not None and not _is_of_library(code.co_filename):
-        place, weight = f"at the end of {code.co_name}", LESS
+        place = f"at the end of {code.co_name}"
+        weight = LOW_WEIGHT
     elif is_handler:
-        place, weight = "at the end of a handler", 1.0
+        place = "at the end of a handler"
+        weight = 1.0
     else:
         return None
     return Visit(place, weight, place, is_answer=True)
@@ -269,7 +296,7 @@ def _thread_frames() -> list[FrameType]:
 
 
 def _calls_from(frame: FrameType | None) -> list[FrameType]:
-    """The calls of a thread, the outermost first. The code that runs an event loop does not wait when that does."""
+    """Return a thread's stack, the outermost call first. It omits the code that has started an event loop."""
     frames = []
     while frame is not None and frame.f_code.co_name != "_run_once":
         frames.append(frame)
@@ -277,7 +304,7 @@ def _calls_from(frame: FrameType | None) -> list[FrameType]:
     return frames[::-1]
 
 
-def _of_app(frames: Iterable[FrameType], process: Process) -> list[FrameType]:
+def _app_frames(frames: Iterable[FrameType], process: Process) -> list[FrameType]:
     app = getattr(process.globals, "app", None)  # a host may name an installed package as its program
     return [
         frame

@@ -28,77 +28,77 @@ if TYPE_CHECKING:
 
 Draw = Callable[[Random, Sequence[str]], tuple[Any, ...]]
 
-SWARM_CHANCE = 0.6  # that a class is in, where a subset is drawn
+SWARM_CHANCE = 0.6  # that a random subset includes a given class
 
 
-def _two(rng: Random, names: Sequence[str]) -> tuple[Any, ...]:
+def _two_nodes(rng: Random, names: Sequence[str]) -> tuple[Any, ...]:
     return tuple(rng.sample(names, 2))
 
 
 def _one_way(rng: Random, names: Sequence[str]) -> tuple[Any, ...]:
-    """One does not hear one other, or a whole side does not hear the rest."""
-    mixed = rng.sample(names, len(names))
+    """Draw the two ends of a one-way cut: two single nodes, or a group and the rest."""
+    shuffled = rng.sample(names, len(names))
     if chance(rng, 0.5):
-        return mixed[:1], mixed[1:2]
+        return shuffled[:1], shuffled[1:2]
     at = rng.randrange(1, len(names))
-    return mixed[:at], mixed[at:]
+    return shuffled[:at], shuffled[at:]
 
 
-def _one(rng: Random, names: Sequence[str]) -> tuple[Any, ...]:
+def _one_node(rng: Random, names: Sequence[str]) -> tuple[Any, ...]:
     return (rng.choice(names),)
 
 
-def _of(*choices: Sequence[Any]) -> Draw:
-    """Values only: one of each."""
-    return lambda rng, names: tuple(rng.choice(each) for each in choices)
+def _values(*choices: Sequence[Any]) -> Draw:
+    """Draw one value from each of ``choices``."""
+    return lambda rng, names: tuple(rng.choice(values) for values in choices)
 
 
-def _one_and(*choices: Sequence[Any]) -> Draw:
-    """A node, and one of each of these values."""
-    return lambda rng, names: (rng.choice(names), *(rng.choice(each) for each in choices))
+def _node_and(*choices: Sequence[Any]) -> Draw:
+    """Draw a node, and one value from each of ``choices``."""
+    return lambda rng, names: (rng.choice(names), *(rng.choice(values) for values in choices))
 
 
-def _two_and(*choices: Sequence[Any]) -> Draw:
-    return lambda rng, names: (*rng.sample(names, 2), *(rng.choice(each) for each in choices))
+def _two_nodes_and(*choices: Sequence[Any]) -> Draw:
+    return lambda rng, names: (*rng.sample(names, 2), *(rng.choice(values) for values in choices))
 
 
-# kind: (mean ns between two, mean ns it lasts, how its parameters are drawn)
+# For each kind of fault: the mean interval in ns, the mean duration in ns, and the function that draws its parameters.
 CLASSES: dict[str, tuple[int, int, Draw]] = {
     "partition": (10 * SECOND, 6 * SECOND, shapes.draw),
     "one_way": (12 * SECOND, 5 * SECOND, _one_way),
-    "flapping": (25 * SECOND, 6 * SECOND, _two_and((0.3, 1.5), (0.3, 1.5))),
-    "clog": (8 * SECOND, 2 * SECOND, _two),
+    "flapping": (25 * SECOND, 6 * SECOND, _two_nodes_and((0.3, 1.5), (0.3, 1.5))),
+    "clog": (8 * SECOND, 2 * SECOND, _two_nodes),
     "swizzle": (25 * SECOND, 4 * SECOND, lambda rng, names: ()),  # and SWIZZLE_LEAST_NS more
-    "loss": (12 * SECOND, 4 * SECOND, _of((0.02, 0.1, 0.3), (0.0, 0.75))),
-    "duplicates": (20 * SECOND, 6 * SECOND, _of((0.1, 0.5))),
-    "latency": (12 * SECOND, 5 * SECOND, _of((0.03, 0.1, 0.3), (0.0, 2.0))),
-    "bandwidth": (20 * SECOND, 4 * SECOND, _of((2_000, 20_000), (4_000, 64_000))),
-    "crash": (8 * SECOND, 3 * SECOND, _one),
-    "kill": (12 * SECOND, 2 * SECOND, _one),
-    "wipe": (50 * SECOND, 3 * SECOND, _one),
-    "death": (60 * SECOND, 0, _one),
-    "point": (20 * SECOND, 3 * SECOND, _one_and(sorted(POINTS))),
-    "pause": (10 * SECOND, SECOND, _one),
-    "stutter": (20 * SECOND, 4 * SECOND, _one_and((0.05, 0.4), (0.5, 1.5))),
-    "busy": (12 * SECOND, 5 * SECOND, _one_and((0.0003, 0.003))),
-    "skew": (12 * SECOND, 8 * SECOND, _one_and((-86400.0, -1.0, 30.0, 3e7))),
-    "strobe": (25 * SECOND, 6 * SECOND, _one_and((-86400.0, 1.0, 3e7), (0.02, 0.5))),
-    "drift": (25 * SECOND, 8 * SECOND, _one_and((-200_000, -500, 500, 200_000))),
-    "slow_disk": (15 * SECOND, 5 * SECOND, _one_and((0.02, 0.5))),
-    "failing_disk": (25 * SECOND, 2 * SECOND, _one_and((0.3, 1.0))),
-    "rot": (25 * SECOND, 0, _one),
-    "reset": (8 * SECOND, 0, _two),
-    "stall": (8 * SECOND, 2 * SECOND, _two),
+    "loss": (12 * SECOND, 4 * SECOND, _values((0.02, 0.1, 0.3), (0.0, 0.75))),
+    "duplicates": (20 * SECOND, 6 * SECOND, _values((0.1, 0.5))),
+    "latency": (12 * SECOND, 5 * SECOND, _values((0.03, 0.1, 0.3), (0.0, 2.0))),
+    "bandwidth": (20 * SECOND, 4 * SECOND, _values((2_000, 20_000), (4_000, 64_000))),
+    "crash": (8 * SECOND, 3 * SECOND, _one_node),
+    "kill": (12 * SECOND, 2 * SECOND, _one_node),
+    "wipe": (50 * SECOND, 3 * SECOND, _one_node),
+    "death": (60 * SECOND, 0, _one_node),
+    "point": (20 * SECOND, 3 * SECOND, _node_and(sorted(POINTS))),
+    "pause": (10 * SECOND, SECOND, _one_node),
+    "stutter": (20 * SECOND, 4 * SECOND, _node_and((0.05, 0.4), (0.5, 1.5))),
+    "busy": (12 * SECOND, 5 * SECOND, _node_and((0.0003, 0.003))),
+    "skew": (12 * SECOND, 8 * SECOND, _node_and((-86400.0, -1.0, 30.0, 3e7))),
+    "strobe": (25 * SECOND, 6 * SECOND, _node_and((-86400.0, 1.0, 3e7), (0.02, 0.5))),
+    "drift": (25 * SECOND, 8 * SECOND, _node_and((-200_000, -500, 500, 200_000))),
+    "slow_disk": (15 * SECOND, 5 * SECOND, _node_and((0.02, 0.5))),
+    "failing_disk": (25 * SECOND, 2 * SECOND, _node_and((0.3, 1.0))),
+    "rot": (25 * SECOND, 0, _one_node),
+    "reset": (8 * SECOND, 0, _two_nodes),
+    "stall": (8 * SECOND, 2 * SECOND, _two_nodes),
 }
 OF_CONNECTIONS = ("reset", "stall")
 FOR_GOOD = ("wipe", "death")
 # Few apps are written to outlive a disk or a machine, so these would hide every other result.
 ON_REQUEST = (*FOR_GOOD, "failing_disk", "rot")
-SWIZZLE_LEAST_NS = 2 * SECOND  # it ends by itself, so it has to be long enough to bite
-ONCE = frozenset({"wipe", "death"})  # of these one at most: whoever else had it must be there to give it back
-# Nobody can promise that a point is passed, that a record is there to break, or that who is clogged is not cut off.
+SWIZZLE_LEAST_NS = 2 * SECOND  # a swizzle ends by itself, so it must be long enough to have an effect
+ONCE = frozenset({"wipe", "death"})  # at most one of each in a run, so that other nodes keep a copy of the data
+# These may have no effect: a crash point may not be reached, a disk may be empty, and a link may already be cut.
 MAY_MISS = frozenset({"point", "rot", "swizzle", *OF_CONNECTIONS})
-# One trace on every Python: how many steps a task takes, and so what a busy program does, differs between them.
+# These give the same trace on every Python. "busy" depends on the number of steps of a task, which differs by version.
 CORE = tuple(kind for kind in CLASSES if kind not in ("busy", *OF_CONNECTIONS))
 BETWEEN_MACHINES = frozenset({"partition", "one_way", "flapping", "clog", "swizzle", *OF_CONNECTIONS})
 
@@ -152,35 +152,26 @@ def draw_plan(
         return list(world.plan.faults)
     if classes is None:
         classes = _usual_classes(world)
-    some = world.seed.stream("nemesis").random() < 0.5
-    names = [each.name for each in world.nodes]
+    is_subset = world.seed.stream("nemesis").random() < 0.5
+    names = [node.name for node in world.nodes]
     plan: list[Planned] = []
     aims = _draw_aims(world, classes) if aimed and any(map(_runs_an_app, world.nodes)) else {}
     victims = _draw_victims(world, aims) if aims else []
     for kind in classes:
         rng = world.seed.stream(f"nemesis/{kind}")
-        within = chance(rng, SWARM_CHANCE) or not some
+        is_included = chance(rng, SWARM_CHANCE) or not is_subset
         if aims in FOCUSED:
-            within = kind in aims
-        if not within or not names:
+            is_included = kind in aims
+        if not is_included or not names:
             continue
         if kind in aims:
             plan += _aimed(world.seed.stream(f"nemesis/{kind}/aimed"), kind, aims, victims, round(seconds * 1e9))
         if (aims in FOCUSED and not chance(rng, UNAIMED_CHANCE)) or (kind in BETWEEN_MACHINES and len(names) < 2):
             continue
-        between, lasts, parameters = CLASSES[kind]
-        at, number = exponential(rng, between), 0
-        while at < seconds * 1e9 and not (number and kind in ONCE):
-            number += 1
-            length, left = exponential(rng, lasts) if lasts else 0, round(seconds * 1e9) - at
-            if kind == "swizzle":
-                length, left = length + SWIZZLE_LEAST_NS, max(left, SWIZZLE_LEAST_NS)
-            length = min(length, left)  # all end with the faults' time, so that who was hidden by others can bite then
-            plan.append(Planned(at, length, kind, parameters(rng, names), f"{kind}.{number}"))
-            at += exponential(rng, between)
-    for death in [each for each in plan if each.kind == "death"]:
-        plan = [each for each in plan if each is death or not (is_about(each, death) and each.begin > death.begin)]
-    plan.sort(key=lambda each: (each.begin, each.kind))
+        plan += _at_random_times(rng, kind, names, seconds)
+    for death in [fault for fault in plan if fault.kind == "death"]:
+        plan = [fault for fault in plan if fault is death or not (is_about(fault, death) and fault.begin > death.begin)]
+    plan.sort(key=lambda fault: (fault.begin, fault.kind))
     world.planned += plan
     return plan
 
@@ -225,6 +216,23 @@ def _draw_victims(world: World, aims: Aims) -> list[str]:
     return [rng.choice(names)] if chance(rng, ONE_VICTIM_CHANCE) and aims is not POWER_CUTS else names
 
 
+def _at_random_times(rng: Random, kind: str, names: Sequence[str], seconds: float) -> list[Planned]:
+    interval_ns, duration_ns, draw_parameters = CLASSES[kind]
+    plan: list[Planned] = []
+    at = exponential(rng, interval_ns)
+    while at < seconds * 1e9 and not (plan and kind in ONCE):
+        length = exponential(rng, duration_ns) if duration_ns else 0
+        remaining = round(seconds * 1e9) - at
+        if kind == "swizzle":
+            length += SWIZZLE_LEAST_NS
+            remaining = max(remaining, SWIZZLE_LEAST_NS)
+        # All faults end with the period, so that one which the others have masked can take effect afterwards.
+        length = min(length, remaining)
+        plan.append(Planned(at, length, kind, draw_parameters(rng, names), f"{kind}.{len(plan) + 1}"))
+        at += exponential(rng, interval_ns)
+    return plan
+
+
 def _aimed(rng: Random, kind: str, aims: Aims, names: Sequence[str], end: int) -> list[Planned]:
     between, durations = aims[kind]
     plan: list[Planned] = []
@@ -237,6 +245,6 @@ def _aimed(rng: Random, kind: str, aims: Aims, names: Sequence[str], end: int) -
 
 
 def is_about(planned: Planned, other: Planned) -> bool:
-    """Whether it needs the node of that other one: it cannot bite without it."""
+    """Whether ``planned`` can have no effect without the node that ``other`` affects."""
     name = other.parameters[0]
     return name in planned.parameters or [name] in planned.parameters

@@ -1,4 +1,7 @@
-"""Carries out the planned faults of a run."""
+"""Injects the planned faults of a run, and records when each really happened, so that a replay can repeat it.
+
+The name is Jepsen's, for the process that injects faults.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from mesh.transport.base import SECOND, StorageFault
 from sim.base import shapes
@@ -22,13 +25,19 @@ if TYPE_CHECKING:
     from sim.node import SimNode
     from sim.world import World
 
-RETRY_NS = SECOND  # a node whose start failed is started again
-AGAIN_NS = SECOND // 4  # a fault that could not begin, or has not bitten when its time is over, is looked at again
-GRACE_NS = 15 * SECOND  # and so much longer than the faults' time at most
+RETRY_NS = SECOND  # before a failed start of a node is retried
+RECHECK_NS = SECOND // 4  # between checks of a fault that could not begin, or has had no effect yet
+GRACE_NS = 15 * SECOND  # the longest extension of a run for such faults
 QUIET_NS = 2 * SECOND  # after a long pause no aimed fault strikes, so that a late write can do its damage
 OVERTIME_NS = QUIET_NS + 4 * SECOND  # after the first long pause, for the aimed faults that it has kept from their turn
 WITNESS_NS = 2 * SECOND  # after a restart no aimed crash ends another machine, which may be about to see the damage
 LONG_PAUSE_S = 5.0  # of the aimed pauses beyond this, one lasts at a time: the others must be able to take over
+
+
+class _Action(NamedTuple):
+    at: int  # ns
+    number: int  # keeps actions with equal times in order
+    run: Callable[[], None]
 
 
 class Nemesis:
@@ -41,24 +50,24 @@ class Nemesis:
     def __init__(self, world: World, plan: Sequence[Planned]) -> None:
         self._world = world
         self.plan = list(plan)
-        self._drawn = {each.name for each in world.planned}
-        self._faults: list[Fault] = []
-        self._lives: dict[str, Callable[[], bool]] = {}  # whether the program that a fault holds up still runs
-        self._pending: list[tuple[int, int, Callable[[], None]]] = []  # a heap of (ns of the world, number, act)
+        self._drawn = {planned.name for planned in world.planned}  # from the seed, not from a replay or a test
+        self._faults: list[Fault] = []  # those that ``end`` removes
+        self._is_target_alive: dict[str, Callable[[], bool]] = {}  # by fault: whether its process still runs
+        self._pending: list[_Action] = []  # a heap
         self._recovering: dict[SimNode, int] = {}  # the end of ``WITNESS_NS`` for each
         self._failing_disks: dict[SimNode, list[Fault]] = {}
-        self._number = 0
-        self._began = 0
-        self._traps = Traps(world.seed, world.loop.now)
-        self._connection_traps = Traps(world.seed, world.loop.now)
+        self._number = 0  # of the latest action
+        self._began = 0  # when ``run`` was called; the times of the plan count from there
+        self._traps = Traps(world.seed, world.loop.now)  # for aimed pauses, crashes and kills
+        self._connection_traps = Traps(world.seed, world.loop.now)  # for aimed resets and stalls
         self._overtime = 0  # the end of ``OVERTIME_NS``
         self._aimed_pauses: dict[Fault, float] = {}  # with their seconds
-        # A host may use no disk, clock or datagram. Waiting for those faults to bite would only prolong each run.
-        self._is_patient = not any(isinstance(node, Host) for node in world.nodes)
+        # A host may use no disk, clock or datagram. Waiting for an effect of those faults would only prolong each run.
+        self._waits_for_effects = not any(isinstance(node, Host) for node in world.nodes)
 
     def _at(self, when: int, act: Callable[[], None]) -> None:
         self._number += 1
-        heappush(self._pending, (when, self._number, act))
+        heappush(self._pending, _Action(when, self._number, act))
 
     def run(self, seconds: float) -> None:
         """Advance virtual time and inject the planned faults.
@@ -69,28 +78,31 @@ class Nemesis:
             raise RuntimeError("a Nemesis lets time pass: make the scenario a plain `def`, and use world.start(…)")
         world = self._world
         world.start_hosts()
-        began = self._began = world.loop.now
+        began = world.loop.now
+        self._began = began
         until = began + world.wait(seconds)
         number = len(world.waits) - 1
-        for each in self.plan:
-            if each.is_aimed:
-                self._aim(each)
+        for planned in self.plan:
+            if planned.is_aimed:
+                self._aim(planned)
             else:
-                self._at(began + each.begin, partial(self._begin, each, began + each.begin))
+                self._at(began + planned.begin, partial(self._begin, planned, began + planned.begin))
         try:
             self._run_to(until)
             while self._is_unfinished(until):
-                world.stretched[number] = world.loop.now + AGAIN_NS - began  # also if the run fails meanwhile
-                self._run_to(world.loop.now + AGAIN_NS)
+                world.stretched[number] = world.loop.now + RECHECK_NS - began  # also if the run fails meanwhile
+                self._run_to(world.loop.now + RECHECK_NS)
                 world.stretched[number] = world.loop.now - began
         finally:
-            world.loop.on_wait = world.loop.on_send = world.loop.on_call = None
+            world.loop.on_wait = None
+            world.loop.on_send = None
+            world.loop.on_call = None
 
     def _is_unfinished(self, until: int) -> bool:
         now = self._world.loop.now
         if now < max(self._paused_until(), self._overtime) or self._is_quiet():
             return True
-        return now < until + GRACE_NS and bool(self._waits())
+        return now < until + GRACE_NS and bool(self._without_effect())
 
     def _is_quiet(self) -> bool:
         """Whether a long pause has just ended."""
@@ -100,39 +112,41 @@ class Nemesis:
     def _run_to(self, until: int) -> None:
         world = self._world
         while True:
-            is_due = bool(self._pending) and self._pending[0][0] <= until
-            stop = self._pending[0][0] if is_due else until
-            if world.loop.on_wait is not None and stop > world.loop.now + AGAIN_NS:
-                world.run_to(world.loop.now + AGAIN_NS)  # an aimed crash may add its restart meanwhile
+            is_due = bool(self._pending) and self._pending[0].at <= until
+            stop = self._pending[0].at if is_due else until
+            if world.loop.on_wait is not None and stop > world.loop.now + RECHECK_NS:
+                world.run_to(world.loop.now + RECHECK_NS)  # an aimed crash may add its restart meanwhile
                 continue
             world.run_to(stop)
             if not is_due:
                 return
-            _, _, act = heappop(self._pending)
-            act()
+            heappop(self._pending).run()
 
     def _paused_until(self, longer_than: float = 0.0) -> int:
-        """When the aimed pauses end that hold up a program now, or 0 without any."""
+        """Return when the last active aimed pause ends, or 0 if there is none."""
         ends = (
             fault.began + round(seconds * 1e9)
             for fault, seconds in self._aimed_pauses.items()
-            if seconds > longer_than and fault.active and self._lives[fault.key]()
+            if seconds > longer_than and fault.active and self._is_target_alive[fault.key]()
         )
         return max(ends, default=0)
 
-    def _waits(self) -> list[str]:
-        """The drawn faults that have not begun or not bitten, and are worth waiting for."""
-        if not self._is_patient:
+    def _without_effect(self) -> list[str]:
+        """Return the names of the drawn faults that have had no effect yet, and are worth waiting for."""
+        if not self._waits_for_effects:
             return []
-        begun = {each.key: each for each in self._world.faults}
-        due = [each for each in self.plan if each.name in self._drawn and each.kind not in MAY_MISS]
-        idle = [each for each in due if each.name not in begun or not begun[each.name].fired]
-        return [each.name for each in idle if not each.is_aimed and not self._is_excused(each)]
+        begun = {fault.key: fault for fault in self._world.faults}
+        due = [planned for planned in self.plan if planned.name in self._drawn and planned.kind not in MAY_MISS]
+        idle = [planned for planned in due if planned.name not in begun or not begun[planned.name].fired]
+        return [planned.name for planned in idle if not planned.is_aimed and not self._is_excused(planned)]
 
     def _is_excused(self, planned: Planned) -> bool:
-        """Whether it can bite no more: a node it needs is dead for good, or a program it held up ended first."""
-        dead = [each for each in self.plan if each.kind == "death" and each.parameters[0] in self._world.dead]
-        return any(is_about(planned, each) for each in dead) or not self._lives.get(planned.name, lambda: True)()
+        """Whether the fault can no longer take effect, because its node is dead or its process has ended."""
+        deaths = [other for other in self.plan if other.kind == "death" and other.parameters[0] in self._world.dead]
+        if any(is_about(planned, death) for death in deaths):
+            return True
+        is_alive = self._is_target_alive.get(planned.name)
+        return is_alive is not None and not is_alive()
 
     def end(self) -> None:
         """Remove all faults, and restart the nodes that are down, except those that died permanently.
@@ -140,7 +154,7 @@ class Nemesis:
         Drawn faults that had no effect are counted in ``world.stats``.
         """
         fired = {fault.key for fault in self._world.faults if fault.fired}
-        self._world.count("drawn in vain", len({each.name for each in self.plan} & self._drawn - fired))
+        self._world.count("drawn in vain", len({planned.name for planned in self.plan} & self._drawn - fired))
         for fault in self._faults:
             fault.remove()
         self._pending.clear()
@@ -149,7 +163,7 @@ class Nemesis:
                 node.restart()
 
     def _is_down(self, node: SimNode) -> bool:
-        """Whether it is to be started again. A program that has finished by itself is not."""
+        """Whether the node needs a restart. A program that has exited by itself does not."""
         has_finished = isinstance(node, Host) and node.exit_code is not None
         return not node.alive and not has_finished and node.name not in self._world.dead
 
@@ -162,41 +176,47 @@ class Nemesis:
             return
         try:
             node.restart()
-        except StorageFault:  # its disk is one of the faults: again, when somebody has looked after it
+        except StorageFault:  # a disk fault is still active
             self._at(self._world.loop.now + RETRY_NS, lambda: self._restart(node))
 
     def _begin(self, planned: Planned, due: int) -> None:
-        """``due``: when it was to begin; it may be a little later, since a restart takes its time."""
-        world, is_drawn = self._world, planned.name in self._drawn
-        node = world.named(planned.parameters[0]) if planned.kind in _OF_A_NODE else None
+        """Inject a fault that was planned for ``due``. It may be later by now, since a restart takes time."""
+        world = self._world
+        is_drawn = planned.name in self._drawn
+        node = world.named(planned.parameters[0]) if planned.kind in _NODE_FAULTS else None
         if node is not None and not _can_begin(planned.kind, node):
             if is_drawn and node.name not in world.dead:
-                again = world.loop.now + AGAIN_NS
+                again = world.loop.now + RECHECK_NS
                 self._at(again, lambda: self._begin(planned, again))
             return
         if is_drawn:
             self._record(replace(planned, begin=due - self._began))
         with world.naming(planned.name):
-            fault = self._of_a_node(planned, node, due) if node is not None else self._of_the_network(planned)
+            fault = self._inject_on_node(planned, node, due) if node is not None else self._inject_in_network(planned)
         if fault is None:
             return
         fault.asked = False
         self._faults.append(fault)
-        if node is not None and planned.kind in _HOLDS_UP:
+        if node is not None and planned.kind in _PROCESS_FAULTS:
             process = node.process
-            self._lives[planned.name] = lambda: process is not None and process.alive
+            self._is_target_alive[planned.name] = lambda: process is not None and process.alive
         over = due + planned.length
-        self._at(over, lambda: self._over(planned, fault, over))
+        self._at(over, lambda: self._expire(planned, fault, over))
 
     def _aim(self, planned: Planned) -> None:
-        """Let it wait for its place. The record then has that place and time, or no length if it never strikes."""
+        """Set a trap for an aimed fault. It is recorded with the place and time of its strike, or with length 0."""
         if not planned.length:
             return
         world = self._world
         name, mark, wanted, seconds = planned.parameters
         node = world.named(name)
         is_of_connection = planned.kind in OF_CONNECTIONS
-        act = self._break_at if is_of_connection else self._pause_at if planned.kind == "pause" else self._crash_at
+        if is_of_connection:
+            act = self._break_at
+        elif planned.kind == "pause":
+            act = self._pause_at
+        else:
+            act = self._crash_at
 
         def strike(visit: Visit) -> bool:
             if self._is_quiet() or not act(planned, node, seconds, visit):
@@ -220,7 +240,8 @@ class Nemesis:
 
     def _break_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
         """Reset or stall the connection on which the app has just sent."""
-        world, flow = self._world, visit.flow
+        world = self._world
+        flow = visit.flow
         assert flow is not None
         if flow.stall is not None or flow.halted or not flow.near.is_established or planned.name in world.plan.left_out:
             return False
@@ -252,14 +273,15 @@ class Nemesis:
         fault.asked = False
         self._faults.append(fault)
         self._aimed_pauses[fault] = seconds
-        self._lives[fault.key] = lambda: process.alive
+        self._is_target_alive[fault.key] = lambda: process.alive
         if seconds > LONG_PAUSE_S and not self._overtime:
             self._overtime = fault.began + round(seconds * 1e9) + OVERTIME_NS
             self._traps.extend(fault.began, self._overtime)
         return True
 
     def _crash_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
-        world, process = self._world, node.process
+        world = self._world
+        process = node.process
         is_recovering = visit.is_call and isinstance(node, Host)  # a program may also crash while it starts
         if process is None or not (node.answers or is_recovering) or planned.name in world.plan.left_out:
             return False
@@ -268,9 +290,10 @@ class Nemesis:
             return False
         if planned.kind == "crash" and planned.name in self._drawn and self._has_nothing_to_lose(node):
             return False
-        down_ns = max(AGAIN_NS, round(seconds * 1e9))
+        down_ns = max(RECHECK_NS, round(seconds * 1e9))
         self._recovering[node] = world.loop.now + down_ns + WITNESS_NS
-        place, source_line = str(visit), visit.source_line
+        place = str(visit)
+        source_line = visit.source_line
 
         def crash() -> None:
             if process.alive:
@@ -292,29 +315,31 @@ class Nemesis:
         writers = [host for host in self._world.nodes if host.machine.files and host.machine.files.cache.is_used]
         return bool(writers) and node not in writers and not node.machine.disk.commits
 
-    def _over(self, planned: Planned, fault: Fault, due: int) -> None:
-        """Its time is over: it ends now, or when it has bitten."""
-        if not fault.muted and planned.name in self._waits():
-            again = self._world.loop.now + AGAIN_NS
-            self._at(again, lambda: self._over(planned, fault, again))
-            begun = next(each for each in self._world.planned if each.name == planned.name)
+    def _expire(self, planned: Planned, fault: Fault, due: int) -> None:
+        """Remove a fault whose time is over, or extend it if it has had no effect yet."""
+        if not fault.muted and planned.name in self._without_effect():
+            again = self._world.loop.now + RECHECK_NS
+            self._at(again, lambda: self._expire(planned, fault, again))
+            begun = next(other for other in self._world.planned if other.name == planned.name)
             self._record(replace(begun, length=again - self._began - begun.begin))
             return
         fault.remove()
 
     def _record(self, planned: Planned) -> None:
-        """What really happened, so that a replay does exactly that."""
-        self._world.planned[:] = [planned if each.name == planned.name else each for each in self._world.planned]
+        """Update the world's plan with what really happened, so that a replay does exactly that."""
+        self._world.planned[:] = [planned if other.name == planned.name else other for other in self._world.planned]
 
-    def _of_the_network(self, planned: Planned) -> Fault:
-        world, values = self._world, planned.parameters
+    def _inject_in_network(self, planned: Planned) -> Fault:
+        world = self._world
+        values = planned.parameters
         match planned.kind:
             case "partition":
                 return world.partition(shapes.planned(values))
             case "one_way":
                 return world.one_way(*values)
             case "flapping":
-                return world.flapping(*values[:2], down=values[2], up=values[3])
+                one, other, down_s, up_s = values
+                return world.flapping(one, other, down=down_s, up=up_s)
             case "clog":
                 return world.clog(*values)
             case "reset":
@@ -345,12 +370,16 @@ class Nemesis:
             flow.hold_back(fault)
         return fault
 
-    def _of_a_node(self, planned: Planned, node: SimNode, due: int) -> Fault | None:
-        """``None``: it is over as soon as it has begun, but for a restart."""
-        world, values = self._world, planned.parameters
+    def _inject_on_node(self, planned: Planned, node: SimNode, due: int) -> Fault | None:
+        """Return the fault, or None for one that is instantaneous and need not be removed."""
+        world = self._world
+        values = planned.parameters  # the node's name, followed by the arguments of its method
         match planned.kind:
             case "crash" | "wipe" | "kill":
-                node.kill() if planned.kind == "kill" else node.crash("wiped" if planned.kind == "wipe" else "drawn")
+                if planned.kind == "kill":
+                    node.kill()
+                else:
+                    node.crash("wiped" if planned.kind == "wipe" else "drawn")
                 self._at(due + planned.length, lambda: self._restart(node))
                 return None
             case "death":
@@ -383,19 +412,19 @@ class Nemesis:
                 return fault
 
 
-_OF_A_NODE = frozenset(CLASSES) - {
+_NODE_FAULTS = frozenset(CLASSES) - {
     "partition", "one_way", "flapping", "clog", "swizzle", "loss", "duplicates", "latency",
     "bandwidth", *OF_CONNECTIONS,
 }  # fmt: skip
 
 
-_HOLDS_UP = frozenset({"point", "pause", "stutter"})
+_PROCESS_FAULTS = frozenset({"point", "pause", "stutter"})  # they end with the process that they affect
 
 
 def _can_begin(kind: str, node: SimNode) -> bool:
-    """What ends a program, or holds it up, needs one."""
+    """Whether the node is ready for this fault. To end or pause a process, one must be running."""
     if kind in ("crash", "wipe", "kill", "death"):
         return node.alive
     if kind == "point":
         return node.is_member and hasattr(node.node, "_runtime")
-    return kind not in _HOLDS_UP or node.answers
+    return kind not in _PROCESS_FAULTS or node.answers

@@ -1,7 +1,7 @@
-"""Hypothesis strategies: a schedule of faults as a value, so that a failing one shrinks by itself.
+"""Hypothesis strategies for schedules of faults, so that Hypothesis can shrink a failing one.
 
-Fewer faults are simpler, and earlier and shorter ones, and milder ones. ``Nemesis(world, schedule).run(seconds)``
-carries one out; ``end()`` takes every fault away. Needs the package ``hypothesis``.
+Schedules shrink towards fewer, earlier, shorter and milder faults. ``Nemesis(world, schedule).run(seconds)`` injects
+one. This module needs the package ``hypothesis``.
 """
 
 from __future__ import annotations
@@ -46,76 +46,81 @@ def _fault(kind: str, names: list[str], within_ms: int) -> st.SearchStrategy[Pla
         lambda begin, length, parameters: Planned(begin * MILLISECOND, length * MILLISECOND, kind, parameters),
         st.integers(0, within_ms),
         st.sampled_from(LENGTHS_MS),
-        _PARAMETERS.get(kind, _of_one)(names),
+        _PARAMETERS.get(kind, _one_node)(names),
     )
 
 
 def _named(faults: list[Planned]) -> list[Planned]:
-    """Each with a name of its own, so that it draws from a stream of its own."""
+    """Give each fault a unique name, so that it has its own random stream."""
     counts: dict[str, int] = {}
     named = []
-    for each in sorted(faults, key=lambda each: (each.begin, each.kind)):
-        counts[each.kind] = counts.get(each.kind, 0) + 1
-        named.append(Planned(each.begin, each.length, each.kind, each.parameters, f"{each.kind}.{counts[each.kind]}"))
+    for fault in sorted(faults, key=lambda fault: (fault.begin, fault.kind)):
+        counts[fault.kind] = counts.get(fault.kind, 0) + 1
+        named.append(
+            Planned(fault.begin, fault.length, fault.kind, fault.parameters, f"{fault.kind}.{counts[fault.kind]}")
+        )
     return named
 
 
-def _of_one(names: list[str]) -> st.SearchStrategy[tuple[Any, ...]]:
+def _one_node(names: list[str]) -> st.SearchStrategy[tuple[Any, ...]]:
     return st.tuples(st.sampled_from(names))
 
 
-def _of_two(names: list[str]) -> st.SearchStrategy[tuple[Any, ...]]:
+def _two_nodes(names: list[str]) -> st.SearchStrategy[tuple[Any, ...]]:
     return st.sampled_from(list(permutations(names, 2)))
 
 
 def _partition(names: list[str]) -> st.SearchStrategy[tuple[Any, ...]]:
-    def cut(mixed: list[str], at: int) -> tuple[Any, ...]:
-        return ("isolate" if at == 1 else "uneven", mixed[:at], mixed[at:])
+    def cut(shuffled: list[str], at: int) -> tuple[Any, ...]:
+        return ("isolate" if at == 1 else "uneven", shuffled[:at], shuffled[at:])
 
-    shapes_of = [st.builds(cut, st.permutations(names), st.integers(1, max(1, len(names) // 2)))]
+    strategies = [st.builds(cut, st.permutations(names), st.integers(1, max(1, len(names) // 2)))]
     if len(names) >= 3:
-        shapes_of.append(st.permutations(names).map(lambda mixed: ("bridge", mixed[:1], mixed[1:2], mixed[2:])))
+        strategies.append(
+            st.permutations(names).map(lambda shuffled: ("bridge", shuffled[:1], shuffled[1:2], shuffled[2:]))
+        )
     if len(names) >= shapes.RING_MIN:
-        shapes_of.append(st.permutations(names).map(lambda mixed: ("ring", mixed)))
-    return st.one_of(shapes_of)
+        strategies.append(st.permutations(names).map(lambda shuffled: ("ring", shuffled)))
+    return st.one_of(strategies)
 
 
 def _sides(names: list[str]) -> st.SearchStrategy[tuple[Any, ...]]:
     return st.builds(
-        lambda mixed, at: (mixed[:1], mixed[1:2]) if at == 0 else (mixed[:at], mixed[at:]),
-        st.permutations(names), st.integers(0, len(names) - 1),
-    )  # fmt: skip
+        lambda shuffled, at: (shuffled[:1], shuffled[1:2]) if at == 0 else (shuffled[:at], shuffled[at:]),
+        st.permutations(names),
+        st.integers(0, len(names) - 1),
+    )
 
 
-def _one_and(*values: Sequence[Any]) -> Parameters:
-    return lambda names: _of(names, *values)(names)
+def _node_and(*values: Sequence[Any]) -> Parameters:
+    return lambda names: _values(names, *values)(names)
 
 
-def _of(*values: Sequence[Any]) -> Parameters:
-    """One draw of all: Hypothesis leaves out at most five draws at a time, and a fault should be no more than that."""
+def _values(*values: Sequence[Any]) -> Parameters:
+    """Choose all values in one draw. Hypothesis removes at most five draws at a time, so a fault must need no more."""
     return lambda names: st.sampled_from(list(product(*values)))
 
 
 _PARAMETERS: dict[str, Parameters] = {  # the mildest value first
     "partition": _partition,
     "one_way": _sides,
-    "flapping": lambda names: st.tuples(_of_two(names), _of((0.3, 1.5), (1.5, 0.3))(names)).map(
+    "flapping": lambda names: st.tuples(_two_nodes(names), _values((0.3, 1.5), (1.5, 0.3))(names)).map(
         lambda two: two[0] + two[1]
     ),
-    "clog": _of_two,
-    "reset": _of_two,
-    "stall": _of_two,
-    "swizzle": _of(),
-    "loss": _of((0.02, 0.1, 0.3), (0.0, 0.75)),
-    "duplicates": _of((0.1, 0.5)),
-    "latency": _of((0.03, 0.1, 0.3), (0.0, 2.0)),
-    "bandwidth": _of((20_000, 2_000), (64_000, 4_000)),
-    "point": _one_and(sorted(POINTS)),
-    "stutter": _one_and((0.05, 0.4), (1.5, 0.5)),
-    "busy": _one_and((0.0003, 0.003)),
-    "skew": _one_and((30.0, -1.0, -86400.0, 3e7)),
-    "strobe": _one_and((1.0, -86400.0, 3e7), (0.5, 0.02)),
-    "drift": _one_and((500, -500, 200_000, -200_000)),
-    "slow_disk": _one_and((0.02, 0.5)),
-    "failing_disk": _one_and((0.3, 1.0)),
+    "clog": _two_nodes,
+    "reset": _two_nodes,
+    "stall": _two_nodes,
+    "swizzle": _values(),
+    "loss": _values((0.02, 0.1, 0.3), (0.0, 0.75)),
+    "duplicates": _values((0.1, 0.5)),
+    "latency": _values((0.03, 0.1, 0.3), (0.0, 2.0)),
+    "bandwidth": _values((20_000, 2_000), (64_000, 4_000)),
+    "point": _node_and(sorted(POINTS)),
+    "stutter": _node_and((0.05, 0.4), (1.5, 0.5)),
+    "busy": _node_and((0.0003, 0.003)),
+    "skew": _node_and((30.0, -1.0, -86400.0, 3e7)),
+    "strobe": _node_and((1.0, -86400.0, 3e7), (0.5, 0.02)),
+    "drift": _node_and((500, -500, 200_000, -200_000)),
+    "slow_disk": _node_and((0.02, 0.5)),
+    "failing_disk": _node_and((0.3, 1.0)),
 }

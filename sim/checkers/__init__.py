@@ -1,4 +1,4 @@
-"""Oracles: what must hold in every world, whatever went wrong in it."""
+"""Checkers of the properties that must hold in every run, whatever its faults."""
 
 from sim.base.verdict import Violated
 from sim.checkers.bounds import check_messages, check_quiet, quiet

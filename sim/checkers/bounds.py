@@ -1,4 +1,4 @@
-"""Bounded memory and messages: in a quiet, converged mesh nothing waits any more, and what was said was worth it."""
+"""Checks for leaks and excess traffic: a converged mesh has empty queues, and has sent a bounded number of messages."""
 
 from __future__ import annotations
 
@@ -10,17 +10,20 @@ from sim.base.verdict import Violated
 if TYPE_CHECKING:
     from sim.world import World
 
-IDLE_PER_LINK_S = 5.0  # conduit messages a second each way on a quiet link: probes, reports (measured: 3.8)
-PER_WRITE_AND_PAIR = 1.0  # and for each write: a push, and an ihave between any two (measured: 0.3 to 0.5)
+IDLE_PER_LINK_S = 5.0  # messages a second in each direction of an idle link, for probes and reports (measured: 3.8)
+PER_WRITE_AND_PAIR = 1.0  # pushes and ihaves for each write, per pair of nodes (measured: 0.3 to 0.5)
 
 
 def waiting(node: Any) -> dict[str, int]:
-    """What still waits in a node, by queue: all zero when it is quiet. But for what is set aside (``_aside``)."""
+    """Return the length of each queue of a node. Frames that arrived early are counted by ``_early_frames``."""
     runtime = node._runtime
-    stack, spaces = runtime.stack, runtime.spaces
+    stack = runtime.stack
+    spaces = runtime.spaces
     return {
         "frames to verify": len(spaces.reception.verifier._queue) + len(spaces.reception.verifier._checked),
-        "frames not on disk": sum(len(log.unsaved) for each in spaces._replicas.values() for log in each.logs.values()),
+        "frames not on disk": sum(
+            len(log.unsaved) for replica in spaces._replicas.values() for log in replica.logs.values()
+        ),
         "bytes for the disk": spaces.journal.backlog,
         "snapshots half here": len(spaces._transfers),
         "logs lacking": len(stack.logs.lacking),
@@ -31,14 +34,17 @@ def waiting(node: Any) -> dict[str, int]:
     }
 
 
-def _aside(world: World, node: Any) -> int:
-    """Frames of a node that wait for others, and not in vain: when their author is dead for good, or lost what was on
-    its disk, those that nobody alive can fill up to may stay, bounded, in case it comes back after all."""
-    broken = {each.node.id for each in world.nodes if each.name in {*world.dead, *world.forgetful, *world.rotted}}
+def _early_frames(world: World, node: Any) -> int:
+    """Count the frames that wait on ``node`` for their predecessors.
+
+    If an author has died or lost data, its log may have a gap that no running node can fill. The frames after such a
+    gap are not counted: the node may keep them in case the author returns.
+    """
+    broken = {other.node.id for other in world.nodes if other.name in {*world.dead, *world.forgetful, *world.rotted}}
     heads: Counter[tuple[str, Any]] = Counter()
-    for each in world.nodes:
-        if each.is_member:
-            for name, replica in each.inside.spaces._replicas.items():
+    for other in world.nodes:
+        if other.is_member:
+            for name, replica in other.inside.spaces._replicas.items():
                 for origin, log in replica.logs.items():
                     heads[name, origin] = max(heads[name, origin], log.head.seq)
     return sum(
@@ -50,17 +56,17 @@ def _aside(world: World, node: Any) -> int:
 
 
 def check_quiet(world: World) -> None:
-    """After convergence and a moment of silence: raise ``Violated`` when something still waits somewhere."""
-    for each in world.nodes:
-        if not each.is_member:
+    """Raise ``Violated`` if any queue is not empty. Call it some time after the world has converged."""
+    for node in world.nodes:
+        if not node.is_member:
             continue
-        counts = waiting(each.node) | {"frames set aside": _aside(world, each.node)}
+        counts = waiting(node.node) | {"frames set aside": _early_frames(world, node.node)}
         if left := {what: count for what, count in counts.items() if count}:
-            raise Violated(f"{each.name} is quiet, and there wait: {left}")
+            raise Violated(f"{node.name} is quiet, and there wait: {left}")
 
 
 class Quiet:
-    """For ``world.run_until``: a disk that refused is tried again after 15 s at the latest, and then nothing waits."""
+    """The condition that all queues are empty, for ``world.run_until``. A failed commit is retried within 15 s."""
 
     name = "quiet"
 
@@ -68,11 +74,11 @@ class Quiet:
         return not self.explain(world)
 
     def explain(self, world: World) -> str:
-        """What waits; empty: nothing."""
+        """Describe the queues that are not empty, or return an empty string."""
         try:
             check_quiet(world)
-        except Violated as wrong:
-            return str(wrong)
+        except Violated as error:
+            return str(error)
         return ""
 
 
@@ -80,8 +86,9 @@ quiet = Quiet()
 
 
 def check_messages(world: World, writes: int, factor: float = 1.0) -> None:
-    """Raise ``Violated`` when the world sent more messages than so many writes and so much time are worth."""
-    nodes, sent = len(world.nodes), world.network.frames["sent"]
+    """Raise ``Violated`` if the world has sent more messages than ``writes`` and the elapsed time justify."""
+    nodes = len(world.nodes)
+    sent = world.network.frames["sent"]
     allowed = factor * (IDLE_PER_LINK_S * nodes * (nodes - 1) * world.now + PER_WRITE_AND_PAIR * nodes * nodes * writes)
     if sent > allowed:
         raise Violated(f"{sent} messages for {writes} writes in {world.now:.0f} s: {allowed:.0f} are allowed")

@@ -1,11 +1,11 @@
-"""Causal order against an omniscient oracle, and with it the four session guarantees.
+"""Checks causal consistency, and with it the four session guarantees for a client that stays with one node.
 
-The oracle stands outside: it knows at each write everything its author's node showed at that moment. Nobody may then
-show the write without all of that. From this one law follow, for a client that stays with its node: *monotonic writes*
-(a write's causes include its author's earlier ones) and *writes follow reads*; *read your writes* and *monotonic
-reads* are the second law: what a living node showed it goes on showing.
+The checker records at each write what the author's node showed. It enforces two rules:
 
-Source  Terry et al. 1994 (session guarantees); Mahajan, Alvisi, Dahlin 2011 (causal consistency is the most there is).
+1. No node shows a write without all that its author had seen. This gives *monotonic writes* and *writes follow reads*.
+2. Until it restarts, a node keeps showing what it has shown. This gives *read your writes* and *monotonic reads*.
+
+Source: Terry et al. 1994 (session guarantees); Mahajan, Alvisi and Dahlin 2011 (causal consistency).
 """
 
 from __future__ import annotations
@@ -18,46 +18,52 @@ Elements = frozenset[str]
 NOTHING: Elements = frozenset()
 
 
-def _none(elements: Elements) -> Elements:
-    """Nothing may be missing."""
+def _excuse_nothing(elements: Elements) -> Elements:
     return NOTHING
 
 
 class Causality:
-    """Tell it of each write and each read of a set that only grows. O(causes) a first showing, a set a write."""
+    """Checks the writes and reads of a grow-only set. It stores one set for each write."""
 
     def __init__(self) -> None:
-        self._causes: dict[str, Elements] = {}
-        self._shown: dict[str, tuple[int, Elements]] = {}
+        self._causes: dict[str, Elements] = {}  # by element: what its author had seen
+        self._shown: dict[str, tuple[int, Elements]] = {}  # by node: the epoch and the result of its latest read
 
     def wrote(self, element: str, saw: Elements) -> None:
-        """``element`` was written where ``saw`` was shown."""
+        """Record that ``element`` was written on a node that showed ``saw``."""
         self._causes[element] = saw
 
-    def read(self, node: str, epoch: int, here: Elements, excused: Callable[[Elements], Elements] = _none) -> list[str]:
-        """``node``, in its life number ``epoch``, shows ``here``. What of it is new there, sorted; raises ``Violated``.
+    def read(
+        self, node: str, epoch: int, visible: Elements, excused: Callable[[Elements], Elements] = _excuse_nothing
+    ) -> list[str]:
+        """Check a read of ``node``, and return the elements that are new there, sorted. Raises ``Violated``.
 
-        ``excused``: which of these may be missing all the same, since whoever had them lost them for good.
+        ``epoch`` counts the node's starts. ``excused`` gets the missing elements, and returns those that may be.
         """
-        life, before = self._shown.get(node, (0, NOTHING))
-        if here is before or here == before:
-            if life != epoch:
-                self._shown[node] = epoch, here
+        previous_epoch, before = self._shown.get(node, (0, NOTHING))
+        if visible is before or visible == before:
+            if previous_epoch != epoch:
+                self._shown[node] = epoch, visible
             return []
-        if life == epoch and (gone := before - here) and (gone := gone - excused(gone)):
-            raise Violated(f"{node} no longer shows {_some(gone)}, which it had: reads are not monotonic")
-        fresh = sorted(here - before)
+        vanished = before - visible if previous_epoch == epoch else NOTHING
+        if vanished:
+            vanished -= excused(vanished)
+        if vanished:
+            raise Violated(f"{node} no longer shows {_abbreviate(vanished)}, which it had: reads are not monotonic")
+        fresh = sorted(visible - before)
         for element in fresh:
             causes = self._causes.get(element)
             if causes is None:
                 raise Violated(f"{node} shows {element!r}, which nobody wrote")
-            missing = causes - here
-            if missing and (missing := missing - excused(missing)):
-                raise Violated(f"{node} shows {element!r} without {_some(missing)}, which its author had seen")
-        self._shown[node] = epoch, here
+            missing = causes - visible
+            if missing:
+                missing -= excused(missing)
+            if missing:
+                raise Violated(f"{node} shows {element!r} without {_abbreviate(missing)}, which its author had seen")
+        self._shown[node] = epoch, visible
         return fresh
 
 
-def _some(elements: Elements) -> str:
+def _abbreviate(elements: Elements) -> str:
     shown = ", ".join(sorted(elements)[:5])
     return shown if len(elements) <= 5 else f"{shown} and {len(elements) - 5} more"

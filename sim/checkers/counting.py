@@ -1,4 +1,4 @@
-"""Counters by the interval method: every acknowledged addition counts once, an indefinite one once or not at all.
+"""Checks a counter: an acknowledged addition counts exactly once, and one with an unknown outcome at most once.
 
 Source  Maelstrom's pn-counter checker (Kingsbury).
 """
@@ -9,27 +9,28 @@ from collections.abc import Iterable
 
 from sim.base.verdict import Violated
 
-SUMS_MAX = 4096  # distinct sums told apart; past it only the least and the greatest count
+SUMS_MAX = 4096  # beyond this number of possible sums, only their range is kept
 
 
 class Tally:
-    """Which values a counter may show in the end."""
+    """The set of values that a counter may have in the end."""
 
     def __init__(self) -> None:
         self._sums: set[int] | range = {0}
 
     def add(self, delta: int) -> None:
-        """An addition that was acknowledged."""
+        """Record an addition that was acknowledged."""
         sums = self._sums
-        self._sums = (
-            range(sums.start + delta, sums.stop + delta) if isinstance(sums, range) else {each + delta for each in sums}
-        )
+        if isinstance(sums, range):
+            self._sums = range(sums.start + delta, sums.stop + delta)
+        else:
+            self._sums = {total + delta for total in sums}
 
     def maybe(self, delta: int) -> None:
-        """An addition of which nobody knows whether it happened."""
+        """Record an addition whose outcome is unknown."""
         sums = self._sums
         if not isinstance(sums, range):
-            sums = sums | {each + delta for each in sums}
+            sums = sums | {total + delta for total in sums}
             self._sums = sums if len(sums) <= SUMS_MAX else range(min(sums), max(sums) + 1)
         elif delta < 0:
             self._sums = range(sums.start + delta, sums.stop)
@@ -43,5 +44,5 @@ class Tally:
         """Raise ``Violated`` unless each of ``values`` is possible."""
         for value in values:
             if value not in self._sums:
-                raise Violated(f"a counter shows {value}; possible are {min(self._sums)} to {max(self._sums)}"
-                               + ("" if isinstance(self._sums, range) else f" ({len(self._sums)} sums)"))  # fmt: skip
+                count = "" if isinstance(self._sums, range) else f" ({len(self._sums)} sums)"
+                raise Violated(f"a counter shows {value}; possible are {min(self._sums)} to {max(self._sums)}{count}")

@@ -1,9 +1,10 @@
-"""set-full: what became of every element that was added, and how long it took until it was everywhere for good.
+"""Checks that every element added to a set reaches all nodes, and measures how long that takes.
 
-*lost*: acknowledged, or once seen elsewhere, and missing at the end. *invented*: shown and never added. The *stable
-latency* of an element is the time from its acknowledgement to the last look at which somebody who answered lacked it.
+An element is *lost* if it is missing at the end although it was acknowledged, or seen on another node. It is *invented*
+if it appears but was never added. Its *stable latency* is the time from its acknowledgement to the last read that
+lacked it.
 
-Source  Jepsen's set-full checker (Kingsbury); Maelstrom's broadcast and g-set workloads accept by it.
+Source: Jepsen's set-full checker (Kingsbury), which Maelstrom uses for its broadcast and g-set workloads.
 """
 
 from __future__ import annotations
@@ -18,23 +19,23 @@ QUANTILES = (0.5, 0.95, 0.99, 1.0)
 
 @dataclass(frozen=True, slots=True)
 class Delivered:
-    """``lost`` and ``invented`` are sorted; latencies in seconds, by quantile; empty when nothing was acknowledged."""
+    """The result of ``SetFull.judge``. ``lost`` and ``invented`` are sorted."""
 
     attempted: int
     acknowledged: int
     lost: tuple[str, ...]
     invented: tuple[str, ...]
-    stable_s: dict[float, float]
+    stable_s: dict[float, float]  # stable latency by quantile; empty if nothing was acknowledged
 
     def latencies(self) -> str:
-        """How long it took until everybody had what was acknowledged, in words."""
+        """Describe the stable latencies in one line."""
         if not self.stable_s:
             return "nothing was acknowledged"
-        half, most, nearly, last = (self.stable_s[each] for each in QUANTILES)
-        return f"everywhere after {half:.2f} s (half), {most:.2f} s (95 %), {nearly:.2f} s (99 %), {last:.2f} s (all)"
+        median, p95, p99, slowest = (self.stable_s[quantile] for quantile in QUANTILES)
+        return f"everywhere after {median:.2f} s (half), {p95:.2f} s (95 %), {p99:.2f} s (99 %), {slowest:.2f} s (all)"
 
     def demand(self, stable_within_s: float | None = None) -> None:
-        """Raise ``Violated`` when something was lost or invented, or the slowest took longer than so many seconds."""
+        """Raise ``Violated`` if an element was lost or invented, or took longer than ``stable_within_s``."""
         if self.lost or self.invented:
             raise Violated(f"lost {list(self.lost[:5])} ({len(self.lost)}), invented {list(self.invented[:5])}")
         slowest = self.stable_s.get(1.0, 0.0)
@@ -43,13 +44,12 @@ class Delivered:
 
 
 class SetFull:
-    """Tell it of adds, acknowledgements and reads, with their time in seconds; ``judge`` at the end."""
+    """Records additions, acknowledgements and reads, with their times in seconds. Call ``judge`` at the end."""
 
     def __init__(self) -> None:
         self._added: dict[str, float] = {}
         self._acknowledged: dict[str, float] = {}
-        self._lacked: dict[str, float] = {}  # when somebody was last seen without it
-        self._settled: set[str] = set()
+        self._lacked: dict[str, float] = {}  # by element: the time of the last read that lacked it
 
     def add(self, element: str, at: float) -> None:
         self._added[element] = at
@@ -58,24 +58,30 @@ class SetFull:
         self._acknowledged.setdefault(element, at)
 
     def read(self, views: Collection[Iterable[str]], at: float) -> None:
-        """What each one who answered showed at this moment."""
+        """Record what each responsive node showed at the time ``at``."""
         everywhere = frozenset.intersection(*map(frozenset, views)) if views else frozenset()
         self._lacked.update(dict.fromkeys(self._acknowledged.keys() - everywhere, at))
 
     def judge(self, final: Iterable[str], *, seen: Collection[str] = (), excused: Collection[str] = ()) -> Delivered:
-        """``final``: what everybody shows at the end; ``seen``: elements that counted though never acknowledged;
-        ``excused``: such as nobody promised to keep."""
+        """Compare the final content of the set with the record.
+
+        The elements in ``seen`` must be there even if they were not acknowledged. Those in ``excused`` may be missing.
+        """
         last = set(final)
-        due = [each for each in self._added if (each in self._acknowledged or each in seen) and each not in excused]
+        due = [
+            element
+            for element in self._added
+            if (element in self._acknowledged or element in seen) and element not in excused
+        ]
         took = sorted(
-            max(0.0, self._lacked.get(each, acknowledged) - acknowledged)
-            for each, acknowledged in self._acknowledged.items()
-            if each in last
+            max(0.0, self._lacked.get(element, acknowledged) - acknowledged)
+            for element, acknowledged in self._acknowledged.items()
+            if element in last
         )
         return Delivered(
             len(self._added),
             len(self._acknowledged),
-            tuple(sorted(each for each in due if each not in last)),
+            tuple(sorted(element for element in due if element not in last)),
             tuple(sorted(last - self._added.keys())),
-            {each: took[min(len(took) - 1, int(each * len(took)))] for each in QUANTILES} if took else {},
+            {quantile: took[min(len(took) - 1, int(quantile * len(took)))] for quantile in QUANTILES} if took else {},
         )

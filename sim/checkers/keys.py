@@ -1,4 +1,4 @@
-"""Idempotency keys: whoever falls, a repeat gets the first answer, and a handler's writes to a space are there once."""
+"""Checks idempotency keys under crashes: a repeat gets the first answer, and a handler's writes take effect once."""
 
 from __future__ import annotations
 
@@ -15,49 +15,53 @@ SPACE = "bookings"
 
 
 class Repeated(AssertionError):
-    """What was done under a key was done again, or answered in another way."""
+    """A call with an idempotency key ran twice, got two different answers, or was lost."""
 
 
 class Bookings:
-    """Questions, messages and letters under keys, each counted by its handler in a space of its node."""
+    """Sends requests and durable messages with keys. The handler *books* each key in a space of its node."""
 
     def __init__(self, world: World) -> None:
-        self._world, self._rng = world, world.seed.stream("handlers")
-        self.answers: dict[str, Any] = {}  # by key: what its asker was told
-        self.repeats = 0  # questions asked again after their answer came, and answered
-        self.promised: dict[str, list[str]] = {}  # by receiver: keys of letters
-        self._wrong: list[str] = []  # what a handler saw; raised there it would be an answer
+        self._world = world
+        self._rng = world.seed.stream("handlers")
+        self.answers: dict[str, Any] = {}  # by key: the first answer that the caller received
+        self.repeats = 0  # requests that were answered a second time
+        self.promised: dict[str, list[str]] = {}  # by receiver: the keys of durable messages whose ``send`` returned
+        self._violations: list[str] = []  # raised in ``check``, since a handler's error would only become its reply
 
     def serve(self, node: SimNode) -> None:
-        """Handle what comes to this life of ``node``."""
-        life = node.node
+        """Register the handlers on ``node``. Call it again after each restart."""
+        program = node.node
 
         async def book(key: str) -> int:
             if key in self.answers:
-                self._wrong.append(f"{node.name} books {key} again, though it was answered with {self.answers[key]}")
+                self._violations.append(
+                    f"{node.name} books {key} again, though it was answered with {self.answers[key]}"
+                )
             if self._rng.random() < 0.5:
                 await asyncio.sleep(self._rng.random() * 0.2)
-            space = life.space(f"{SPACE}-{node.name}")
+            space = program.space(f"{SPACE}-{node.name}")
             with space.transaction():
                 space.counter("count").increment()
                 space.set("seen").add(key)
             return int(space.counter("count").value)
 
-        @life.on("book")  # type: ignore[untyped-decorator, unused-ignore]
-        async def asked(request: Any) -> int:
+        @program.on("book")  # type: ignore[untyped-decorator, unused-ignore]
+        async def on_request(request: Any) -> int:
             return await book(request.key)
 
-        @life.on_message  # type: ignore[untyped-decorator, unused-ignore]
-        async def told(message: Any) -> None:
+        @program.on_message  # type: ignore[untyped-decorator, unused-ignore]
+        async def on_message(message: Any) -> None:
             await book(message.key)
 
     async def ask(self, node: SimNode, to: Any, key: str) -> None:
-        """A question, asked until it is answered; and once more, later: the answer is the same."""
+        """Repeat a request until it is answered. Later do so again, and check that the answer is the same."""
         answer = await self._until_answered(node, to, key)
         if self.answers.setdefault(key, answer) != answer:
             raise Repeated(f"{key} was answered with {self.answers[key]}, and with {answer}")
         await asyncio.sleep(self._rng.random() * 10.0)
-        if (again := await self._until_answered(node, to, key)) != answer:
+        again = await self._until_answered(node, to, key)
+        if again != answer:
             raise Repeated(f"{key} was answered with {answer}, and asked again with {again}")
         self.repeats += 1
 
@@ -68,33 +72,36 @@ class Bookings:
             except MeshError:
                 await asyncio.sleep(self._rng.random())
 
-    async def tell(self, node: SimNode, to: SimNode, there: Any, key: str) -> None:
-        """The same letter twice, as a program does that does not know whether it had sent it."""
+    async def send_twice(self, node: SimNode, to: SimNode, node_id: Any, key: str) -> None:
+        """Send a durable message twice, as a program does that is unsure whether it has sent it."""
         for _ in range(2):
-            await node.node.send(there, None, durable=True, key=key)
+            await node.node.send(node_id, None, durable=True, key=key)
             self.promised.setdefault(to.name, []).append(key)
             await asyncio.sleep(self._rng.random())
 
     def booked(self, node: SimNode) -> int:
-        """How often a handler of ``node`` booked, as far as it knows."""
+        """Return the number of bookings in the space of ``node``."""
         return int(node.node.space(f"{SPACE}-{node.name}").counter("count").value)
 
     def delivered(self, world: World) -> bool:
-        """Every letter's key is booked. For ``world.run_until``."""
-        return all(set(self.promised.get(each.name, ())) <= self._seen(each) for each in world.nodes)
+        """Whether the key of every durable message is booked. For ``world.run_until``."""
+        return all(set(self.promised.get(node.name, ())) <= self._seen(node) for node in world.nodes)
 
     def _seen(self, node: SimNode) -> set[str]:
         return set(node.node.space(f"{SPACE}-{node.name}").value.get("seen", ()))
 
     def check(self) -> None:
-        """Everything answered or promised is booked, and nothing twice."""
-        if self._wrong:
-            raise Repeated(self._wrong[0])
+        """Check that every answered or promised key is booked exactly once."""
+        if self._violations:
+            raise Repeated(self._violations[0])
         booked: set[str] = set()
-        for each in self._world.nodes:
-            seen = self._seen(each)
+        for node in self._world.nodes:
+            seen = self._seen(node)
             booked |= seen
-            if (count := self.booked(each)) != len(seen):
-                raise Repeated(f"{each.name} booked {count} times under {len(seen)} keys")
-        if lost := (set(self.answers) | {key for keys in self.promised.values() for key in keys}) - booked:
+            count = self.booked(node)
+            if count != len(seen):
+                raise Repeated(f"{node.name} booked {count} times under {len(seen)} keys")
+        promised = {key for keys in self.promised.values() for key in keys}
+        lost = (set(self.answers) | promised) - booked
+        if lost:
             raise Repeated(f"answered or promised, and not there: {sorted(lost)[:5]}")

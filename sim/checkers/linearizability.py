@@ -1,4 +1,4 @@
-"""Linearizability of a history of one object: Wing and Gong's search with Lowe's memory, and a budget.
+"""Checks whether a history of one object is linearizable, by Wing and Gong's search with Lowe's memoization.
 
 The problem is NP-complete (Gibbons, Korach 1997), so the answer is *unknown* when the budget is used up. The cost grows
 with the number of operations that overlap. An operation without an end overlaps all later ones, so the search does not
@@ -39,12 +39,13 @@ class Operation:
     end: int = NEVER
 
 
-# (state, operation, its result, whether the result is known) -> the next state, or None if it cannot be so
+# Takes the state, the operation, its result, and whether the result is known. Returns the next state in a tuple, since
+# None is a valid state, or None if the operation cannot have that result.
 Model = Callable[[Any, Any, Any, bool], "tuple[Any] | None"]
 
 
 def register(state: Any, what: Any, result: Any, known: bool) -> tuple[Any] | None:
-    """``("read",)``, ``("write", v)``, ``("cas", old, new)`` whose result is whether it was done."""
+    """The model of a register: ``("read",)``, ``("write", value)``, and ``("cas", old, new)``, which returns a bool."""
     match what:
         case ("read",):
             return (state,) if not known or result == state else None
@@ -52,7 +53,9 @@ def register(state: Any, what: Any, result: Any, known: bool) -> tuple[Any] | No
             return (value,)
         case ("cas", old, new):
             done = state == old
-            return (new if done else state,) if not known or result == done else None
+            if known and result != done:
+                return None
+            return (new if done else state,)
         case _:
             raise ValueError(f"a register has no operation {what!r}")
 
@@ -66,13 +69,15 @@ def linearizable(
     its initial state. The answer is ``UNKNOWN`` after ``steps_max`` steps, each of which puts one operation in order.
     Check each key by itself if no operation touches two: that is much faster, and gives the same answer.
     """
-    if any(each.end < each.call for each in history):
+    if any(operation.end < operation.call for operation in history):
         return Answer.NO
     if model is not register:
-        return _Search(history, model, lambda _: False, steps_max).run(state, counted=-1)[0]
+        answer, _ = _Search(history, model, lambda _: False, steps_max).run(state, counted=-1)  # -1 has all bits set
+        return answer
     # A register has few states, so the search can begin as if each open operation could take effect many times. If that
     # finds no order, the answer is no. Otherwise it counts those that the order used too often, and repeats.
-    search, counted = _Search(_simplified(history, state), register, _only_reads, steps_max), 0
+    search = _Search(_simplified(history, state), register, _only_reads, steps_max)
+    counted = 0
     while True:
         answer, overused = search.run(state, counted)
         if not overused:
@@ -88,7 +93,7 @@ class _Point(NamedTuple):
     state: Any
     used: int = 0  # the open operations that took effect
     overused: int = 0  # the kinds of which more took effect than were called
-    tried: frozenset[tuple[int, int]] = frozenset()  # moves that lead where they led from the point before
+    tried: frozenset[tuple[int, int]] = frozenset()  # the previous point's moves, which need not be repeated here
 
 
 class _Search:
@@ -104,35 +109,44 @@ class _Search:
     def __init__(
         self, history: Sequence[Operation], model: Model, only_reads: Callable[[Operation], bool], steps_max: int
     ) -> None:
-        self._model, self._steps_left = model, steps_max
-        self._ended = sorted((each for each in history if each.end < NEVER), key=lambda each: each.end)
+        self._model = model
+        self._steps_left = steps_max
+        self._ended = sorted(
+            (operation for operation in history if operation.end < NEVER), key=lambda operation: operation.end
+        )
         self._by_call = sorted(range(len(self._ended)), key=lambda number: self._ended[number].call)
-        self._only_reads = [only_reads(each) for each in self._ended]
+        self._only_reads = [only_reads(operation) for operation in self._ended]
         self._ended_kinds = _kinds(self._ended)
-        self._open = sorted((each for each in history if each.end >= NEVER), key=lambda each: each.call)
-        self._open_calls = [each.call for each in self._open]
-        self._open_kinds: dict[int, int] = {}  # the first of a kind: all of that kind
+        self._open = sorted(
+            (operation for operation in history if operation.end >= NEVER), key=lambda operation: operation.call
+        )
+        self._open_calls = [operation.call for operation in self._open]
+        self._open_kinds: dict[int, int] = {}  # the mask of each group of equal operations, by the index of its first
         for number, kind in enumerate(_kinds(self._open)):
             self._open_kinds[kind] = self._open_kinds.get(kind, 0) | 1 << number
-        self._states: list[Any] = []
+        self._states: list[Any] = []  # numbered, because moves are sorted and states may not be comparable
         self._state_numbers: dict[Any, int] = {}
-        self._moves: dict[Any, frozenset[tuple[int, int]]] = {}
+        self._moves: dict[Any, frozenset[tuple[int, int]]] = {}  # the cache of ``_moves_from``
 
     def run(self, state: Hashable, counted: int) -> tuple[Answer, int]:
-        """The answer if only the open operations in ``counted`` take effect at most once, and the others that the
-        order which was found uses too often."""
+        """Search for an order in which the open operations in the mask ``counted`` take effect at most once.
+
+        The others may repeat. Return the answer, and the mask of those that the order uses too often.
+        """
         seen: dict[tuple[tuple[int, ...], Any], list[int]] = {}
         stack = [iter([_Point(*self._admit([], 0), state)])]
         while stack:
-            if (point := next(stack[-1], None)) is None:
+            point = next(stack[-1], None)
+            if point is None:
                 stack.pop()
                 continue
             if not point.pending:
                 return Answer.YES, point.overused
-            used, before = point.used & counted, seen.setdefault((point.pending, point.state), [])
-            if any(each & used == each for each in before):
+            used = point.used & counted
+            before = seen.setdefault((point.pending, point.state), [])
+            if any(mask & used == mask for mask in before):
                 continue
-            before[:] = [used, *(each for each in before if each & used != used)]
+            before[:] = [used, *(mask for mask in before if mask & used != used)]
             self._steps_left -= 1
             if self._steps_left < 0:
                 return Answer.UNKNOWN, 0
@@ -141,7 +155,8 @@ class _Search:
 
     def _admit(self, pending: list[int], called: int) -> tuple[tuple[int, ...], int]:
         """Add the operations that were called before the first pending one ended."""
-        ended, by_call = self._ended, self._by_call
+        ended = self._ended
+        by_call = self._by_call
         while called < len(ended) and (not pending or ended[by_call[called]].call <= ended[pending[0]].end):
             insort(pending, by_call[called])
             called += 1
@@ -151,26 +166,30 @@ class _Search:
         pending, called, state, used, overused, tried = point
         possible: dict[int, tuple[int, Any]] = {}
         for number in pending:
-            each = self._ended[number]
-            if (after := self._model(state, each.what, each.result, True)) is None:
+            operation = self._ended[number]
+            after = self._model(state, operation.what, operation.result, True)
+            if after is None:
                 continue
             if self._only_reads[number]:
                 yield _Point(*self._admit([n for n in pending if n != number], called), state, used, overused)
                 return
             possible.setdefault(self._ended_kinds[number], (number, after[0]))
-        for number, then in possible.values():
-            yield _Point(*self._admit([n for n in pending if n != number], called), then, used, overused)
+        for number, next_state in possible.values():
+            yield _Point(*self._admit([n for n in pending if n != number], called), next_state, used, overused)
         available = (1 << bisect_right(self._open_calls, self._ended[pending[0]].end)) - 1
         if not available:
             return
-        moves, again = self._moves_from(state), []
+        moves = self._moves_from(state)
+        overusing = []  # tried last, since an order without them needs no further search
         for kind, to in sorted(moves - tried):
             equals = self._open_kinds[kind]
-            if free := equals & available & ~used:
-                yield _Point(pending, called, self._states[to], used | free & -free, overused, moves)
+            free = equals & available & ~used
+            if free:
+                earliest = free & -free  # the lowest bit
+                yield _Point(pending, called, self._states[to], used | earliest, overused, moves)
             elif equals & available & ~counted:
-                again.append(_Point(pending, called, self._states[to], used, overused | equals, moves))
-        yield from again
+                overusing.append(_Point(pending, called, self._states[to], used, overused | equals, moves))
+        yield from overusing
 
     def _moves_from(self, state: Any) -> frozenset[tuple[int, int]]:
         """Each kind of open operation that changes ``state``, with the number of the state after it."""
@@ -191,9 +210,9 @@ def _kinds(operations: Sequence[Operation]) -> list[int]:
     """For each operation, the position of the first that does the same with the same result."""
     firsts: dict[Any, int] = {}
     kinds = []
-    for number, each in enumerate(operations):
+    for number, operation in enumerate(operations):
         try:
-            kinds.append(firsts.setdefault((each.what, each.result), number))
+            kinds.append(firsts.setdefault((operation.what, operation.result), number))
         except TypeError:  # it has no hash
             kinds.append(number)
     return kinds
@@ -215,26 +234,28 @@ def _simplified(history: Sequence[Operation], state: Hashable) -> list[Operation
     Values that no operation reads or compares with become one value. An open operation that alone writes a value has
     taken effect when that value was first seen.
     """
-    compared, writers, first_seen = set[Any](), Counter[Any]([state]), dict[Any, int]()
-    for each in sorted(history, key=lambda each: each.end):
-        what: Any = each.what
+    compared: set[Any] = set()
+    writers: Counter[Any] = Counter([state])  # by value; the initial state counts as a write
+    first_seen: dict[Any, int] = {}
+    for operation in sorted(history, key=lambda operation: operation.end):
+        what: Any = operation.what
         register(state, what, None, False)  # raises for an operation that a register does not have
         if what[0] != "read":
             writers[what[-1]] += 1
         if what[0] != "write":
-            value = each.result if what[0] == "read" else what[1]
+            value = operation.result if what[0] == "read" else what[1]
             if not isinstance(value, Hashable):  # such as a set, which may still equal a state
                 return list(history)
             compared.add(value)
-            if each.end < NEVER and (what[0] == "read" or each.result):
-                first_seen.setdefault(value, each.end)
+            if operation.end < NEVER and (what[0] == "read" or operation.result):
+                first_seen.setdefault(value, operation.end)
 
-    def simplify(each: Operation) -> Operation:
-        what: Any = each.what
+    def simplify(operation: Operation) -> Operation:
+        what: Any = operation.what
         if what[0] == "read":
-            return each
-        if each.end >= NEVER and writers[what[-1]] == 1 and what[-1] in first_seen:
-            return Operation(each.call, tuple(what), True, max(each.call, first_seen[what[-1]]))
-        return replace(each, what=(*what[:-1], what[-1] if what[-1] in compared else _UNSEEN))
+            return operation
+        if operation.end >= NEVER and writers[what[-1]] == 1 and what[-1] in first_seen:
+            return Operation(operation.call, tuple(what), True, max(operation.call, first_seen[what[-1]]))
+        return replace(operation, what=(*what[:-1], what[-1] if what[-1] in compared else _UNSEEN))
 
-    return [simplify(each) for each in history]
+    return [simplify(operation) for operation in history]

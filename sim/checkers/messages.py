@@ -1,8 +1,9 @@
-"""Delivery: what was sent, what arrived, and whether the difference is accounted for.
+"""Checks the delivery guarantees of topics and of durable messages.
 
-A topic's reader, while it lives: nothing invented, nothing twice, each sender's messages in order; and once all has
-arrived, what senders that never fell published is what it got and what it counts as dropped, exactly. Durable messages:
-what was promised is handled, in order, and a handler that writes to a space runs exactly once.
+A subscriber receives only published messages, each at most once, and in the order of each publisher. If no publisher
+crashes, the messages that it received and those that it counts as dropped add up to all that were published.
+
+A durable message is handled once ``send`` has returned, and in order. Its handler's writes take effect exactly once.
 """
 
 from __future__ import annotations
@@ -19,23 +20,23 @@ SPACE = "letters"
 
 
 class Undelivered(AssertionError):
-    """A promise of delivery does not hold."""
+    """A delivery guarantee was violated."""
 
 
 class Reader:
-    """One node's reading of all topics, checked message by message."""
+    """Subscribes one node to all topics, and checks each message."""
 
     def __init__(self, world: World, node: SimNode) -> None:
         self.node = node
         self.bodies: Counter[Any] = Counter()
         self.origins: Counter[str] = Counter()
-        self._last: dict[str, int] = {}
+        self._last: dict[str, int] = {}  # by origin: the number of its latest message
         self._messages = node.node.subscribe("**")
         world.start_in(node, self._read())
 
     @property
     def dropped(self) -> int:
-        """What the node itself says it missed."""
+        """The number of messages that the subscription reports as missed."""
         return int(self._messages.dropped)
 
     async def _read(self) -> None:
@@ -49,7 +50,7 @@ class Reader:
                 self.origins[origin] += 1
 
     def check(self, published: set[Any]) -> None:
-        """All has arrived: ``published`` is what senders that never fell published since this reader began."""
+        """Check the totals when no message is in flight. ``published`` has all bodies since this reader began."""
         invented = set(self.bodies) - published
         if invented or any(count > 1 for count in self.bodies.values()):
             raise Undelivered(f"{self.node.name} got what nobody published, or twice: {sorted(map(str, invented))[:5]}")
@@ -60,91 +61,94 @@ class Reader:
 
 
 class Letters:
-    """Durable messages between all nodes of a world, each counted in a space of its own by the handler.
+    """Sends durable messages between the nodes of a world. The handler counts each in a space of its node.
 
-    Names end in ``-NUMBER``, and what is before it names one life of one sender: its letters are handled in order. A
-    letter with a time to live is handled, or its sender is told that it died.
+    A message's name is ``PREFIX-NUMBER``, where the prefix identifies one process of one sender. Messages with one
+    prefix must be handled in order. One with a time to live may instead become a dead letter of its sender.
     """
 
     def __init__(self, world: World) -> None:
-        self._world, self._rng = world, world.seed.stream("handlers")
-        self.started: dict[str, list[str]] = {}  # by receiver: the names of letters that were begun
-        self.promised: dict[str, list[str]] = {}  # those of which ``send`` returned
-        self.mortal: dict[str, set[str]] = {}  # those that have a time to live
-        self.again: set[str] = set()  # those that died, and that their senders sent again
-        self._out_of_order: list[str] = []  # kept: what a handler raises is the node's to deal with
-        self._order: dict[str, list[str]] = {}  # by receiver and sender's life: promised, in order, not mortal
+        self._world = world
+        self._rng = world.seed.stream("handlers")
+        self.started: dict[str, list[str]] = {}  # by receiver: the messages for which ``send`` was called
+        self.promised: dict[str, list[str]] = {}  # those for which it returned
+        self.expiring: dict[str, set[str]] = {}  # those that have a time to live
+        self.again: set[str] = set()  # dead letters that were sent again, and so may be late
+        self._out_of_order: list[str] = []  # raised later, since the node would catch a handler's error
+        self._order: dict[str, list[str]] = {}  # by receiver and prefix: the promised messages that never expire
 
     def listen(self, node: SimNode) -> None:
-        """Handle what comes to this life of ``node``."""
-        life = node.node
+        """Register the handler on ``node``. Call it again after each restart."""
+        program = node.node
 
-        @life.on_message  # type: ignore[untyped-decorator, unused-ignore]
-        async def take(message: Any) -> None:
+        @program.on_message  # type: ignore[untyped-decorator, unused-ignore]
+        async def on_message(message: Any) -> None:
             if self._rng.random() < 0.3:
                 await asyncio.sleep(self._rng.random() * 0.1)
-            space = life.space(f"{SPACE}-{node.name}")
-            self._in_turn(node.name, message.body, space)
+            space = program.space(f"{SPACE}-{node.name}")
+            self._check_order(node.name, message.body, space)
             with space.transaction():
                 space.counter("count").increment()
                 space.set("seen").add(message.body)
 
-    def _in_turn(self, receiver: str, name: str, space: Any) -> None:
-        seen, number = space.set("seen"), int(name.rpartition("-")[2])
-        for other in self._order.get(f"{receiver} {name.rpartition('-')[0]}", ())[-64:]:
-            its = int(other.rpartition("-")[2])
-            if its < number and other not in seen:
+    def _check_order(self, receiver: str, name: str, space: Any) -> None:
+        seen = space.set("seen")
+        prefix, _, digits = name.rpartition("-")
+        number = int(digits)
+        for other in self._order.get(f"{receiver} {prefix}", ())[-64:]:
+            other_number = int(other.rpartition("-")[2])
+            if other_number < number and other not in seen:
                 self._out_of_order.append(f"{receiver} handles {name} before {other}")
-            if its > number and other in seen and name not in self.again:
+            if other_number > number and other in seen and name not in self.again:
                 self._out_of_order.append(f"{receiver} handles {name} after {other}")
 
     async def send(self, sender: SimNode, receiver: SimNode, to: Any, name: str, ttl: float | None = None) -> None:
-        """One letter; promised once this returns."""
+        """Send one durable message. Its delivery is promised once this returns."""
         self.started.setdefault(receiver.name, []).append(name)
         if ttl is not None:
-            self.mortal.setdefault(receiver.name, set()).add(name)
+            self.expiring.setdefault(receiver.name, set()).add(name)
         await sender.node.send(to, name, durable=True, ttl=ttl)
         self.promised.setdefault(receiver.name, []).append(name)
         if ttl is None:
             self._order.setdefault(f"{receiver.name} {name.rpartition('-')[0]}", []).append(name)
 
     def delivered(self, world: World) -> bool:
-        """Every promised letter is handled, or died and its sender was told. For ``world.run_until``."""
+        """Whether every promised message is handled or has become a dead letter. For ``world.run_until``."""
         self._demand_order()
-        return not any(self._lacking(each) for each in world.nodes)
+        return not any(self._lacking(node) for node in world.nodes)
 
     def _demand_order(self) -> None:
         if self._out_of_order:
             raise Undelivered(self._out_of_order[0])
 
     def explain(self, world: World) -> str:
-        """Who lacks how many."""
-        return f"letters not handled: { {each.name: len(self._lacking(each)) for each in world.nodes} }"
+        """Describe how many messages each node has yet to handle."""
+        return f"letters not handled: { {node.name: len(self._lacking(node)) for node in world.nodes} }"
 
     def handled(self, node: SimNode) -> int:
-        """How many letters ``node`` handled, as far as it knows."""
+        """Return the number of handled messages in the space of ``node``."""
         return int(node.node.space(f"{SPACE}-{node.name}").counter("count").value)
 
     def _lacking(self, node: SimNode) -> set[str]:
         return set(self.promised.get(node.name, ())) - self._seen(node) - self._dead(node)
 
     def _dead(self, receiver: SimNode) -> set[str]:
-        """Letters to ``receiver`` with a time to live that their senders list as dead."""
-        dead = {each.body for node in self._world.nodes for each in node.node.dead_letters()}
-        return dead & self.mortal.get(receiver.name, set())
+        """Return the expiring messages to ``receiver`` that their senders list as dead letters."""
+        dead = {letter.body for node in self._world.nodes for letter in node.node.dead_letters()}
+        return dead & self.expiring.get(receiver.name, set())
 
     def _seen(self, node: SimNode) -> set[str]:
         return set(node.node.space(f"{SPACE}-{node.name}").value.get("seen", ()))
 
     def check(self) -> None:
-        """Nothing lost, nothing twice, nothing invented, all in order."""
+        """Check that no message was lost, duplicated, invented or handled out of order."""
         self._demand_order()
-        for each in self._world.nodes:
-            seen = self._seen(each)
-            count = self.handled(each)
+        for node in self._world.nodes:
+            seen = self._seen(node)
+            count = self.handled(node)
             if count != len(seen):
-                raise Undelivered(f"{each.name} handled {count} letters, {len(seen)} different ones")
-            if invented := seen - set(self.started.get(each.name, ())):
-                raise Undelivered(f"{each.name} handled what nobody sent: {sorted(invented)[:5]}")
-            if lost := self._lacking(each):
-                raise Undelivered(f"{each.name} never handled {sorted(lost)[:5]}")
+                raise Undelivered(f"{node.name} handled {count} letters, {len(seen)} different ones")
+            if invented := seen - set(self.started.get(node.name, ())):
+                raise Undelivered(f"{node.name} handled what nobody sent: {sorted(invented)[:5]}")
+            if lost := self._lacking(node):
+                raise Undelivered(f"{node.name} never handled {sorted(lost)[:5]}")

@@ -1,4 +1,4 @@
-"""The overlay: links are held at both ends, and lead from everybody to everybody."""
+"""Checks the overlay: both ends hold each link, and the links connect all members."""
 
 from __future__ import annotations
 
@@ -11,19 +11,21 @@ if TYPE_CHECKING:
 
 
 def _neighbours(node: SimNode) -> set[NodeId]:
-    """All links that it lists, except those in its cache of links on demand."""
+    """Return the peers of ``node``, except those that it is linked to only on demand."""
     return set(node.inside.dialer.links).difference(node.inside.delivery.out.link_soon.cache.links)
 
 
 def _links(world: World) -> dict[str, set[str]]:
-    live = [each for each in world.nodes if each.is_member]
-    names = {each.node.id: each.name for each in live}
-    return {each.name: {names[peer] for peer in _neighbours(each) if peer in names} for each in live}
+    live = [node for node in world.nodes if node.is_member]
+    names = {node.node.id: node.name for node in live}
+    return {node.name: {names[peer] for peer in _neighbours(node) if peer in names} for node in live}
 
 
 class Connected:
-    """``connected(world)``: symmetric links, one component. For ``world.run_until``: a link up at one end only is
-    normal for a moment."""
+    """The condition that all links are symmetric and form one component.
+
+    Wait for it with ``world.run_until``, since the two ends of a link do not open or close at the same moment.
+    """
 
     name = "connected"
 
@@ -31,19 +33,19 @@ class Connected:
         return not self.explain(world)
 
     def explain(self, world: World) -> str:
-        """What is wrong with the links; empty: nothing."""
+        """Describe what is wrong with the links, or return an empty string."""
         links = _links(world)
         for name, peers in links.items():
             for peer in sorted(peers):
                 if name not in links[peer]:
                     return f"{name} holds a link to {peer}, which holds none to {name}"
         reached: set[str] = set()
-        edge = list(links)[:1]
-        while edge:
-            name = edge.pop()
+        frontier = list(links)[:1]
+        while frontier:
+            name = frontier.pop()
             if name not in reached:
                 reached.add(name)
-                edge += sorted(links[name])
+                frontier += sorted(links[name])
         missing = sorted(links.keys() - reached)
         return f"no way leads to {', '.join(missing)}" if missing else ""
 

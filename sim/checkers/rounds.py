@@ -1,6 +1,6 @@
-"""Liveness in the protocol's own unit: once links lead everywhere again, all agree within so many rounds of repair.
+"""Checks liveness: once the overlay is connected again, all nodes converge within N rounds of anti-entropy.
 
-Seconds alone would hide a mesh that needs ten rounds where one should do, or fail one that waits for a back-off.
+One limit in seconds would have to allow for the back-off of dialing, and would then hide a slow repair.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ LINKS_WITHIN_S = 40.0  # a dial that failed is tried again within 30 s
 
 
 def demand_rounds(world: World, rounds: int, links_within: float = LINKS_WITHIN_S) -> float:
-    """Let the links come back, then demand agreement within so many rounds; how many it took, a part of one too.
+    """Wait for the links, and then at most ``rounds`` for convergence. Return the rounds taken, as a fraction.
 
     Raises ``NotReached``.
     """

@@ -1,7 +1,7 @@
-"""The stable cut: nobody folds what somebody who counts does not have on disk.
+"""Checks that no node folds a part of a log into a snapshot before the other members have that part on disk.
 
-What was folded is no longer a sequence of signed frames, so a fork below it can never be judged again. The oracle looks
-into every node at one moment, which no node can; what was true then was so before, since logs on disk only grow.
+Folding discards the signed frames, so a fork below that point can no longer be resolved. The checker compares all nodes
+at one moment.
 """
 
 from __future__ import annotations
@@ -15,22 +15,16 @@ if TYPE_CHECKING:
 
 
 def check_floors(world: World, space: str = "main") -> None:
-    """Raise ``Violated`` when a node folded a log beyond what another one has of it on disk.
-
-    Who has a commit under way is left out: a newcomer writes down just now what the others folded before it came. What
-    was folded on a broken disk, in any life of its node, is excused (``_note_bridges``), and itself such a node may
-    have less after a restart. (A false alarm of chaos, seed 10004.)
-
-    Nothing is demanded once a node got another secret: it folds its space as it stands, since nobody takes its frames
-    of before, and does so while it still starts.
-    """
+    """Raise ``Violated`` if a node has folded a log beyond what another node has on disk."""
     if world.is_resealed:
+        # After a change of the secret a node folds everything at its start, since no peer accepts its older frames.
         return
     _note_bridges(world, space)
+    # A node with a commit in progress is left out: a newcomer may just be storing what was folded before it joined.
     logs = {
-        each.name: _logs(each.node, space)
-        for each in world.nodes
-        if each.is_member and each.inside.spaces.journal.is_idle
+        node.name: _logs(node.node, space)
+        for node in world.nodes
+        if node.is_member and node.inside.spaces.journal.is_idle
     }
     for name, mine in logs.items():
         for origin, log in mine.items():
@@ -38,7 +32,8 @@ def check_floors(world: World, space: str = "main") -> None:
                 continue
             for other, theirs in logs.items():
                 had = [theirs, *(_logs(life, space) for life in world.lost_lives.get(other, ()))]
-                least = max(each[origin].saved.seq if origin in each else 0 for each in had)
+                least = max(copy[origin].saved.seq if origin in copy else 0 for copy in had)
+                # A node with a corrupted record may have less after a restart than it had confirmed.
                 if least < log.floor.seq and other not in world.rotted:
                     raise Violated(
                         f"{name} folded {log.actor[:8]} up to {log.floor.seq}; {other} has {least} of it on disk"
@@ -46,25 +41,23 @@ def check_floors(world: World, space: str = "main") -> None:
 
 
 def _note_bridges(world: World, space: str) -> None:
-    """Keep how far was folded what may be folded without asking anybody: ``world.bridged``.
+    """Record in ``world.bridged`` how far each log was folded by a node that need not wait for the others.
 
-    A node on whose disk a record rotted may fold its space as it stands, to bridge the hole
-    (``mesh.state.replica.bridge``); who joined that snapshot stands as high. Whose disk was lost is excused for what
-    had been on it, and until it hears of others it is alone with a new log. Lives count that
-    ended between two looks, and nodes that stand still now: a snapshot may have left them all the same. (A false alarm
-    of chaos, seed 5187.)
+    A node with a corrupted record may fold its whole space to bridge the gap (``mesh.state.replica.bridge``), and its
+    peers inherit that floor with the snapshot. A node that has lost its disk may fold its new log until it meets
+    another member. Processes that have ended or are paused count too, since they may have sent such a snapshot.
     """
-    for each in world.nodes:
-        lives = list(world.scarred_lives.get(each.name, ()))
-        if each.alive:
-            lives.append((each.machine.epoch, each.node))
-        wiped = world.forgetful.get(each.name, -1)
+    for node in world.nodes:
+        lives = list(world.scarred_lives.get(node.name, ()))
+        if node.alive:
+            lives.append((node.machine.epoch, node.node))
+        wiped = world.forgetful.get(node.name, -1)
         for epoch, program in lives:
             if program._runtime is None:
-                continue  # it has not read its disk yet, or ended in good order
+                continue  # it has not read its disk yet, or has stopped cleanly
             is_alone = wiped >= 0 and (epoch == wiped + 1 or not program._runtime.spaces.quorum.counted())
             for origin, log in _logs(program, space).items():
-                if each.name in world.rotted or (is_alone and origin.node == program.id):
+                if node.name in world.rotted or (is_alone and origin.node == program.id):
                     known = world.bridged.get((space, origin), 0)
                     world.bridged[space, origin] = max(log.floor.seq, known)
 

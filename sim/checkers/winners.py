@@ -1,6 +1,6 @@
-"""Winner sanity: a write that another's author had seen never comes back as that register's value.
+"""Checks that a register never returns to a value that was seen and then overwritten.
 
-Whatever the stamps say: a clock that is years ahead decides among concurrent writes, and nothing else.
+Timestamps may decide only between concurrent writes, even if a clock is years ahead.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from sim.base.verdict import Violated
 
 
 class Winners:
-    """Tell it of each write with the value its author saw; values are unique. Memory: a set a write."""
+    """Records each write with the values that it has overwritten. All written values must be unique."""
 
     def __init__(self) -> None:
-        self._beaten: dict[tuple[Hashable, Any], frozenset[Any]] = {}
+        self._overwritten: dict[tuple[Hashable, Any], frozenset[Any]] = {}
 
     def wrote(self, register: Hashable, value: Any, saw: Any) -> None:
-        """``value`` was written into ``register`` where ``saw`` was shown (``None``: nothing)."""
-        beaten = frozenset() if saw is None else self._beaten.get((register, saw), frozenset()) | {saw}
-        self._beaten[register, value] = beaten
+        """Record a write of ``value`` on a node where the register showed ``saw``, or ``None`` if it was empty."""
+        overwritten = frozenset() if saw is None else self._overwritten.get((register, saw), frozenset()) | {saw}
+        self._overwritten[register, value] = overwritten
 
     def demand(self, register: Hashable, shown: Any, counted: set[Any]) -> None:
-        """``register`` shows ``shown`` where the writes ``counted`` arrived. Raises ``Violated``."""
-        for (which, value), beaten in self._beaten.items():
-            if which == register and value in counted and shown in beaten:
+        """Raise ``Violated`` if one of the writes in ``counted``, which the node has, had overwritten ``shown``."""
+        for (which, value), overwritten in self._overwritten.items():
+            if which == register and value in counted and shown in overwritten:
                 raise Violated(f"register {register!r} shows {shown!r}, and the author of {value!r} had seen that")

@@ -1,4 +1,4 @@
-"""``Wiretap``: searches all that some nodes receive and store for marked values."""
+"""Checks confidentiality by searching all that nodes receive and store for marked values."""
 
 from __future__ import annotations
 
@@ -25,12 +25,15 @@ def mark(kind: str, number: int = 0) -> str:
 
 
 class Wiretap:
-    """Sees each frame of a link, each relayed message after it is decrypted, and each write to a disk. Create it before
-    the first node. ``found`` has the kind and the number of each mark, by the name of the node."""
+    """Searches each frame of a link, each relayed message after decryption, and each write to a disk.
+
+    Create it before the first node.
+    """
 
     def __init__(self, world: World[Any]) -> None:
-        self._world, self._patches = world, ExitStack()
-        self.found: dict[str, set[tuple[str, int]]] = defaultdict(set)
+        self._world = world
+        self._patches = ExitStack()
+        self.found: dict[str, set[tuple[str, int]]] = defaultdict(set)  # by node: the kind and number of each mark
         self._tap(Runtime, "_on_frame", lambda it, link, lane, raw: self.search(_name(it), raw))
         self._tap(Runtime, "_deliver", lambda it, peer, message: self.search(_name(it), encode(message)))
         self._tap(SimStorage, "commit", self._on_commit)
@@ -46,25 +49,26 @@ class Wiretap:
         self._patches.enter_context(patch.object(owner, name, tapped))
 
     def _on_commit(self, storage: SimStorage, puts: Any, cuts: Any = ()) -> None:
-        name = next(each.name for each in self._world.nodes if each.machine.disk is storage._disk)
+        name = next(node.name for node in self._world.nodes if node.machine.disk is storage._disk)
         for _, key, value in puts:
             self.search(name, key + value)
 
     def search(self, name: str, raw: bytes) -> None:
-        """Record the marks in ``raw``, which the node ``name`` has got."""
-        for each in _readings(bytes(raw)):
-            self.found[name].update((kind.decode(), int(number)) for kind, number in _MARK.findall(each))
+        """Record the marks in ``raw``, which the node ``name`` has received or stored."""
+        for data in _readings(bytes(raw)):
+            self.found[name].update((kind.decode(), int(number)) for kind, number in _MARK.findall(data))
 
     def kinds(self, name: str, since: int = 0) -> set[str]:
-        """The kinds of the marks that a node has got, from that number on."""
+        """Return the kinds of the marks that a node has seen, with a number of at least ``since``."""
         return {kind for kind, number in self.found[name] if number >= since}
 
 
 def _readings(raw: bytes) -> Iterator[bytes]:
+    """Yield ``raw``, and each zlib stream in it after decompression."""
     yield raw
-    for each in _DEFLATED.finditer(raw):
+    for header in _DEFLATED.finditer(raw):
         with suppress(zlib.error):
-            yield zlib.decompressobj().decompress(raw[each.start() :])
+            yield zlib.decompressobj().decompress(raw[header.start() :])
 
 
 def _name(runtime: Any) -> str:

@@ -1,9 +1,11 @@
-"""Maelstrom's workloads over our nodes: its requests, its answers, its rules of acceptance, and its line protocol.
+"""Runs Maelstrom's workloads on gossamer nodes, in the simulator or under Maelstrom itself.
 
-``serve`` answers one request body with what a node holds: an ``_ok`` only once the write is on disk. In a world,
-``Clients`` asks every node, with no latency of its own as Maelstrom has it ("adding latency tends to hide anomalies"),
-under faults that Maelstrom has not. ``python -m sim.clients.maelstrom`` is a node on standard input and output, for who
-has the jar; its links run beside Maelstrom's network, over loopback, so Maelstrom's partitions do not cut them.
+``serve`` answers one request, and acknowledges a write only once it is on disk. In the simulator, ``Clients`` sends
+requests to every node and applies Maelstrom's checks. As in Maelstrom, clients have no latency, which would tend to
+hide anomalies.
+
+``python -m sim.clients.maelstrom`` runs a node that speaks Maelstrom's protocol on standard input and output. Its links
+use loopback instead of Maelstrom's network, so Maelstrom's partitions do not affect them.
 
 Source  jepsen-io/maelstrom, doc/protocol.md and doc/workloads.md.
 """
@@ -31,12 +33,15 @@ if TYPE_CHECKING:
 Body = dict[str, Any]
 Workload = Literal["echo", "unique-ids", "broadcast", "g-set", "g-counter", "pn-counter"]
 WORKLOADS: tuple[Workload, ...] = ("echo", "unique-ids", "broadcast", "g-set", "g-counter", "pn-counter")
-NOT_SUPPORTED, UNAVAILABLE, MALFORMED = 10, 11, 12  # Maelstrom's codes; all three are definite: nothing happened
+# Maelstrom's error codes. All three are definite: the request had no effect.
+NOT_SUPPORTED = 10
+UNAVAILABLE = 11
+MALFORMED = 12
 SPACE = "maelstrom"
 
 
 async def serve(node: Any, body: Body, workload: Workload, number: int = 0) -> Body:
-    """The answer to one request. ``number`` is unique among the requests of this life of the node."""
+    """Return the answer to one request. ``number`` must be unique among the requests since the node started."""
     from crdt import CrdtError
     from mesh.base.errors import MeshError
 
@@ -49,7 +54,7 @@ async def serve(node: Any, body: Body, workload: Workload, number: int = 0) -> B
             case "echo":
                 return {"type": "echo_ok", "echo": body["echo"]}
             case "generate":
-                incarnation = next(each.incarnation for each in node.members() if each.id == node.id)
+                incarnation = next(member.incarnation for member in node.members() if member.id == node.id)
                 return {"type": "generate_ok", "id": f"{node.id}/{incarnation}/{number}"}
             case "broadcast":
                 space.set("all").add(body["message"])
@@ -65,13 +70,13 @@ async def serve(node: Any, body: Body, workload: Workload, number: int = 0) -> B
                 return {"type": "read_ok", "value": space.counter("n").value}
             case _:
                 return {"type": "error", "code": NOT_SUPPORTED, "text": f"no such request: {kind!r}"}
-    except (KeyError, TypeError, ValueError, CrdtError) as wrong:
-        return {"type": "error", "code": MALFORMED, "text": f"{type(wrong).__name__}: {wrong}"}
+    except (KeyError, TypeError, ValueError, CrdtError) as error:
+        return {"type": "error", "code": MALFORMED, "text": f"{type(error).__name__}: {error}"}
     except MeshError as refused:
         return {"type": "error", "code": UNAVAILABLE, "text": str(refused)}
     try:
         await space.flush()
-    except MeshError as lost:  # taken back: it is as if it had never been
+    except MeshError as lost:  # the write was rolled back, so the error is definite
         return {"type": "error", "code": UNAVAILABLE, "text": str(lost)}
     return {"type": f"{kind}_ok"}
 
@@ -79,7 +84,10 @@ async def serve(node: Any, body: Body, workload: Workload, number: int = 0) -> B
 def _count(counter: Any, delta: int, workload: Workload) -> None:
     if delta < 0 and workload == "g-counter":
         raise ValueError(f"a grow-only counter takes no {delta}")
-    counter.increment(delta) if delta >= 0 else counter.decrement(-delta)
+    if delta >= 0:
+        counter.increment(delta)
+    else:
+        counter.decrement(-delta)
 
 
 @dataclass(slots=True)
@@ -100,11 +108,12 @@ class Request:
 
 
 class Clients:
-    """One client a node. ``start``, let time and faults pass, ``stop``, then ``check`` once the world has converged."""
+    """Runs one client for each node. Call ``start``, inject faults, ``stop``, and ``check`` after convergence."""
 
     def __init__(self, world: World, workload: Workload, per_s: float = 5.0) -> None:
-        self._world, self.workload = world, workload
-        self._pause = round(1e9 / per_s)
+        self._world = world
+        self.workload = workload
+        self._pause = round(1e9 / per_s)  # the mean time between two requests of a client, in ns
         self._running = False
         self._tasks: list[asyncio.Task[None]] = []
         self.requests: list[Request] = []
@@ -112,8 +121,7 @@ class Clients:
 
     def start(self) -> None:
         self._running = True
-        world = self._world  # which raises what they raise, at the moment they raise it
-        self._tasks = [world.start(self._client(each)) for each in world.nodes]
+        self._tasks = [self._world.start(self._client(node)) for node in self._world.nodes]
 
     def stop(self) -> None:
         self._running = False
@@ -148,24 +156,26 @@ class Clients:
                 return {"type": "add", "delta": rng.randrange(-5, 6)}
 
     async def _ask(self, node: SimNode, request: Request, number: int) -> None:
-        world, body, life = self._world, request.body, node.process
+        world = self._world
+        body = request.body
+        process = node.process
         element = body.get("message", body.get("element"))
         if element is not None:
             self._delivery.add(element, world.now)
-        context = life.context.copy() if life is not None else None
+        context = process.context.copy() if process is not None else None
         task = world.loop.create_task(serve(node.node, body, self.workload, number), context=context)
-        answer = await task  # for ever, if its node dies: then nobody knows
-        request.answer = answer
+        request.answer = await task  # never returns if the node crashes, which leaves the outcome unknown
         if element is not None and request.is_ok:
             self._delivery.acknowledge(element, world.now)
 
     def check(self) -> Delivered | None:
-        """Accept by Maelstrom's rules, on final reads of every node. Raises ``Violated``."""
-        world, answered = self._world, [each for each in self.requests if each.is_ok]
+        """Read every node a last time, and apply Maelstrom's checks. Raises ``Violated``."""
+        world = self._world
+        answered = [request for request in self.requests if request.is_ok]
         reads = [
-            (each.name, world.run(serve(each.node, {"type": "read"}, self.workload)))
-            for each in world.nodes
-            if each.is_member
+            (node.name, world.run(serve(node.node, {"type": "read"}, self.workload)))
+            for node in world.nodes
+            if node.is_member
         ]
         for task in self._tasks:
             task.cancel()
@@ -173,12 +183,12 @@ class Clients:
             raise Violated("no request was answered")
         match self.workload:
             case "echo":
-                for each in answered:
-                    if each.answer != {"type": "echo_ok", "echo": each.body["echo"]}:
-                        raise Violated(f"{each.node} answered {each.answer} to {each.body}")
+                for request in answered:
+                    if request.answer != {"type": "echo_ok", "echo": request.body["echo"]}:
+                        raise Violated(f"{request.node} answered {request.answer} to {request.body}")
                 return None
             case "unique-ids":
-                ids = [str(each.answer and each.answer["id"]) for each in answered]
+                ids = [str(request.answer and request.answer["id"]) for request in answered]
                 if len(set(ids)) < len(ids):
                     raise Violated(f"{len(ids) - len(set(ids))} ids were given twice")
                 return None
@@ -193,12 +203,12 @@ class Clients:
                 return delivered
             case _:
                 tally = Tally()
-                for each in self.requests:
-                    if each.body["type"] == "add":
-                        if each.is_ok:
-                            tally.add(each.body["delta"])
-                        elif each.is_unknown:
-                            tally.maybe(each.body["delta"])
+                for request in self.requests:
+                    if request.body["type"] == "add":
+                        if request.is_ok:
+                            tally.add(request.body["delta"])
+                        elif request.is_unknown:
+                            tally.maybe(request.body["delta"])
                 tally.demand(read["value"] for _, read in reads)
                 return None
 
@@ -209,14 +219,15 @@ class Clients:
 async def speak(
     workload: Workload, lines: asyncio.StreamReader, write: Callable[[str], None], make_node: Callable[..., Any]
 ) -> None:
-    """Be a Maelstrom node: one JSON message a line, until the lines end."""
-    made: Any = None
+    """Run a Maelstrom node, which reads one JSON message from each line until the input ends."""
+    node: Any = None
     tasks: set[asyncio.Task[None]] = set()
-    name, number = "", 0
+    name = ""
+    number = 0
 
     async def answer(message: Body, number: int) -> None:
         body = message["body"]
-        reply = await serve(made, body, workload, number)
+        reply = await serve(node, body, workload, number)
         reply["in_reply_to"] = body.get("msg_id")
         write(json.dumps({"src": name, "dest": message["src"], "body": reply}) + "\n")
 
@@ -225,20 +236,20 @@ async def speak(
             message: Body = json.loads(line)
             if message["body"]["type"] == "init":
                 name = message["body"]["node_id"]
-                made = make_node(name, message["body"]["node_ids"])
-                await made.start()
+                node = make_node(name, message["body"]["node_ids"])
+                await node.start()
             number += 1
             task = asyncio.create_task(answer(message, number))
             tasks.add(task)
             task.add_done_callback(tasks.discard)
         await asyncio.gather(*tasks)
     finally:
-        if made is not None:
-            await made.stop()
+        if node is not None:
+            await node.stop()
 
 
 async def main(arguments: Sequence[str]) -> int:
-    """``python -m sim.clients.maelstrom WORKLOAD``. Nodes with one parent process are one mesh. Exit 2: usage."""
+    """Run ``python -m sim.clients.maelstrom WORKLOAD``. Nodes with the same parent process form one mesh."""
     if len(arguments) != 1 or arguments[0] not in WORKLOADS:
         print(f"usage: python -m sim.clients.maelstrom {'|'.join(WORKLOADS)}", file=sys.stderr)
         return 2

@@ -1,7 +1,6 @@
-"""The operations of simulated clients, one kind of value each.
+"""Random operations on each value type, for the clients of ``sim.clients.workload``.
 
-Equal values at equal clocks (``check_values``) is what is demanded of them; those with a law of their own are written
-by ``sim.clients.workload`` and stand here by name.
+Their results are only checked for convergence (``check_values``).
 """
 
 from __future__ import annotations
@@ -15,20 +14,20 @@ NAMES = "abcdefgh"
 
 def _toggle_set(space: Any, rng: Random, element: str) -> None:
     name = rng.choice(NAMES)
-    held = space.set("churn", remove_wins=False)
-    if name in held:
-        held.discard(name)
+    names = space.set("churn", remove_wins=False)
+    if name in names:
+        names.discard(name)
     else:
-        held.add(name)
+        names.add(name)
 
 
 def _toggle_remove_wins(space: Any, rng: Random, element: str) -> None:
     name = rng.choice(NAMES)
-    held = space.set("rw", remove_wins=True)
-    if name in held:
-        held.discard(name)
+    names = space.set("rw", remove_wins=True)
+    if name in names:
+        names.discard(name)
     else:
-        held.add(name)
+        names.add(name)
 
 
 def _multi(space: Any, rng: Random, element: str) -> None:
@@ -44,43 +43,46 @@ def _flag(space: Any, rng: Random, element: str) -> None:
 
 
 def _map(space: Any, rng: Random, element: str) -> None:
-    held, name = space.map("map"), rng.choice(NAMES)
+    mapping = space.map("map")
+    name = rng.choice(NAMES)
     draw = rng.random()
     if draw < 0.3:
-        held[name] = element
-    elif draw < 0.5 and held.get(name) is not None:
-        del held[name]
+        mapping[name] = element
+    elif draw < 0.5 and mapping.get(name) is not None:
+        del mapping[name]
     elif draw < 0.8:
-        held.map("child").counter(name).increment()
+        mapping.map("child").counter(name).increment()
     else:
-        held.map("child").set("tags").add(element)
+        mapping.map("child").set("tags").add(element)
 
 
 def _list(space: Any, rng: Random, element: str) -> None:
-    held, draw = space.list("list"), rng.random()
-    count = len(held)
+    items = space.list("list")
+    draw = rng.random()
+    count = len(items)
     if draw < 0.5 or not count:
-        held.insert(rng.randrange(count + 1), element)
+        items.insert(rng.randrange(count + 1), element)
     elif draw < 0.7:
-        del held[rng.randrange(count)]
+        del items[rng.randrange(count)]
     else:
-        held.move(rng.randrange(count), rng.randrange(count))
+        items.move(rng.randrange(count), rng.randrange(count))
 
 
 def _text(space: Any, rng: Random, element: str) -> None:
-    held = space.text("text")
-    count = len(held)
+    text = space.text("text")
+    count = len(text)
     if count < 8 or rng.random() < 0.6:
-        held.insert(rng.randrange(count + 1), element)
+        text.insert(rng.randrange(count + 1), element)
     else:
         at = rng.randrange(count - 4)
-        held.delete(at, rng.randrange(1, 4))
+        text.delete(at, rng.randrange(1, 4))
 
 
 def _delete(space: Any, rng: Random, element: str) -> None:
     space.delete(rng.choice(("churn", "map", "multi", "flag", "list", "text")))
 
 
-OTHERS: tuple[Callable[[Any, Random, str], None] | str, ...] = (  # by name: those with checkers of their own
+# The two strings stand for operations that ``Workload`` makes itself, because they have checkers of their own.
+OTHERS: tuple[Callable[[Any, Random, str], None] | str, ...] = (
     _toggle_set, _toggle_remove_wins, "register", _multi, _flag, _map, _map, "bounded", _list, _list, _text, _delete,
 )  # fmt: skip

@@ -1,23 +1,27 @@
 """Simulated clients that write on every node, and the checks of what they read.
 
-A client writes twice at a time: a transaction that adds a unique element to the set ``all`` and one to the counter
-``n``, so that at any moment, on any node, ``n`` counts exactly the elements there; then to some other kind of value.
-An element is *acknowledged* when ``flush`` returned on its node, and *seen* when another node held it. Laws:
+A client makes two writes at a time. The first is a transaction that adds a unique element to the set ``all`` and
+increments the counter ``n``. The second changes a value of another type. An element is *acknowledged* once ``flush``
+has returned on its node, and *seen* once another node has shown it.
 
-- *causal order* and the four session guarantees, against an oracle that knows what each author saw (``Causality``);
-- *winner sanity*: no register shows a value that the author of a later write had seen (``Winners``);
-- *atomic*: ``n`` is the size of ``all``, everywhere and always;
-- *bounded*: no right is spent twice, as all nodes together know it (``check_rights``), so nobody ever shows less than
-  zero; in the end it is the sum of what was acknowledged, and of some whose fate nobody knows;
-- *strong convergence*: equal clocks, equal digests, at every look and, sampled, at every change (``Steps``);
-- *nothing lost*: what a node acknowledged it has again after any crash, and in the end everybody has it, or the node
-  that wrote it hands it back as lost; what was seen elsewhere too, since nothing leaves a node that it could forget.
-  Excused is what broke with the last disk that had it, and nothing else (``Losses``);
-- *a good disk takes writes*: none is refused for a disk's sake where no disk refused;
-- *once*: an element of the list is there at most once, whoever moves it where;
-- *nothing invented*: only what some client wrote is ever there;
-- *stable cut*: nobody folds what another node does not have on disk (``check_floors``);
-- in the end: *counters exact* (``Tally``), *equal values*, *nothing waits* anywhere, messages a write within bounds.
+Checked during the run:
+
+- Transactions are atomic: ``n`` equals the size of ``all`` on every node.
+- Reads are causally consistent, and show only what a client has written (``Causality``).
+- Nodes with equal clocks have equal digests (``check_clocks`` and ``Steps``).
+- After a crash, a node still has those of its writes that were acknowledged or seen.
+- No right of the bounded counter is spent twice (``check_rights``).
+- Concurrent moves do not duplicate an element of the list.
+- No node folds what another node does not have on disk (``check_floors``).
+
+Checked at the end:
+
+- All nodes have equal values, and the counters are exact (``Tally``).
+- Every acknowledged or seen element is on all nodes, unless it was returned as a rejected write or its last copy was
+  on a disk that failed (``Losses``).
+- No register shows an overwritten value (``Winners``).
+- Writes were refused only if a disk had a fault, or the bounded counter had no rights.
+- The number of messages is within its bound.
 """
 
 from __future__ import annotations
@@ -52,13 +56,13 @@ LOOK_EVERY_S = 0.25
 
 
 @dataclass(slots=True)
-class Write:
-    """One element of ``all``: who wrote it, in which life, and what became of it."""
+class ElementWrite:
+    """The write of one element of ``all``: its node, the epoch of that node's process, and its outcome."""
 
     node: str
     epoch: int
     acknowledged: bool = False
-    refused: bool = False  # its author was told that it was taken back
+    refused: bool = False  # whether ``flush`` raised an error
     seen_by: set[str] = field(default_factory=set)  # other nodes that showed it
 
     @property
@@ -66,60 +70,61 @@ class Write:
         return bool(self.seen_by)
 
 
-class _View(NamedTuple):
-    """What a node showed when its clock stood at ``key``: the elements as bytes and as names."""
+class _SetView(NamedTuple):
+    """The cached content of ``all`` on one node, encoded and decoded. It is valid while the clock equals ``key``."""
 
     key: tuple[int, ...]
     raw: frozenset[bytes]
-    here: frozenset[str]
+    elements: frozenset[str]
 
 
-NO_VIEW = _View((), frozenset(), frozenset())
+NO_VIEW = _SetView((), frozenset(), frozenset())
 
 
 class _Unpacked(dict[bytes, str]):
-    """Elements by their bytes, each unpacked once."""
+    """A cache of decoded elements, by their encoding."""
 
     def __missing__(self, raw: bytes) -> str:
         from crdt.core.value import unpack
 
-        element = self[raw] = str(unpack(raw))
+        element = str(unpack(raw))
+        self[raw] = element
         return element
 
 
 class Workload:
-    """``start`` it, let time pass, ``stop`` it, and demand ``check_end`` once the world has converged."""
+    """Runs the clients and checks. Call ``start``, inject faults, ``stop``, and ``check_end`` after convergence."""
 
     def __init__(self, world: World, writes_per_s: float = WRITES_PER_S, look_every_s: float = LOOK_EVERY_S) -> None:
         self._world = world
         self._look_every_s = look_every_s
-        self._pause = round(1e9 * WRITES_AT_A_TIME / writes_per_s)
+        self._pause = round(1e9 * WRITES_AT_A_TIME / writes_per_s)  # a client's mean pause, in ns
         self._running = False
-        self._lives: dict[str, int] = {}
-        self._views: dict[str, _View] = {}
+        self._epochs: dict[str, int] = {}  # by node, at its last check; a change means that it has restarted
+        self._views: dict[str, _SetView] = {}  # by node
         self._elements = _Unpacked()
         self._causality = Causality()
         self._winners = Winners()
         self._delivery = SetFull()
         self.losses = Losses(world)
         self.steps = Steps(world)
-        self._taken_back: set[str] = set()
+        self._rolled_back: set[str] = set()  # elements that vanished from their author's node before they were durable
         self._granted: dict[str, int] = {}  # what a write added to the bounded counter, by element
         self._flushes: dict[asyncio.Task[None], None] = {}
         self._tasks: list[asyncio.Task[None]] = []
-        self.writes: dict[str, Write] = {}
-        self.refused: Counter[str] = Counter()
-        self.looks = 0
+        self.writes: dict[str, ElementWrite] = {}  # by element
+        self.refused: Counter[str] = Counter()  # by the name of the error
+        self.looks = 0  # calls of ``look``
 
     def start(self) -> None:
-        """One client a node, and the observer."""
+        """Start one client for each node, and the periodic checks."""
         self._running = True
-        world = self._world  # which raises what they raise, at the moment they raise it
-        self._tasks = [world.start(self._client(each)) for each in world.nodes]
+        world = self._world
+        self._tasks = [world.start(self._client(node)) for node in world.nodes]
         self._tasks.append(world.start(self._observe()))
 
     def stop(self) -> None:
-        """No more writes; the observer looks on until the end."""
+        """Stop writing. The periodic checks continue until ``check_end``."""
         self._running = False
 
     async def _client(self, node: SimNode) -> None:
@@ -143,39 +148,40 @@ class Workload:
         with space.transaction():
             space.set("all").add(element)
             space.counter("n").increment()
-        self.writes[element] = write = Write(node.name, node.machine.epoch)
+        write = ElementWrite(node.name, node.machine.epoch)
+        self.writes[element] = write
         self.losses.wrote(element, space.actor, space._doc.upcoming - 1)
         self._causality.wrote(element, saw)
         self._delivery.add(element, self._world.now)
         flush = self._world.loop.create_task(self._flush(node, element, write))
-        self._flushes[flush] = None  # a crashed node's never ends; kept, so that it is not collected
-        more = OTHERS[rng.randrange(len(OTHERS))]
-        if callable(more):
-            more(space, rng, element)
-        elif more == "register":
+        self._flushes[flush] = None  # after a crash the task never ends, and must not be garbage collected
+        operation = OTHERS[rng.randrange(len(OTHERS))]
+        if callable(operation):
+            operation(space, rng, element)
+        elif operation == "register":
             self._write_register(space, rng.choice(NAMES), element)
         else:
             self._write_bounded(space.bounded_counter("bound"), rng, space, element)
 
     def _shown(self, node: SimNode) -> frozenset[str]:
-        """The elements there: read anew only when something arrived."""
-        from crdt.types.add_wins_set import SetStore  # late, as the mesh is
+        """Return the elements of ``all`` on ``node``. They are read again only if its clock has changed."""
+        from crdt.types.add_wins_set import SetStore
 
         doc = node.node.space("main")._doc
         key = (node.machine.epoch, doc.index, *doc._clock)
         before = self._views.get(node.name, NO_VIEW)
         if before.key == key:
-            return before.here
-        store = doc.find(("all",), SetStore)  # not ``value``, which is sorted, and unpacked each time
+            return before.elements
+        store = doc.find(("all",), SetStore)  # the public ``value`` would decode and sort all elements each time
         raw: frozenset[bytes] = frozenset() if store is None else frozenset(store.members())
         if raw == before.raw:
-            here = before.here
+            elements = before.elements
         elif raw > before.raw:
-            here = before.here.union(map(self._elements.__getitem__, raw - before.raw))
+            elements = before.elements.union(map(self._elements.__getitem__, raw - before.raw))
         else:
-            here = frozenset(map(self._elements.__getitem__, raw))
-        self._views[node.name] = _View(key, raw, here)
-        return here
+            elements = frozenset(map(self._elements.__getitem__, raw))
+        self._views[node.name] = _SetView(key, raw, elements)
+        return elements
 
     def _write_register(self, space: Any, name: str, element: str) -> None:
         register = space.register(name)
@@ -184,7 +190,8 @@ class Workload:
         self._winners.wrote(name, element, saw)
 
     def _write_bounded(self, bounded: Any, rng: Random, space: Any, element: str) -> None:
-        draw, amount = rng.random(), rng.randrange(1, 5)
+        draw = rng.random()
+        amount = rng.randrange(1, 5)
         if draw < 0.4:
             bounded.increment(amount)
             self._granted[element] = amount
@@ -194,7 +201,7 @@ class Workload:
         elif others := sorted(space.clock.keys() - {space._doc.actor}):
             bounded.transfer(min(amount, bounded.rights), to=rng.choice(others))
 
-    async def _flush(self, node: SimNode, element: str, write: Write) -> None:
+    async def _flush(self, node: SimNode, element: str, write: ElementWrite) -> None:
         try:
             await node.node.space("main").flush()
         except _refusals() as refused:
@@ -226,48 +233,55 @@ class Workload:
 
     def _look_at(self, node: SimNode) -> frozenset[str]:
         space = node.node.space("main")
-        here = self._shown(node)
+        elements = self._shown(node)
         count = space.counter("n").value
-        if count != len(here):
-            raise Violated(f"{node.name} counts {count} for {len(here)} elements: a transaction was torn")
+        if count != len(elements):
+            raise Violated(f"{node.name} counts {count} for {len(elements)} elements: a transaction was torn")
         epoch = node.machine.epoch
-        for element in self._causality.read(node.name, epoch, here, lambda gone: self._excused(node.name, gone)):
+        for element in self._causality.read(node.name, epoch, elements, lambda gone: self._excused(node.name, gone)):
             write = self.writes[element]
             if write.node != node.name:
                 write.seen_by.add(node.name)
-        if self._lives.get(node.name, 0) != epoch:
-            self._lives[node.name] = epoch
+        if self._epochs.get(node.name, 0) != epoch:
+            self._epochs[node.name] = epoch
             wiped = self._world.forgetful.get(node.name, 0)
             lost = [
                 name
                 for name, write in self.writes.items()
-                if write.node == node.name and (write.acknowledged or write.seen)
-                and write.epoch > wiped and name not in here
-            ]  # fmt: skip
-            if lost and node.name not in self._world.rotted:  # else it may have to wait: the end decides
+                if write.node == node.name
+                and (write.acknowledged or write.seen)
+                and write.epoch > wiped
+                and name not in elements
+            ]
+            # A node with a corrupted record may have to fetch its writes from peers, so only the final check applies.
+            if lost and node.name not in self._world.rotted:
                 raise Violated(f"{node.name} came back without {lost[:5]}, which it had acknowledged or sent")
-        return here
+        return elements
 
     def _check_list(self, node: SimNode) -> None:
-        """Each element was inserted once: whoever moves it, it is there at most once."""
+        """Check that moves have duplicated no element of the list. Each was inserted only once."""
         shown = node.node.list("list").value
-        twice = [each for each, count in Counter(shown).items() if count > 1 or each not in self.writes]
+        twice = [element for element, count in Counter(shown).items() if count > 1 or element not in self.writes]
         if twice:
             raise Violated(f"{node.name} shows {twice[:5]} twice in a list, or nobody wrote it")
 
     def _excused(self, node: str, gone: frozenset[str]) -> frozenset[str]:
-        """What of ``gone`` a node may miss: what its disk refused, so that it took it back before anybody had it. Who
-        reads a damaged disk again shows less for a while."""
+        """Return those of the missing elements that ``node`` may lack.
+
+        After a failed commit it rolls back its own writes that were neither acknowledged nor seen. With a corrupted
+        disk it may lack any element for a while.
+        """
         writes = self.writes
-        back = {
-            each for each in gone if writes[each].node == node and not (writes[each].acknowledged or writes[each].seen)
+        rolled_back = {
+            element
+            for element in gone
+            if writes[element].node == node and not (writes[element].acknowledged or writes[element].seen)
         }
-        self._taken_back |= back
-        return gone if node in self._world.rotted else frozenset(back)
+        self._rolled_back |= rolled_back
+        return gone if node in self._world.rotted else frozenset(rolled_back)
 
     def check_end(self, messages: float = 1.0) -> Delivered:
-        """After convergence: nothing lost, nothing invented, everything counted once, equal values, and no more
-        messages than ``messages`` times what so many writes are worth."""
+        """Make the final checks, after convergence. ``messages`` scales the limit on the number of messages."""
         self.look()
         world = self._world
         check_values(world)
@@ -275,7 +289,8 @@ class Workload:
         self._check_refusals()
         excused = self.losses.named | self.losses.gone.keys()
         seen = {name for name, write in self.writes.items() if write.seen}
-        tally, bound = Tally(), Tally()
+        tally = Tally()
+        bound = Tally()
         for name, write in self.writes.items():
             if (write.acknowledged or write.seen) and name not in excused:
                 tally.add(1)
@@ -289,13 +304,13 @@ class Workload:
         for node in world.nodes:
             if not node.alive:
                 continue
-            here = set(node.node.set("all").value)
-            delivered = self._delivery.judge(here, seen=seen, excused=excused)
+            elements = set(node.node.set("all").value)
+            delivered = self._delivery.judge(elements, seen=seen, excused=excused)
             delivered.demand()
-            self.losses.demand(here)
+            self.losses.demand(elements)
             tally.demand([node.node.counter("n").value])
             bound.demand([node.node.bounded_counter("bound").value])
-            counted = {name for name in here if self.writes[name].acknowledged}
+            counted = {name for name in elements if self.writes[name].acknowledged}
             for name in NAMES:
                 self._winners.demand(name, node.node.register(name).value, counted)
         for task in self._tasks:
@@ -303,25 +318,25 @@ class Workload:
         return delivered
 
     def _check_refusals(self) -> None:
-        """What was taken back its author was told of; and only a disk that refuses makes a node refuse."""
-        for name in sorted(self._taken_back):
+        """Check that each rollback was reported to the writer, and that only disk faults caused refusals."""
+        for name in sorted(self._rolled_back):
             write = self.writes[name]
             node = self._world.named(write.node)
             if node.is_member and node.machine.epoch == write.epoch and not write.refused:
                 raise Violated(f"{name} was taken back, and its author is not told")
-        of_disks = {each.removeprefix("flush: ") for each in self.refused} - {"BoundExceeded"}
-        if of_disks and not any(each.kind in ("failing_disk", "rot") and each.fired for each in self._world.faults):
+        of_disks = {error.removeprefix("flush: ") for error in self.refused} - {"BoundExceeded"}
+        if of_disks and not any(fault.kind in ("failing_disk", "rot") and fault.fired for fault in self._world.faults):
             raise Violated(f"writes were refused, and no disk refused: {dict(self.refused)}")
 
     def summary(self) -> str:
-        """What there was to check."""
-        acknowledged = sum(each.acknowledged for each in self.writes.values())
-        seen = sum(each.seen for each in self.writes.values())
+        """Describe in one line how much was checked."""
+        acknowledged = sum(write.acknowledged for write in self.writes.values())
+        seen = sum(write.seen for write in self.writes.values())
         return f"{len(self.writes)} writes, {acknowledged} acknowledged, {seen} seen elsewhere, {self.looks} looks"
 
 
 def _refusals() -> tuple[type[Exception], ...]:
-    """What a client may be told in place of what it asked for; anything else that is raised fails the run."""
+    """Return the errors that a client expects. Any other error fails the run."""
     from crdt import BoundExceeded
     from mesh.base.errors import BacklogFull, SpaceReadOnly
 
