@@ -1,1 +1,1 @@
-"""Stories about the real node, one a file, each with a moral: ``gossamer sim list`` shows them."""
+"""The built-in scenarios, which test real nodes. ``gossamer sim list`` shows the first paragraph of each docstring."""

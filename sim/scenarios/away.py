@@ -1,4 +1,4 @@
-"""A member that is away for hours, and what was written to it meanwhile."""
+"""Tests durable messages to a member that is offline for half an hour."""
 
 from __future__ import annotations
 
@@ -7,43 +7,53 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-AWAY_S, LETTERS, TTL_S, SETTLE_WITHIN_S = 1800.0, 200, 60.0, 120.0
+AWAY_S = 1800.0
+LETTERS = 200
+TTL_S = 60.0
+SETTLE_WITHIN_S = 120.0
 
 
 @scenario(nodes=2, seeds=range(20))
 def away(world: World) -> None:
-    """Who comes back gets what was promised, in order, once; what had less time than that is told to its sender as
-    dead, and only what is sent again after that arrives."""
+    """A member that returns gets its durable messages once and in order. Those that have expired become dead letters,
+    and arrive only if they are redelivered."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    here, gone = world.nodes
-    post, to, rng = Letters(world), gone.node.id, world.seed.stream("story")
-    post.listen(here)
-    gone.crash("kept")
-    mortal: list[str] = []
+    sender, receiver = world.nodes
+    checker = Letters(world)
+    to = receiver.node.id
+    rng = world.seed.stream("story")
+    checker.listen(sender)
+    receiver.crash("kept")
+    expiring: list[str] = []
     for part in range(4):
-        for each in range(LETTERS // 4):
-            name = f"{here.name}-{part}-{each}"
-            ttl = TTL_S * (0.5 + rng.random()) if each % 5 == 0 else None
-            mortal += [name] if ttl else []
-            world.run(post.send(here, gone, to, name, ttl))
+        for number in range(LETTERS // 4):
+            name = f"{sender.name}-{part}-{number}"
+            ttl = TTL_S * (0.5 + rng.random()) if number % 5 == 0 else None
+            if ttl:
+                expiring.append(name)
+            world.run(checker.send(sender, receiver, to, name, ttl))
         world.run_for(AWAY_S / 4)
-        if part == 1:  # the sender falls too: what it promised is on its disk
-            here.crash("lost")
+        if part == 1:  # the messages must also survive a crash of their sender
+            sender.crash("lost")
             world.run_for(1.0)
-            here.restart()
-            post.listen(here)
-    dead = here.node.dead_letters()
-    assert sorted(each.body for each in dead) == sorted(mortal), f"{len(dead)} told as dead, {len(mortal)} were due"
-    assert {each.reason for each in dead} == {"expired"} and {each.tries for each in dead} == {0}
-    gone.restart()
-    post.listen(gone)
-    world.run_until(post.delivered, within=SETTLE_WITHIN_S)
+            sender.restart()
+            checker.listen(sender)
+    dead = sender.node.dead_letters()
+    assert sorted(letter.body for letter in dead) == sorted(expiring), (
+        f"{len(dead)} told as dead, {len(expiring)} were due"
+    )
+    assert {letter.reason for letter in dead} == {"expired"} and {letter.tries for letter in dead} == {0}
+    receiver.restart()
+    checker.listen(receiver)
+    world.run_until(checker.delivered, within=SETTLE_WITHIN_S)
     world.run_for(5.0)
-    post.check()
-    seen = set(gone.node.space(f"letters-{gone.name}").value["seen"])
-    assert not seen & set(mortal), "what was told as dead arrived"
-    again = dead[0]
-    post.again.add(again.body)
-    world.run(here.node.redeliver(again.id))
-    world.run_until(lambda: again.body in gone.node.space(f"letters-{gone.name}").set("seen"), within=30.0)
-    assert len(here.node.dead_letters()) == len(dead) - 1
+    checker.check()
+    seen = set(receiver.node.space(f"letters-{receiver.name}").value["seen"])
+    assert not seen & set(expiring), "what was told as dead arrived"
+    redelivered = dead[0]
+    checker.again.add(redelivered.body)
+    world.run(sender.node.redeliver(redelivered.id))
+    world.run_until(
+        lambda: redelivered.body in receiver.node.space(f"letters-{receiver.name}").set("seen"), within=30.0
+    )
+    assert len(sender.node.dead_letters()) == len(dead) - 1

@@ -1,4 +1,4 @@
-"""Records that fail their checksum are never served; what they held comes back from others, or is named."""
+"""Tests corrupted records: they are never served, and their content is restored from peers or reported as lost."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from sim.world import World
 
 @scenario(nodes=4, seeds=range(10))
 def bit_rot(world: World) -> None:
-    """While one node is away its peers write; some of their records rot; it still catches up with everything."""
+    """A node that was cut off catches up completely, although records on its peers' disks were corrupted."""
     world.run_until(everybody_sees_everybody, within=10.0)
     away, *others = world.nodes
     with world.partition([away], others):
         for number in range(30):
-            for each in others:
-                each.node.counter("n").increment()
+            for node in others:
+                node.node.counter("n").increment()
             world.run_for(0.1)
             if number == 15:
                 world.run_for(5.0)
-        for each in others[:2]:
-            each.rot(40)
+        for node in others[:2]:
+            node.rot(40)
     world.run_until(everybody_sees_everybody, within=20.0)
     world.run_until(converged, within=30.0)
     assert away.node.counter("n").value == 90
@@ -36,23 +36,25 @@ def bit_rot(world: World) -> None:
 ROUNDS = 4
 
 
-def _is_of_others(node: SimNode, anything: bool, table: str, key: bytes) -> bool:
-    return not anything and (table != records.FRAMES or records.read_origin(key).node != node.node.id)
+def _is_spared(node: SimNode, any_record: bool, table: str, key: bytes) -> bool:
+    """Restrict corruption to the node's own frames, unless ``any_record`` is set."""
+    return not any_record and (table != records.FRAMES or records.read_origin(key).node != node.node.id)
 
 
 @scenario(nodes=4, seeds=range(20))
 def last_copies_rot(world: World) -> None:
-    """Again and again one is cut off and writes, records of it rot that nobody else has, and mostly it starts again:
-    whatever it had acknowledged and cannot be brought back it names, and says that records are damaged."""
+    """A node writes while it is cut off, and the only copies of its records are corrupted. It reports the damage, and
+    returns the acknowledged writes that it cannot restore."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    rng, workload = world.seed.stream("story"), Workload(world, writes_per_s=8.0)
+    rng = world.seed.stream("story")
+    workload = Workload(world, writes_per_s=8.0)
     workload.start()
     for _ in range(ROUNDS):
         away, *others = rng.sample(world.nodes, 4)
         with world.partition([away], others):
             world.run_for(3.0 + rng.random() * 3.0)
-            anything = rng.random() < 0.5
-            away.rot(6 if anything else 40, spare=partial(_is_of_others, away, anything))
+            any_record = rng.random() < 0.5
+            away.rot(6 if any_record else 40, spare=partial(_is_spared, away, any_record))
             if rng.random() < 0.75:
                 away.crash()
                 world.run_for(rng.random())

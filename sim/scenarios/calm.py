@@ -1,4 +1,4 @@
-"""Nothing goes wrong: how fast, and at what price."""
+"""Tests latency and the number of messages when nothing fails."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
 LATENCY_S = 0.05
-STABLE_WITHIN_S = 0.6  # measured: 0.14 at most half of the time, 0.35 at worst
-MESSAGES = 0.45  # of what the checker allows; measured: 0.36 at most
+STABLE_WITHIN_S = 0.6  # measured: a median of at most 0.14, and a maximum of 0.35
+MESSAGES = 0.45  # the allowed share of the checker's limit; measured: at most 0.36
 
 
 @scenario(nodes=6, seeds=range(10))
 def calm(world: World) -> None:
-    """Six nodes far apart write ten times a second each: what one acknowledged all others show a moment later."""
+    """Six distant nodes each write ten times a second. Every acknowledged write is on all nodes within 0.6 s."""
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_for(1.0)
     workload = Workload(world, writes_per_s=10.0, look_every_s=0.02)

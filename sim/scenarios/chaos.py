@@ -1,4 +1,4 @@
-"""Everything at once: clients on all nodes, faults drawn from the seed, then quiet, then agreement."""
+"""Tests shared state under random combinations of faults, with clients on all nodes and all checkers."""
 
 from __future__ import annotations
 
@@ -14,10 +14,12 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-WARM_UP_S, FAULTS_S, HEAL_WITHIN_S = 2.0, 25.0, 40.0
-ROUNDS = 4  # of repair, once the links are back; a disk that refused is tried again after 15 s, three of them
+WARM_UP_S = 2.0
+FAULTS_S = 25.0
+HEAL_WITHIN_S = 40.0
+ROUNDS = 4  # of anti-entropy, once the links are back; the retry of a failed commit may take three of them
 
-# However small a space is: its snapshots are joined as large ones are, away from the loop.
+# With ``join_inline_bytes=0``, small snapshots take the path of large ones, which are joined outside the event loop.
 FOLDING = NodeConfig(
     state=StateConfig(fold_frames=12, fold_bytes=4096, durable_every_s=0.5, join_inline_bytes=0),
 )
@@ -26,17 +28,17 @@ FOLDING = NodeConfig(
 @scenario(nodes=5, seeds=range(10))
 def chaos(world: World) -> None:
     """Five nodes, two writes a second each, all faults for 25 s: nothing acknowledged is lost, and all agree."""
-    told(world)
+    run_chaos(world)
 
 
 @scenario(nodes=5, seeds=range(10), config=FOLDING)
 def chaos_folding(world: World) -> None:
-    """The same with twice the writes, and nodes that fold every few seconds: whoever was away is sent snapshots."""
-    told(world, writes_per_s=4.0)
+    """Like chaos, with twice the writes and logs that are folded every few seconds, so nodes catch up by snapshots."""
+    run_chaos(world, writes_per_s=4.0)
 
 
-def told(world: World, writes_per_s: float = WRITES_PER_S) -> None:
-    """Quiet, then faults under load, then quiet again; then everything is demanded."""
+def run_chaos(world: World, writes_per_s: float = WRITES_PER_S) -> None:
+    """Warm up, inject faults under load, let the mesh recover, and make the final checks."""
     world.run_until(everybody_sees_everybody, within=10.0)
     workload = Workload(world, writes_per_s)
     workload.start()

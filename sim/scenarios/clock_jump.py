@@ -1,4 +1,4 @@
-"""Wall clocks that are wrong: they order concurrent writes, and decide nothing else."""
+"""Tests that wall clocks only order concurrent writes, so that a wrong one does no other harm."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-DAY = 86_400.0
+DAY_S = 86_400.0
 
 
 @scenario(nodes=3, seeds=range(5))
 def clock_jump(world: World) -> None:
-    """A machine that boots a day behind, or a year ahead, goes on where it was; a later write still wins."""
+    """A node restarts with its clock a day behind or a year ahead. It keeps working, and a later write still wins."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, b, c = world.nodes
-    for offset in (-DAY, 365 * DAY, 0.0):
+    for offset in (-DAY_S, 365 * DAY_S, 0.0):
         a.node.register("r").set(f"before {offset}")
         world.run_until(converged)
         a.crash()
@@ -24,9 +24,9 @@ def clock_jump(world: World) -> None:
         a.node.register("r").set(f"after {offset}")
         world.run_until(converged)
         world.run_until(everybody_sees_everybody)
-        b.node.register("r").set(f"answer {offset}")  # it saw that write, so it beats it, whatever the stamps
+        b.node.register("r").set(f"answer {offset}")  # causally later, so it wins whatever the timestamps
         world.run_until(converged)
-        assert {each.node.register("r").value for each in (a, b, c)} == {f"answer {offset}"}
+        assert {node.node.register("r").value for node in (a, b, c)} == {f"answer {offset}"}
     a.crash()
     a.restart()
     world.run_until(converged)

@@ -1,4 +1,4 @@
-"""Power cuts while writing."""
+"""Tests the promise of ``flush`` under power cuts."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ ROUNDS = 5
 
 @scenario(nodes=3, seeds=range(20))
 def crash(world: World) -> None:
-    """Nothing that was flushed is lost, and nothing is counted twice, however often the power goes."""
+    """Under repeated power cuts, no flushed write is lost and none is counted twice."""
     world.run_until(everybody_sees_everybody, within=10.0)
     rng = world.seed.stream("story")
     writer = world.nodes[0]
-    flushed = written = 0
+    flushed = 0
+    written = 0
 
     async def write() -> None:
         nonlocal flushed, written
@@ -34,6 +35,6 @@ def crash(world: World) -> None:
         world.run_for(rng.random() * 20.0)
         writer.restart()
         assert flushed <= writer.node.counter("n").value <= written
-        written = writer.node.counter("n").value  # what was not flushed may be gone for good
+        written = writer.node.counter("n").value  # writes that were not flushed may be lost
     world.run_until(converged, within=30.0)
-    assert {each.node.counter("n").value for each in world.nodes} == {written}
+    assert {node.node.counter("n").value for node in world.nodes} == {written}

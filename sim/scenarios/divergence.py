@@ -1,4 +1,4 @@
-"""Writers that make replicas differ: the honest members report it, and end with one state."""
+"""Tests that honest members detect and repair the divergence that dishonest writers cause."""
 
 from __future__ import annotations
 
@@ -20,13 +20,14 @@ COLLECTIONS_MAX = 40  # a census that a restart interrupts is repeated after 8
 
 @scenario(seeds=range(200))
 def dishonest_writers(world: World) -> None:
-    """Two writers purge without asking on both sides of a cut, and may send forged snapshots. The others end equal,
-    also after restarts and for a newcomer. They keep their other writes, and still collect garbage."""
+    """Two writers purge tombstones without agreement during a partition, and may forge snapshots. The honest nodes
+    converge, also after a restart and with a newcomer. They keep their other writes, and still collect garbage."""
     rng = world.seed.stream("dishonest writers")
     *honest, one, other = invited(world, a="admin", b="writer", reader="reader", one="writer", other="writer")
     a, b, _ = honest
     world.run_until(everybody_sees_everybody)
-    diverged, repaired = ([hear(each, kind) for each in honest] for kind in (StateDiverged, StateRepaired))
+    diverged = [hear(node, StateDiverged) for node in honest]
+    repaired = [hear(node, StateRepaired) for node in honest]
     tokens: set[str] = set()
     _write(world, rng, (a, b), tokens)
     with ExitStack() as faults:
@@ -38,34 +39,38 @@ def dishonest_writers(world: World) -> None:
             faults.enter_context(corrupt(world, one, "rewrite"))
         world.run_for(1.5)
     if rng.random() < 0.5:
-        for each in (one, other):
-            world.revoke(each.name, at=a)
+        for node in (one, other):
+            world.revoke(node.name, at=a)
     agree(world, honest)
     world.sometimes(any(repaired), "a replica was repaired")
     assert all(reports for reports, repairs in zip(diverged, repaired, strict=True) if repairs)
 
-    (victim := rng.choice(honest)).crash()
+    victim = rng.choice(honest)
+    victim.crash()
     victim.restart()
     honest += invited(world, late="reader")
     _write(world, rng, (a, b), tokens)
     for _ in range(COLLECTIONS_MAX):
         world.run_for(TENDING.state.gc_interval_s)
-        if not (removed := a.node.space().stats()["keys"]["text"]["removed"]):
+        removed = a.node.space().stats()["keys"]["text"]["removed"]
+        if not removed:
             break
     assert not removed, "garbage is not collected"
     agree(world, honest)
-    for each in honest:
-        assert each.node.space().value == a.node.space().value
-        assert set(each.node.set("tokens")) == tokens
+    for node in honest:
+        assert node.node.space().value == a.node.space().value
+        assert set(node.node.set("tokens")) == tokens
 
 
 def _write(world: World, rng: Random, writers: tuple[SimNode, ...], tokens: set[str]) -> None:
     for _ in range(6):
-        for each in writers:
-            space = each.node.space()
-            space.set("tokens").add(token := str(len(tokens)))
+        for node in writers:
+            space = node.node.space()
+            token = str(len(tokens))
+            space.set("tokens").add(token)
             tokens.add(token)
-            text, objects = space.text("text"), space.list("objects")
+            text = space.text("text")
+            objects = space.list("objects")
             text.insert(rng.randint(0, len(text)), "".join(rng.sample("abcdefghij", 3)))
             del text[rng.randrange(len(text))]
             objects.insert(rng.randint(0, len(objects)), Counter)

@@ -1,4 +1,4 @@
-"""A space that is dropped again and again, while all write to it and some are away."""
+"""Tests dropping a space repeatedly, while all nodes write to it and some are offline."""
 
 from __future__ import annotations
 
@@ -17,52 +17,53 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-SPACE, ROUNDS = "jobs", 5
+SPACE = "jobs"
+ROUNDS = 5
 FOLDING = NodeConfig(state=StateConfig(gc_interval_s=5.0, fold_frames=8, fold_bytes=2048, durable_every_s=0.5))
 
 
-class Promises:
-    """What each node wrote and had on disk, by how often the space had been dropped as far as that node knew."""
+class FlushedWrites:
+    """Records each flushed write by its *generation*: the number of drops that its node knew of."""
 
     def __init__(self, world: World) -> None:
         self.world = world
-        self.kept: dict[int, set[str]] = {}
+        self.by_generation: dict[int, set[str]] = {}
 
     async def write(self, node: SimNode, epoch: int) -> None:
-        """Write until the node ends; a space that is dropped meanwhile is opened anew."""
+        """Write until the node stops. The space is opened for each write, since it may have been dropped."""
         rng = self.world.seed.stream(f"client/{node.name}/{epoch}")
         for number in range(10_000):
-            space, known = node.node.space(SPACE), known_drops(node)
+            space = node.node.space(SPACE)
+            generation = known_drops(node)
             name = f"{node.name}-{epoch}-{number}"
             try:
                 space.set("s").add(name)
                 await space.flush()
-                self.kept.setdefault(known, set()).add(name)
-            except MeshError:  # dropped between the two
+                self.by_generation.setdefault(generation, set()).add(name)
+            except MeshError:  # the space was dropped before the flush ended
                 pass
             await asyncio.sleep(rng.random() * 0.5)
 
     def check(self) -> None:
-        """All members hold what was written after the last drop by those who knew of it, and nothing older."""
-        drops = {known_drops(each) for each in self.world.nodes}
+        """Check that all members hold the writes of the last generation, and nothing older."""
+        drops = {known_drops(node) for node in self.world.nodes}
         if len(drops) != 1:
             raise Violated(f"members know of {sorted(drops)} drops")
         (last,) = drops
-        for each in self.world.nodes:
-            held = set(each.node.space(SPACE).set("s"))
-            if lacking := self.kept.get(last, set()) - held:
-                raise Violated(f"{each.name} lacks {sorted(lacking)[:3]}, written after drop {last}")
+        for node in self.world.nodes:
+            held = set(node.node.space(SPACE).set("s"))
+            if lacking := self.by_generation.get(last, set()) - held:
+                raise Violated(f"{node.name} lacks {sorted(lacking)[:3]}, written after drop {last}")
             for before in range(last):
-                if old := self.kept.get(before, set()) & held:
-                    raise Violated(f"{each.name} still has {sorted(old)[:3]}, written before drop {before + 1}")
-            stored = records.streams(spaces_of(each)._services.storage)
+                if old := self.by_generation.get(before, set()) & held:
+                    raise Violated(f"{node.name} still has {sorted(old)[:3]}, written before drop {before + 1}")
+            stored = records.streams(spaces_of(node)._services.storage)
             streams = [stream for stream in stored if read_stream(stream)[0] == SPACE]
             if rest := [stream for stream in streams if read_stream(stream)[1] != last]:
-                raise Violated(f"{each.name} has {rest} on its disk")
+                raise Violated(f"{node.name} has {rest} on its disk")
 
 
 def spaces_of(node: SimNode) -> Spaces:
-    """What is behind the spaces of a node that runs."""
     runtime = node.node._runtime
     assert runtime is not None
     return runtime.spaces
@@ -75,25 +76,26 @@ def known_drops(node: SimNode) -> int:
 
 @scenario(nodes=4, seeds=range(200), config=FOLDING)
 def dropped(world: World) -> None:
-    """Dropped on both sides of cuts and while members are away with old data: all end with what was written since by
-    those who knew of it, and with nothing else."""
+    """A space is dropped on both sides of partitions, and while members are offline. All nodes end with exactly the
+    writes of its last generation."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    promises, rng = Promises(world), world.seed.stream("story")
-    tasks = {each.name: world.start_in(each, promises.write(each, 0)) for each in world.nodes}
+    writes = FlushedWrites(world)
+    rng = world.seed.stream("story")
+    tasks = {node.name: world.start_in(node, writes.write(node, 0)) for node in world.nodes}
     for epoch in range(1, ROUNDS + 1):
         world.run_for(rng.random() * 5.0)
         one, other, *rest = rng.sample(list(world.nodes), 4)
         if rng.random() < 0.5:
             with world.partition([one], [other, *rest]):
-                for each in (one, other)[: rng.randrange(1, 3)]:
-                    world.run(each.node.drop_space(SPACE))
+                for node in (one, other)[: rng.randrange(1, 3)]:
+                    world.run(node.node.drop_space(SPACE))
                 world.run_for(2.0 + rng.random() * 10.0)
         else:
             one.crash("kept" if rng.random() < 0.5 else "drawn")
             world.run(other.node.drop_space(SPACE))
             world.run_for(rng.random() * 10.0)
             one.restart()
-            tasks[one.name] = world.start_in(one, promises.write(one, epoch))
+            tasks[one.name] = world.start_in(one, writes.write(one, epoch))
     world.run_for(2.0)
     for task in tasks.values():
         task.cancel()
@@ -101,5 +103,5 @@ def dropped(world: World) -> None:
     world.run_until(Converged("gossamer.decisions"), within=60.0)
     world.run_until(Converged(SPACE), within=60.0)
     world.run_for(2.0)  # until that is on disk
-    promises.check()
-    world.found(f"{len(promises.kept)} generations")
+    writes.check()
+    world.found(f"{len(writes.by_generation)} generations")

@@ -1,4 +1,4 @@
-"""One page, five carets: what each types stays in one piece, whoever is cut off meanwhile."""
+"""Tests concurrent editing of a text and a list across a partition."""
 
 from __future__ import annotations
 
@@ -8,15 +8,16 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-LETTERS = 24  # each writer types so many, one at a time
+LETTERS = 24  # per writer, typed one at a time
 CHORES = ["milk", "bread", "salt", "tea", "soap"]
 
 
 class Caret:
-    """A writer who begins at the top of the page and types on behind their own last letter, wherever that got."""
+    """A writer that starts at the top of the page, and inserts each letter after its previous one."""
 
     def __init__(self, world: World, number: int) -> None:
-        self._node, self._letter = world.nodes[number], chr(ord("a") + number)
+        self._node = world.nodes[number]
+        self._letter = chr(ord("a") + number)
         self._last: Cursor | None = None
 
     def type(self) -> None:
@@ -28,8 +29,8 @@ class Caret:
 
 @scenario(nodes=5, seeds=range(10))
 def five_writers(world: World) -> None:
-    """Five type on one page through a split, all from its top: each one's words are whole, a chore that all move is
-    there once, and one that somebody did is gone."""
+    """Five nodes type at the same position during a partition, and their words are not interleaved. A list item that
+    all of them move appears once, and a deleted one stays deleted."""
     world.run_until(everybody_sees_everybody, within=10.0)
     world.nodes[0].node.list("chores").extend(CHORES)
     world.run_until(converged, within=10.0)
@@ -44,8 +45,9 @@ def five_writers(world: World) -> None:
                 if letter < len(world.nodes):
                     world.nodes[letter].node.list("chores").move(0, 4)
             world.run_for(1.0)
-            assert not converged(world)  # the split did bite
-            left, right = world.nodes[0].node, world.nodes[4].node
+            assert not converged(world)  # the partition had an effect
+            left = world.nodes[0].node
+            right = world.nodes[4].node
             done = left.list("chores").value[2]
             left.list("chores").pop(2)
             right.list("chores").move(right.list("chores").value.index(done), 0)
@@ -60,4 +62,4 @@ def five_writers(world: World) -> None:
     for number in range(5):
         assert chr(ord("a") + number) * LETTERS in page, f"mixed: {page}"
     chores = world.nodes[3].node.list("chores").value
-    assert sorted(chores) == sorted(each for each in CHORES if each != done), chores
+    assert sorted(chores) == sorted(chore for chore in CHORES if chore != done), chores

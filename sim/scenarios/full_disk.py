@@ -1,4 +1,4 @@
-"""A disk that takes nothing: writes are refused by name, nothing half-written is shown, and it goes on by itself."""
+"""Tests that a node reports a full disk, and recovers without a restart."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from sim.world import World
 
 @scenario(nodes=3, seeds=range(10))
 def full_disk(world: World) -> None:
-    """While its disk is full a node refuses writes and says so; what it lost nobody saw; later it writes again."""
+    """While its disk is full, a node's writes fail with an error and reach no peer. Afterwards it writes again."""
     world.run_until(everybody_sees_everybody, within=10.0)
     full, *others = world.nodes
     full.node.counter("n").increment()
@@ -28,7 +28,7 @@ def full_disk(world: World) -> None:
             world.run_for(0.1)
         assert refused, "a full disk took writes"
     world.run_for(10.0)
-    full.node.counter("n").increment()  # the disk has room again
+    full.node.counter("n").increment()  # the disk has free space again
     world.run(full.node.space("main").flush(), within=5.0)
     world.run_until(converged, within=20.0)
-    assert {each.node.counter("n").value for each in world.nodes} == {22}
+    assert {node.node.counter("n").value for node in world.nodes} == {22}

@@ -1,4 +1,4 @@
-"""Durable messages while machines fall and links are cut."""
+"""Tests durable messages under crashes and partitions."""
 
 from __future__ import annotations
 
@@ -10,57 +10,59 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-ROUNDS, SETTLE_WITHIN_S = 6, 180.0
+ROUNDS = 6
+SETTLE_WITHIN_S = 180.0
 
 
 @scenario(nodes=3, seeds=range(20))
 def letters(world: World) -> None:
-    """Whoever falls and whatever is cut: what was promised is handled in order, in a space that counts it exactly once,
-    or its time was up and its sender is told."""
+    """Under crashes and partitions, each durable message takes effect exactly once and in order, or expires and
+    becomes a dead letter."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    post = Letters(world)
-    ids = {each.name: each.node.id for each in world.nodes}
+    checker = Letters(world)
+    ids = {member.name: member.node.id for member in world.nodes}
     is_over = False
 
     async def write(node: SimNode, epoch: int) -> None:
         rng = world.seed.stream(f"client/{node.name}/{epoch}")
         number = 0
         while not is_over:
-            to = rng.choice([each for each in world.nodes if each is not node])
-            for _ in range(rng.randrange(1, 12)):  # many at once, so that whoever falls has some of them half done
+            to = rng.choice([member for member in world.nodes if member is not node])
+            for _ in range(rng.randrange(1, 12)):  # a burst, so that a crash finds some of them half handled
                 number += 1
                 ttl = rng.uniform(2.0, 20.0) if rng.random() < 0.1 else None
-                await post.send(node, to, ids[to.name], f"{node.name}-{epoch}-{number}", ttl)
+                await checker.send(node, to, ids[to.name], f"{node.name}-{epoch}-{number}", ttl)
             await asyncio.sleep(rng.random())
 
     def begin(node: SimNode, epoch: int) -> None:
-        post.listen(node)
+        checker.listen(node)
         world.start_in(node, write(node, epoch))
 
-    for each in world.nodes:
-        begin(each, 0)
+    for member in world.nodes:
+        begin(member, 0)
     rng = world.seed.stream("story")
-    world.latency(0.02)  # so long a receipt is on its way
-    for each in world.nodes:
-        each.slow_disk(0.02)
+    world.latency(0.02)  # leaves time for a crash while a receipt is in flight
+    for member in world.nodes:
+        member.slow_disk(0.02)
     for epoch in range(1, ROUNDS + 1):
         world.run_for(rng.random() * 4.0)
-        fallen, *others = rng.sample(list(world.nodes), 3)
+        victim, *others = rng.sample(list(world.nodes), 3)
         if rng.random() < 0.3:
-            with world.partition([fallen], others):
-                world.run_for(1.0 + rng.random() * 20.0)  # long enough to bite: nodes probe more often than that
+            with world.partition([victim], others):
+                world.run_for(1.0 + rng.random() * 20.0)  # longer than the interval of probes, so it has an effect
             continue
-        before, ends = post.handled(fallen), world.now + 2.0
-        while post.handled(fallen) == before and world.now < ends:
+        before = checker.handled(victim)
+        deadline = world.now + 2.0
+        while checker.handled(victim) == before and world.now < deadline:
             world.run_for(0.01)
-        fallen.crash("kept" if rng.random() < 0.5 else "lost")  # just then: its receipt is not there yet
+        victim.crash("kept" if rng.random() < 0.5 else "lost")  # after a handler, and before its receipt arrives
         world.run_for(rng.random() * 10.0)
-        fallen.restart()
-        begin(fallen, epoch)
+        victim.restart()
+        begin(victim, epoch)
     world.run_for(2.0)
     is_over = True
     world.run_until(everybody_sees_everybody, within=60.0)
-    world.run_until(post.delivered, within=SETTLE_WITHIN_S)
+    world.run_until(checker.delivered, within=SETTLE_WITHIN_S)
     world.run_for(5.0)
-    post.check()
-    world.found(f"{sum(map(len, post.promised.values()))} promised")
+    checker.check()
+    world.found(f"{sum(map(len, checker.promised.values()))} promised")

@@ -1,4 +1,4 @@
-"""Disks that are gone, or older than they say: a key that lives on with another past."""
+"""Tests a node that keeps its key but loses a part of its history, through a wiped, restored or faulty disk."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sim.world import World
 
 @scenario(nodes=3, seeds=range(10))
 def lost_disk(world: World) -> None:
-    """A node that lost its disk and kept its key gets its own writes back from others, and counts on, once each."""
+    """A node that has lost its disk but not its key gets its writes back from peers. None is counted twice."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, b, _ = world.nodes
     for _ in range(20):
@@ -25,12 +25,12 @@ def lost_disk(world: World) -> None:
     a.node.counter("n").increment()
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_until(converged)
-    assert {each.node.counter("n").value for each in world.nodes} == {41}
+    assert {node.node.counter("n").value for node in world.nodes} == {41}
 
 
 @scenario(nodes=3, seeds=range(10))
 def restored_backup(world: World) -> None:
-    """A disk put back to an older day: nothing is counted twice, no sequence used twice, later writes are kept."""
+    """A disk is restored from a backup. No write counts twice, no sequence number is reused, and new writes stay."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, b, c = world.nodes
     for _ in range(5):
@@ -44,21 +44,21 @@ def restored_backup(world: World) -> None:
     a.machine.disk.restore(backup)
     a.restart()
     assert a.node.counter("n").value == 5
-    a.node.counter("n").increment(100)  # written before anybody could tell it what it has forgotten
+    a.node.counter("n").increment(100)  # before it learns that its log is behind
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_until(converged)
     a.node.counter("n").increment(1000)
     world.run_until(converged)
-    values = {each.node.counter("n").value for each in (a, b, c)}
-    # The 100 was written under a sequence that others had seen used: it is taken back before it is on disk, or handed
-    # back when it was; or it was written in a new log already.
+    values = {node.node.counter("n").value for node in (a, b, c)}
+    # If the 100 got a sequence number that was already in use, it is rolled back, or rejected if it was on disk. It
+    # counts only if it went into a new log.
     assert values in ({1110}, {1010}), f"counted {values}"
 
 
 @scenario(nodes=4, seeds=range(10))
 def apart_backup(world: World) -> None:
-    """A backup that is put back and written to where nobody can be reached: the others' history stays, what was written
-    apart is handed back, and nobody calls it a forgery."""
+    """A node is restored from a backup, and writes while it is cut off. The others' history wins, its writes are
+    returned as rejected, and no node records a fork."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, *others = world.nodes
     rng = world.seed.stream("story")
@@ -83,29 +83,30 @@ def apart_backup(world: World) -> None:
         world.run_for(rng.random() * 3)
     busy = rng.random() < 0.5
     for _ in range(40):
-        if busy:  # it goes on writing while it meets the others
+        if busy:  # it continues to write while it reconnects
             a.node.counter("n").increment(10_000)
         world.run_for(0.1)
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_until(converged, within=20.0)
-    lost = sum(each.fields["amount"] for each in a.node.space("main").rejected_writes())
-    here = a.node.counter("n").value
-    assert not any(each.inside.spaces._replicas["main"].state.forks for each in world.nodes)
-    taken_back = total + 100 * apart + (400_000 if busy else 0) - here - lost
+    lost = sum(write.fields["amount"] for write in a.node.space("main").rejected_writes())
+    value = a.node.counter("n").value
+    assert not any(node.inside.spaces._replicas["main"].state.forks for node in world.nodes)
+    rolled_back = total + 100 * apart + (400_000 if busy else 0) - value - lost
     assert lost >= 100 * apart, f"handed back {lost}"
-    assert taken_back >= 0 and taken_back % 10_000 == 0, f"{here} here, {lost} handed back"
+    assert rolled_back >= 0 and rolled_back % 10_000 == 0, f"{value} here, {lost} handed back"
 
 
 @scenario(nodes=3, seeds=range(10))
 def own_rot(world: World) -> None:
-    """Own records rot before anybody else has them: a running node loses nothing, a restarted one says what."""
+    """The only copies of a node's frames are corrupted. It loses nothing while it runs. After a restart it returns
+    the writes that it cannot apply as rejected."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, *others = world.nodes
     restarts = world.seed.stream("story").random() < 0.5
     a.node.counter("n").increment()
     world.run_until(converged)
     with world.partition([a], others):
-        world.run_for(6.0)  # the links are given up: nothing waits in them for the heal
+        world.run_for(6.0)  # until the links have timed out, so that no frame survives in their buffers
         for _ in range(20):
             a.node.counter("n").increment()
             world.run_for(0.05)
@@ -118,11 +119,11 @@ def own_rot(world: World) -> None:
             missing = 21 - a.node.counter("n").value
             lost = len(a.node.space("main").rejected_writes())
     world.run_until(everybody_sees_everybody, within=20.0)
-    for each in others:
-        each.node.counter("n").increment(100)
+    for node in others:
+        node.node.counter("n").increment(100)
     world.run_until(converged, within=30.0)
     if not restarts:
-        assert {each.node.counter("n").value for each in world.nodes} == {221}
+        assert {node.node.counter("n").value for node in world.nodes} == {221}
         return
     gone = 221 - a.node.counter("n").value
     assert gone <= missing and len(a.node.space("main").rejected_writes()) <= lost
@@ -133,7 +134,7 @@ def own_rot(world: World) -> None:
 
 @scenario(nodes=3, seeds=range(10))
 def lying_disk(world: World) -> None:
-    """A disk that says durable and forgets: what others had seen comes back, and no sequence stands for two writes."""
+    """A disk loses commits that it has confirmed. Peers restore what they saw, and no sequence number is reused."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a = world.nodes[0]
     a.node.counter("n").increment(1)
@@ -150,5 +151,5 @@ def lying_disk(world: World) -> None:
     world.run_until(converged)
     a.node.counter("n").increment(1000)
     world.run_until(converged)
-    values = {each.node.counter("n").value for each in world.nodes}
+    values = {node.node.counter("n").value for node in world.nodes}
     assert values in ({1111}, {1011}, {1001}), f"counted {values}"  # as after a restored backup

@@ -1,4 +1,4 @@
-"""Maelstrom's workloads, under partitions and power cuts: accepted by its rules."""
+"""Runs Maelstrom's workloads and checks, under partitions, crashes and other faults."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from sim.world import World
 
 FAULTS_S = 10.0
 CLASSES = ("partition", "one_way", "clog", "loss", "latency", "crash", "kill", "pause")
-ON_DISK = (*CLASSES, "slow_disk")  # for those that write: who writes nothing has no slow disk
+ON_DISK = (*CLASSES, "slow_disk")  # for workloads that write; on the others a slow disk has no effect
 
 
-def _told(world: World, workload: Workload, classes: tuple[str, ...] = ON_DISK) -> None:
+def _run_workload(world: World, workload: Workload, classes: tuple[str, ...] = ON_DISK) -> None:
     world.run_until(everybody_sees_everybody, within=10.0)
     clients = Clients(world, workload)
     clients.start()
@@ -30,35 +30,35 @@ def _told(world: World, workload: Workload, classes: tuple[str, ...] = ON_DISK) 
 
 @scenario(nodes=3, seeds=range(5))
 def maelstrom_echo(world: World) -> None:
-    """What is said comes back."""
-    _told(world, "echo", CLASSES)
+    """Each request is echoed unchanged."""
+    _run_workload(world, "echo", CLASSES)
 
 
 @scenario(nodes=3, seeds=range(5))
 def maelstrom_unique_ids(world: World) -> None:
-    """No id is given twice, also not by a node that lost its power."""
-    _told(world, "unique-ids", CLASSES)
+    """No id is generated twice, even across crashes."""
+    _run_workload(world, "unique-ids", CLASSES)
 
 
 @scenario(nodes=5, seeds=range(5))
 def maelstrom_broadcast(world: World) -> None:
-    """What was acknowledged reaches everybody, once."""
-    _told(world, "broadcast")
+    """Each acknowledged message reaches all nodes, once."""
+    _run_workload(world, "broadcast")
 
 
 @scenario(nodes=5, seeds=range(5))
 def maelstrom_g_set(world: World) -> None:
     """No acknowledged element is lost."""
-    _told(world, "g-set")
+    _run_workload(world, "g-set")
 
 
 @scenario(nodes=5, seeds=range(5))
 def maelstrom_g_counter(world: World) -> None:
-    """The final sum is that of the acknowledged additions, and of some whose fate nobody knows."""
-    _told(world, "g-counter")
+    """The final sum has all acknowledged additions, and any of those with an unknown outcome."""
+    _run_workload(world, "g-counter")
 
 
 @scenario(nodes=5, seeds=range(5))
 def maelstrom_pn_counter(world: World) -> None:
-    """The same with subtractions."""
-    _told(world, "pn-counter")
+    """Like maelstrom-g-counter, with subtractions."""
+    _run_workload(world, "pn-counter")

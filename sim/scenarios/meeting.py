@@ -1,4 +1,4 @@
-"""Nodes that find each other though half of discovery does not work."""
+"""Tests discovery on networks that block some of its mechanisms."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-SCOUT_WITHIN_S, MDNS_WITHIN_S = 2.0, 5.0
+SCOUT_WITHIN_S = 2.0
+MDNS_WITHIN_S = 5.0
 
 
 def _meet(world: World, within: float) -> None:
@@ -22,17 +23,17 @@ def _meet(world: World, within: float) -> None:
 
 @scenario(seeds=range(10))
 def mdns_alone(world: World) -> None:
-    """A network that drops the scout's multicast: mDNS alone brings everybody together, seconds later."""
+    """With the scout's multicast blocked, all nodes find each other through mDNS within seconds."""
     with world.block("scout"):
         _meet(world, MDNS_WITHIN_S)
 
 
 @scenario(seeds=range(10))
 def scout_alone(world: World) -> None:
-    """A network without mDNS: the scout brings everybody together at once."""
+    """With mDNS blocked, all nodes find each other through the scout at once."""
     with world.block("mdns"):
         _meet(world, SCOUT_WITHIN_S)
-        world.run_for(3.0)  # until mDNS would have spoken
+        world.run_for(3.0)  # until mDNS has tried to send, so that the block has an effect
 
 
 @scenario(seeds=range(10))
@@ -51,12 +52,12 @@ def behind_firewalls(world: World) -> None:
 
 @scenario(seeds=range(10))
 def nobody_meets(world: World) -> None:
-    """With neither nobody is found, and each is a mesh of its own; once the scout is let through they are one."""
+    """With mDNS and the scout both blocked, each node stays alone. They form one mesh when the block ends."""
     with world.block("mdns"), world.block("scout"):
-        for each in world.spawn(3):
-            each.node.counter("n").increment()
+        for node in world.spawn(3):
+            node.node.counter("n").increment()
         world.run_for(30.0)
-        assert all(len(each.node.members()) == 1 for each in world.nodes)
+        assert all(len(node.node.members()) == 1 for node in world.nodes)
     world.run_until(everybody_sees_everybody, within=15.0)
     world.run_until(converged, within=10.0)
-    assert {each.node.counter("n").value for each in world.nodes} == {3}
+    assert {node.node.counter("n").value for node in world.nodes} == {3}

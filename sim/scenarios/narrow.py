@@ -1,4 +1,4 @@
-"""Much more to say than the wire takes, in every way there is to say it."""
+"""Tests backpressure, with far more traffic of every kind than the links can carry."""
 
 from __future__ import annotations
 
@@ -17,44 +17,47 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-LANES = LanesConfig(window_bytes=1 << 20, outbound_bytes_max=1 << 20)  # as small as they may be: full all the time
-CALLERS, CALLS = 6, 4  # of each node, and of each of them
-DONE_WITHIN_S, LEFT_S = 120.0, 15.0  # the second: streams over others are given up after 10
-WAYS = ("ask", "ask", "read", "read", "give", "give", "tell", "tell", "assure", "write")
+LANES = LanesConfig(window_bytes=1 << 20, outbound_bytes_max=1 << 20)  # the minimum, so that lanes are always full
+CALLERS = 6  # per node
+CALLS = 4  # per caller
+DONE_WITHIN_S = 120.0
+LEFT_S = 15.0  # longer than the 10 s after which a relayed stream is given up
+CALL_KINDS = ("request", "request", "download", "download", "upload", "upload", "send", "send", "ack", "durable")
 
 
 @scenario(nodes=3, seeds=range(20), config=NodeConfig(dialer=DialerConfig(lanes=LANES)))
 def narrow(world: World) -> None:
-    """Who waits for room, an answer, an item or credit gets it, or is told why not; and nothing is left behind."""
+    """On congested links, every call ends with a result or an error, and leaves no state behind."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    told: list[str] = []
+    errors: list[str] = []
 
     async def caller(node: SimNode, rng: Random) -> None:
         for _ in range(CALLS):
-            way, to = rng.choice(WAYS), rng.choice(world.nodes).node.id
+            kind = rng.choice(CALL_KINDS)
+            to = rng.choice(world.nodes).node.id
             try:
-                await _call(node.node, to, way, rng)
-            except MeshError as wrong:
-                told.append(type(wrong).__name__)
+                await _call(node.node, to, kind, rng)
+            except MeshError as error:
+                errors.append(type(error).__name__)
                 await asyncio.sleep(0.1)
 
-    for each in world.nodes:
-        _serve(each, world.seed.stream(f"handlers/{each.name}"))
-    story = world.seed.stream("story")
-    with world.bandwidth(story.choice((1, 3, 10)) * 1_000_000):
+    for node in world.nodes:
+        _serve(node, world.seed.stream(f"handlers/{node.name}"))
+    scenario_rng = world.seed.stream("story")
+    with world.bandwidth(scenario_rng.choice((1, 3, 10)) * 1_000_000):
         calls = [
-            world.start_in(each, caller(each, world.seed.stream(f"client/{each.name}/{number}")))
-            for each in world.nodes
+            world.start_in(node, caller(node, world.seed.stream(f"client/{node.name}/{number}")))
+            for node in world.nodes
             for number in range(CALLERS)
         ]
-        world.run_for(story.random() * 2.0)
-        one, *others = story.sample(list(world.nodes), 3)
-        with world.partition([one], others[: story.randrange(1, 3)]):
-            world.run_for(3.0 + story.random() * 3.0)
-        world.run_until(lambda: all(each.done() for each in calls), within=DONE_WITHIN_S)
+        world.run_for(scenario_rng.random() * 2.0)
+        one, *others = scenario_rng.sample(list(world.nodes), 3)
+        with world.partition([one], others[: scenario_rng.randrange(1, 3)]):
+            world.run_for(3.0 + scenario_rng.random() * 3.0)
+        world.run_until(lambda: all(task.done() for task in calls), within=DONE_WITHIN_S)
         world.run_for(LEFT_S)
-        world.run_until(lambda: not any(map(_left, world.nodes)), within=DONE_WITHIN_S)
-    world.found(f"{len(calls) * CALLS} calls, {len(told)} told why not")
+        world.run_until(lambda: not any(map(_has_work_left, world.nodes)), within=DONE_WITHIN_S)
+    world.found(f"{len(calls) * CALLS} calls, {len(errors)} told why not")
 
 
 def _serve(node: SimNode, rng: Random) -> None:
@@ -65,8 +68,8 @@ def _serve(node: SimNode, rng: Random) -> None:
 
     @node.node.on("items")  # type: ignore[untyped-decorator, unused-ignore]
     async def items(request: Any) -> AsyncIterator[bytes]:
-        async for each in _items(rng):
-            yield each
+        async for item in _items(rng):
+            yield item
 
     @node.node.on("count")  # type: ignore[untyped-decorator, unused-ignore]
     async def count(request: Request[AsyncIterator[bytes]]) -> int:
@@ -78,7 +81,7 @@ def _serve(node: SimNode, rng: Random) -> None:
         return number
 
     @node.node.on_message  # type: ignore[untyped-decorator, unused-ignore]
-    async def take(message: Any) -> None:
+    async def on_message(message: Any) -> None:
         await asyncio.sleep(rng.random() * 0.1)
 
 
@@ -87,33 +90,34 @@ async def _items(rng: Random) -> AsyncIterator[bytes]:
         yield bytes(rng.randrange(20_000))
 
 
-async def _call(node: Any, to: Any, way: str, rng: Random) -> None:
-    match way:
-        case "ask":
+async def _call(node: Any, to: Any, kind: str, rng: Random) -> None:
+    match kind:
+        case "request":
             await node.request(to, "size", bytes(rng.randrange(200_000)), timeout=20.0)
-        case "read":
+        case "download":
             async with aclosing(node.stream(to, "items")) as answers:
                 async for _ in answers:
                     if rng.random() < 0.02:
                         break
-        case "give":
+        case "upload":
             await node.request(to, "count", _items(rng), timeout=30.0)
-        case "tell":
-            how = rng.choice(("low", "normal", "normal", "high"))
+        case "send":
+            priority = rng.choice(("low", "normal", "normal", "high"))
             sizes = [50_000 >> rng.randrange(16) for _ in range(200)]  # the small ones fill what the large ones leave
             ttl = rng.choice((None, 1.0))
-            sending = (node.send(to, bytes(size), priority=how, ttl=ttl) for size in sizes)
+            sending = (node.send(to, bytes(size), priority=priority, ttl=ttl) for size in sizes)
             await asyncio.gather(*sending, return_exceptions=True)
-        case "assure":
+        case "ack":
             await node.send(to, bytes(rng.randrange(50_000)), ack=True, ttl=5.0)
-        case "write":
+        case "durable":
             for _ in range(20):
                 await node.send(to, bytes(rng.randrange(20_000)), durable=True)
 
 
-def _left(node: SimNode) -> bool:
-    """Whether anything of all this is still under way at ``node``."""
-    there = node.inside.delivery
-    direct, feeds = there.direct, there.feeds
-    waits = direct._waiting or there.out._waiting or there.out._soon or there.streams._reading
-    return bool(waits or feeds._feeds or feeds._offers or there.handlers._running or there.outbox._boxes)
+def _has_work_left(node: SimNode) -> bool:
+    """Whether ``node`` still holds state for any call."""
+    delivery = node.inside.delivery
+    direct = delivery.direct
+    feeds = delivery.feeds
+    waits = direct._waiting or delivery.out._waiting or delivery.out._soon or delivery.streams._reading
+    return bool(waits or feeds._feeds or feeds._offers or delivery.handlers._running or delivery.outbox._boxes)

@@ -1,4 +1,4 @@
-"""Members that live and have no link to each other: what their disks hold is known all the same."""
+"""Tests that members learn what is on each other's disks without a direct link, as confirming and folding need."""
 
 from __future__ import annotations
 
@@ -19,32 +19,32 @@ FEW_LINKS = HyParViewConfig(full_members_max=4, active_min=3, active_max=4, link
 
 
 def _floor(node: SimNode) -> int:
-    """Operations of the space that were folded here."""
+    """Return the number of operations that ``node`` has folded."""
     logs = node.inside.spaces._replicas["main"].logs
     return sum(log.floor.seq for log in logs.values())
 
 
 def _all_folded(world: World) -> bool:
-    return all(_floor(each) > 0 for each in world.nodes)
+    return all(_floor(node) > 0 for node in world.nodes)
 
 
 def _write_and_confirm(world: World, writers: list[SimNode], rounds: int) -> None:
     for number in range(rounds):
-        for each in writers:
-            each.node.counter("n").increment()
+        for node in writers:
+            node.node.counter("n").increment()
             if number % 10 == 5:
-                world.run(each.node.space("main").confirm("quorum", timeout=5.0))
-                world.run(each.node.space("main").confirm("all", timeout=5.0))
+                world.run(node.node.space("main").confirm("quorum", timeout=5.0))
+                world.run(node.node.space("main").confirm("all", timeout=5.0))
         world.run_for(0.1)
     check_floors(world)
 
 
 @scenario(nodes=5, seeds=range(10), config=FOLDING)
 def missing_links(world: World) -> None:
-    """Up to three pairs of five lose their link and stay alive: writes are confirmed by all, and logs are folded."""
+    """Up to three pairs among five nodes lose their link. All nodes still confirm writes and fold their logs."""
     world.run_until(everybody_sees_everybody, within=10.0)
     rng = world.seed.stream("story")
-    hub, *others = rng.sample(world.nodes, 5)  # whatever is cut, all stay one component around it
+    hub, *others = rng.sample(world.nodes, 5)  # the hub keeps its links, so the mesh stays connected
     pairs = [(a, b) for at, a in enumerate(others) for b in others[at + 1 :]]
     cuts = [world.partition([a], [b]) for a, b in rng.sample(pairs, rng.randint(1, 3))]
     world.run_for(5.0)  # until every cut link is given up
@@ -60,13 +60,12 @@ def missing_links(world: World) -> None:
 
 @scenario(nodes=10, seeds=range(10), config=NodeConfig(state=FOLDING.state, stack=StackConfig(hyparview=FEW_LINKS)))
 def partial_views(world: World) -> None:
-    """Ten members hold three or four links each, and both ends of each know of it: a write is confirmed by every disk,
-    and logs are folded."""
+    """Ten members hold three or four symmetric links each. All nodes still confirm writes and fold their logs."""
     world.run_until(everybody_sees_everybody, within=20.0)
     world.run_for(5.0)
     world.run_until(connected, within=5.0)
     # Links that were opened for a message at the start close when they have been idle for a minute.
-    world.run_until(lambda: all(len(each.inside.dialer.links) < 6 for each in world.nodes), within=120.0)
+    world.run_until(lambda: all(len(node.inside.dialer.links) < 6 for node in world.nodes), within=120.0)
     _write_and_confirm(world, world.nodes[:3], 20)
     world.run_until(_all_folded, within=20.0)
     world.run_until(converged, within=10.0)

@@ -1,4 +1,4 @@
-"""A space with ``replicas``, which nodes open, write and close while others crash, stop and are cut off."""
+"""Tests a space with ``replicas``, which nodes open, write and close while others crash, stop and are cut off."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from sim.scenarios.no_link import FEW_LINKS
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-SPACE, REPLICAS, FAULTS = "orders", 2, 5
+SPACE = "orders"
+REPLICAS = 2
+FAULTS = 5
 CONFIG = NodeConfig(
     state=StateConfig(gc_interval_s=4.0, fold_frames=8, fold_bytes=2048, durable_every_s=0.5),
     stack=StackConfig(hyparview=FEW_LINKS),
@@ -27,20 +29,22 @@ CONFIG = NodeConfig(
 
 def stores(node: SimNode, space: str = SPACE) -> bool:
     """Whether its disk has a frame or a snapshot of the space."""
-    key, disk = records.stream_key(space), node.inside.storage
+    key = records.stream_key(space)
+    disk = node.inside.storage
     return any(any(disk.scan(table, key, records.after_prefix(key))) for table in (records.FRAMES, records.BASE))
 
 
 def holders(world: World, space: str = SPACE) -> list[SimNode]:
     """The running nodes that have the space in memory or on disk."""
-    return [each for each in world.nodes if each.alive and (space in each.node.spaces() or stores(each, space))]
+    return [node for node in world.nodes if node.alive and (space in node.node.spaces() or stores(node, space))]
 
 
-class Ledger:
-    """What the programs did, kept outside of all nodes."""
+class SpaceClients:
+    """The programs that use the space, and a record of their writes that survives crashes."""
 
     def __init__(self, world: World) -> None:
-        self._world, self._numbers = world, count()
+        self._world = world
+        self._numbers = count()
         self.attempted: set[int] = set()
         self.flushed: set[int] = set()
         self.removed: set[int] = set()
@@ -54,13 +58,17 @@ class Ledger:
                 with suppress(SpaceNotReady):
                     await space.ready(timeout=rng.choice((0.001, 2.0)))
                 for _ in range(rng.randrange(1, 6)):
-                    number, is_removed = next(self._numbers), rng.random() < 0.3
+                    number = next(self._numbers)
+                    is_removed = rng.random() < 0.3
                     self.attempted.add(number)
                     space.set("s", remove_wins=True).add(number)
                     if is_removed:
                         space.set("s", remove_wins=True).discard(number)
                     await space.flush()
-                    (self.removed if is_removed else self.flushed).add(number)
+                    if is_removed:
+                        self.removed.add(number)
+                    else:
+                        self.flushed.add(number)
                     await asyncio.sleep(rng.random())
                 with suppress(NotConfirmed):
                     await space.confirm(timeout=0.5)
@@ -69,11 +77,15 @@ class Ledger:
                 await asyncio.sleep(rng.choice((0.0, 0.003, 2.0)))
 
     async def visit(self, node: SimNode, ending: str) -> None:
-        """Write at once after the start. ``ending`` is what has to bring the write to the keepers."""
-        space, number = node.node.space(SPACE, replicas=REPLICAS), next(self._numbers)
+        """Write at once after the start. ``ending`` names the call that must bring the write to the keepers."""
+        space = node.node.space(SPACE, replicas=REPLICAS)
+        number = next(self._numbers)
         self.attempted.add(number)
         space.set("s", remove_wins=True).add(number)
-        await (space.confirm("all", timeout=30.0) if ending == "confirm" else space.flush())
+        if ending == "confirm":
+            await space.confirm("all", timeout=30.0)
+        else:
+            await space.flush()
         if ending == "close":
             await space.close()
         self.flushed.add(number)
@@ -84,8 +96,8 @@ class Ledger:
         held = set(space.set("s", remove_wins=True))
         if lost := self.flushed - held:
             raise Violated(f"{node.name} lacks {sorted(lost)[:5]}, which were flushed")
-        if wrong := held - (self.attempted - self.removed):
-            raise Violated(f"{node.name} has {len(wrong)} elements that were removed or never added")
+        if unexpected := held - (self.attempted - self.removed):
+            raise Violated(f"{node.name} has {len(unexpected)} elements that were removed or never added")
         await space.close()
 
 
@@ -94,36 +106,44 @@ def partial_spaces(world: World) -> None:
     """Opened and closed under crashes, stops and cuts, a space loses no flushed write and ends on its keepers alone.
     That includes the writes of short-lived nodes. It then survives the loss of each keeper, one after another."""
     world.run_until(everybody_sees_everybody, within=20.0)
-    ledger, rng = Ledger(world), world.seed.stream("story")
-    users = {each: world.start_in(each, ledger.use(each)) for each in rng.sample(world.nodes, 3)}
+    clients = SpaceClients(world)
+    rng = world.seed.stream("story")
+    users = {node: world.start_in(node, clients.use(node)) for node in rng.sample(world.nodes, 3)}
     for _ in range(FAULTS):
         world.run_for(0.05 + rng.random() * 2.0)
-        victim, seconds = rng.choice(holders(world)), 0.5 + rng.random() * 7.0
-        others = rng.sample([each for each in world.nodes if each is not victim], 5)
+        victim = rng.choice(holders(world))
+        seconds = 0.5 + rng.random() * 7.0
+        others = rng.sample([node for node in world.nodes if node is not victim], 5)
         kind = rng.choice(("crash", "stop", "cut", "no link"))
         if kind in ("crash", "stop"):
-            (victim.crash if kind == "crash" else victim.stop)()
+            if kind == "crash":
+                victim.crash()
+            else:
+                victim.stop()
             world.run_for(seconds)
             victim.restart()
             if victim in users:
-                users[victim] = world.start_in(victim, ledger.use(victim))
+                users[victim] = world.start_in(victim, clients.use(victim))
         else:
             beside = rng.randrange(3)
             sides = ([victim, *others[:beside]], others[beside:]) if kind == "cut" else ([victim], others[1:])
             with world.partition(*sides):
                 world.run_for(2.0 + seconds)
-    ledger.is_over = True
-    world.run_until(lambda _: all(each.done() for each in users.values()), within=20.0)
+    clients.is_over = True
+    world.run_until(lambda _: all(task.done() for task in users.values()), within=20.0)
     world.run_until(everybody_sees_everybody, within=60.0)
     for ending in rng.sample(("confirm", "close", "stop"), 2):
         (visitor,) = world.spawn(1, data=None, bootstrap=rng.choice(world.nodes[:6]).node.addresses)
-        world.run_in(visitor, ledger.visit(visitor, ending))
-        (visitor.stop if ending == "stop" else visitor.kill)()
+        world.run_in(visitor, clients.visit(visitor, ending))
+        if ending == "stop":
+            visitor.stop()
+        else:
+            visitor.kill()
     world.run_until(lambda _: len(holders(world)) == REPLICAS, within=60.0)
     for keeper in holders(world):
         keeper.crash()
         world.run_until(lambda _: sum(map(stores, holders(world))) >= REPLICAS, within=30.0)
         world.run_for(3.0)
-    reader = next(each for each in world.nodes if each.alive and each not in holders(world))
-    world.run(ledger.check(reader))
-    world.found(f"{len(ledger.flushed)} writes kept")
+    reader = next(node for node in world.nodes if node.alive and node not in holders(world))
+    world.run(clients.check(reader))
+    world.found(f"{len(clients.flushed)} writes kept")

@@ -1,4 +1,4 @@
-"""Nodes that go and come: one after the other, last first, as newcomers, or after a long time."""
+"""Tests that nodes catch up after restarts, late joins and long absences."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from sim.world import World
 FOLDING = NodeConfig(state=StateConfig(fold_frames=8, fold_bytes=2048, durable_every_s=0.5))
 
 
-def _settled(world: World, total: int, within: float = 20.0) -> None:
+def _check_converged(world: World, total: int, within: float = 20.0) -> None:
     world.run_until(everybody_sees_everybody, within=within)
     world.run_until(converged, within=within)
     world.run_until(connected, within=within)
     check_values(world)
     check_floors(world)
-    assert {each.node.counter("n").value for each in world.nodes} == {total}
+    assert {member.node.counter("n").value for member in world.nodes} == {total}
 
 
 def _restart_each(world: World, order: list[int]) -> None:
@@ -31,52 +31,52 @@ def _restart_each(world: World, order: list[int]) -> None:
     for number in order:
         node = world.nodes[number]
         node.crash()
-        for each in world.nodes:
-            if each.alive:
-                each.node.counter("n").increment()
+        for member in world.nodes:
+            if member.alive:
+                member.node.counter("n").increment()
                 total += 1
         world.run_for(2.0)
-        node.restart()  # nobody writes any more: what it missed reaches it by repair alone
+        node.restart()  # no further write follows, so only anti-entropy can bring it up to date
         world.run_until(converged, within=10.0)
         world.run_until(everybody_sees_everybody, within=10.0)
-    _settled(world, total)
+    _check_converged(world, total)
 
 
 @scenario(nodes=4, seeds=range(10))
 def rolling_restart(world: World) -> None:
-    """Each node loses its power once while the others write, and then has what they wrote."""
+    """Each node crashes once while the others write, and catches up after its restart."""
     world.run_until(everybody_sees_everybody, within=10.0)
     _restart_each(world, [0, 1, 2, 3])
 
 
 @scenario(nodes=4, seeds=range(10))
 def reverse_restart(world: World) -> None:
-    """All are stopped in one order and started in the other: the first one up had seen least, and ends with all."""
+    """All nodes crash one by one, and restart in the reverse order. Each ends with all writes."""
     world.run_until(everybody_sees_everybody, within=10.0)
     for node in world.nodes:
-        for each in world.nodes:
-            if each.alive:
-                each.node.counter("n").increment()
-                world.run(each.node.space().flush())
+        for member in world.nodes:
+            if member.alive:
+                member.node.counter("n").increment()
+                world.run(member.node.space().flush())
         world.run_for(1.0)
         node.crash()
     for node in reversed(world.nodes):
         node.restart()
         node.node.counter("n").increment()
         world.run_for(0.5)
-    _settled(world, 4 + 3 + 2 + 1 + 4)
+    _check_converged(world, 4 + 3 + 2 + 1 + 4)
 
 
 @scenario(nodes=3, seeds=range(10), config=FOLDING)
 def late_joiner(world: World) -> None:
-    """Who comes after the logs were folded gets a snapshot, joins it with what it wrote alone, and removes nothing."""
+    """A node that joins after the logs were folded gets a snapshot, and joins it with its own writes without loss."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, b, c = world.nodes
     for number in range(30):
-        for each in (a, b, c):
-            each.node.counter("n").increment()
-            each.node.set("s").add(f"{each.name}-{number % 10}")
-            each.node.set("s").discard(f"{each.name}-{(number + 5) % 10}")
+        for member in (a, b, c):
+            member.node.counter("n").increment()
+            member.node.set("s").add(f"{member.name}-{number % 10}")
+            member.node.set("s").discard(f"{member.name}-{(number + 5) % 10}")
         world.run_for(0.2)
     world.run_for(5.0)
     assert any(log.floor.seq for log in a.inside.spaces._replicas["main"].logs.values()), "nothing was folded"
@@ -84,44 +84,44 @@ def late_joiner(world: World) -> None:
     (d,) = world.spawn(1, config=FOLDING)
     d.node.counter("n").increment()
     d.node.set("s").add("d")
-    _settled(world, 91)
+    _check_converged(world, 91)
     assert set(d.node.set("s")) == shown | {"d"}
 
 
 @scenario(nodes=4, seeds=range(10), config=FOLDING)
 def long_offline_writer(world: World) -> None:
-    """Cut off for minutes, and written to all the while: its peers keep the logs it may still need, and both sides
-    have everything soon after."""
+    """A node is cut off for two minutes while all write. Its peers keep the logs that it may need, and both sides
+    converge soon afterwards."""
     world.run_until(everybody_sees_everybody, within=10.0)
     away, *others = world.nodes
     total = 0
-    for each in world.nodes:
+    for member in world.nodes:
         for _ in range(10):
-            each.node.counter("n").increment()
+            member.node.counter("n").increment()
             world.run_for(0.05)
             total += 1
     world.run_for(5.0)
     with world.partition([away], others):
         for number in range(60):
-            for each in world.nodes:
-                each.node.counter("n").increment()
-                each.node.register("r").set(f"{each.name} {number}")
+            for member in world.nodes:
+                member.node.counter("n").increment()
+                member.node.register("r").set(f"{member.name} {number}")
                 total += 1
             world.run_for(2.0)
         check_floors(world)
-    _settled(world, total)
+    _check_converged(world, total)
     world.run_for(10.0)
     check_floors(world)
 
 
 @scenario(nodes=4, seeds=range(10))
 def churn(world: World) -> None:
-    """Every few seconds somebody leaves, dies or comes: those who stay agree, and hold links to each other."""
+    """Every two seconds a node leaves, crashes or joins. In the end all converge, and the overlay is connected."""
     rng = world.seed.stream("story")
     world.run_until(everybody_sees_everybody, within=10.0)
     total = 0
     for _ in range(8):
-        live = [each for each in world.nodes if each.answers]
+        live = [member for member in world.nodes if member.answers]
         node = rng.choice(live)
         node.node.counter("n").increment()
         total += 1
@@ -134,26 +134,26 @@ def churn(world: World) -> None:
         else:
             node.stop()
         world.run_for(2.0)
-    for each in world.nodes:
-        if not each.alive:
-            each.restart()
-    _settled(world, total)
+    for member in world.nodes:
+        if not member.alive:
+            member.restart()
+    _check_converged(world, total)
 
 
 @scenario(nodes=9, seeds=range(5))
 def thundering_heal(world: World) -> None:
-    """Nine nodes, each cut off from all others and writing, are joined at one moment: soon nothing is left to send."""
+    """Nine isolated nodes write, and then reconnect at the same moment. They converge without a storm of messages."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    cuts = [world.partition([each]) for each in world.nodes[:-1]]
+    cuts = [world.partition([member]) for member in world.nodes[:-1]]
     for _ in range(20):
-        for each in world.nodes:
-            each.node.counter("n").increment()
-            each.node.map("m")[each.name] = world.now
+        for member in world.nodes:
+            member.node.counter("n").increment()
+            member.node.map("m")[member.name] = world.now
         world.run_for(1.0)
     sent = world.network.frames["sent"]
     for cut in cuts:
         cut.remove()
-    _settled(world, 180, within=20.0)
+    _check_converged(world, 180, within=20.0)
     world.run_for(3.0)
     check_quiet(world)
     assert world.network.frames["sent"] - sent < 20_000, "a storm"
@@ -161,17 +161,17 @@ def thundering_heal(world: World) -> None:
 
 @scenario(nodes=3, seeds=range(10), config=FOLDING)
 def folded_backup(world: World) -> None:
-    """A disk put back to a day whose logs the others have folded since: a snapshot on top of half a state counts
-    nothing twice, and brings back nothing that was removed."""
+    """A node is restored from a backup that predates its peers' logs. The snapshot that it joins counts nothing twice,
+    and revives no removed element."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, b, c = world.nodes
 
     def write(rounds: int) -> None:
         for number in range(rounds):
-            for each in (b, c):
-                each.node.counter("n").increment()
-                each.node.set("s").add(f"{each.name}-{number % 4}")
-                each.node.set("s").discard(f"{each.name}-{(number + 2) % 4}")
+            for member in (b, c):
+                member.node.counter("n").increment()
+                member.node.set("s").add(f"{member.name}-{number % 4}")
+                member.node.set("s").discard(f"{member.name}-{(number + 2) % 4}")
             world.run_for(0.2)
 
     write(15)
@@ -188,20 +188,20 @@ def folded_backup(world: World) -> None:
     world.run_until(everybody_sees_everybody, within=20.0)
     world.run_until(converged, within=20.0)
     check_values(world)
-    assert {each.node.counter("n").value for each in world.nodes} == {90}
+    assert {member.node.counter("n").value for member in world.nodes} == {90}
     assert set(a.node.set("s")) == set(b.node.set("s")) >= {"a"}
 
 
 @scenario(nodes=5, seeds=range(10), config=FOLDING)
 def newcomer_in_a_split(world: World) -> None:
-    """On the small side of a cut somebody starts again, and somebody new joins: neither folds what those behind the cut
-    do not have, though the newcomer never heard of them."""
+    """In a minority partition one node restarts and a new one joins. Neither folds what the majority lacks, although
+    the newcomer has never met it."""
     world.run_until(everybody_sees_everybody, within=10.0)
     old, *others = world.nodes
-    for each in world.nodes:
-        each.node.counter("n").increment()
+    for member in world.nodes:
+        member.node.counter("n").increment()
     world.run_until(converged)
-    with world.partition([old.name, "n6"], [each.name for each in others]):
+    with world.partition([old.name, "n6"], [member.name for member in others]):
         world.run_for(1.0)
         old.crash("drawn")
         old.restart()
@@ -217,4 +217,4 @@ def newcomer_in_a_split(world: World) -> None:
             pass
         else:
             raise Violated("two of six called themselves a quorum")
-    _settled(world, 45)
+    _check_converged(world, 45)

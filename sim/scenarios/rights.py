@@ -1,4 +1,4 @@
-"""A mesh by invitation: writes without the right count nowhere, and rights end at the same place on all members."""
+"""Tests rights in a mesh by invitation: unauthorised writes count nowhere, and all members agree where a right ends."""
 
 from __future__ import annotations
 
@@ -28,7 +28,8 @@ def publish(world: World, at: SimNode, statement: Callable[[], Statement]) -> by
     """Sign a statement as the administrator, and give it to the node ``at``. Returns its id."""
 
     async def add() -> bytes:
-        at.inside.trust.add([raw := world.admin.sign(statement())])
+        raw = world.admin.sign(statement())
+        at.inside.trust.add([raw])
         return parse(raw).id
 
     return world.run_in(at, add())
@@ -39,20 +40,21 @@ def grant(world: World, member: SimNode, space: str, *, at: SimNode) -> bytes:
 
 
 def withdraw(world: World, member: SimNode, granted: bytes, *, at: SimNode) -> None:
-    cuts, now_ms = at.inside.spaces.cuts, round(world.now * 1000)
+    cuts = at.inside.spaces.cuts
+    now_ms = round(world.now * 1000)
     publish(world, at, lambda: Withdrawal(granted, cuts.of_keys([member.node.id]), now_ms))
 
 
 def agree(world: World, nodes: Sequence[SimNode], space: str = "main", within: float = 120.0) -> None:
     """Run until ``nodes`` have the same statements, and the same state of ``space``."""
-    world.run_until(lambda: len({each.inside.trust.digest() for each in nodes}) == 1, within=within)
-    others = [each.name for each in world.nodes if each not in nodes]
+    world.run_until(lambda: len({node.inside.trust.digest() for node in nodes}) == 1, within=within)
+    others = [node.name for node in world.nodes if node not in nodes]
     world.run_until(Converged(space, but=others, strict=False), within=within)
 
 
 @scenario(seeds=range(20))
 def dishonest_readers(world: World) -> None:
-    """Two readers with altered code write, relay for each other, fold, retire and drop: no other member changes."""
+    """Two readers with altered code write, relay for each other, fold, retire and drop. No other member is affected."""
     *honest, liar, helper = invited(world, a="writer", b="admin", c="reader", liar="reader", helper="reader")
     world.run_until(everybody_sees_everybody)
     a = honest[0].node
@@ -77,17 +79,17 @@ def dishonest_readers(world: World) -> None:
         world.run_for(8.0)
         for space in ("main", "jobs", "groups"):
             agree(world, honest, space)
-    for each in honest:
-        assert each.node.space().value == {"n": 21}
-        assert each.node.space("jobs").value == {"next": 1}
-        assert each.node.group("cooks").members() == [a.id]
-        assert not each.inside.spaces.is_retired(a.id) and "own" not in each.inside.spaces.names
+    for node in honest:
+        assert node.node.space().value == {"n": 21}
+        assert node.node.space("jobs").value == {"next": 1}
+        assert node.node.group("cooks").members() == [a.id]
+        assert not node.inside.spaces.is_retired(a.id) and "own" not in node.inside.spaces.names
 
 
 @scenario(seeds=range(500))
 def revocations(world: World) -> None:
-    """A writer is revoked, and a grant withdrawn and given again, under cuts, crashes and wrong clocks. Of their writes
-    exactly those count that the administrator's node had. All others stay, and a newcomer gets the same."""
+    """A writer is revoked and a grant is withdrawn, under partitions, crashes and wrong clocks. Of the affected writes,
+    exactly those count that the administrator's node had. Other writes stay, and a newcomer gets the same state."""
     rng = world.seed.stream("revocations")
     nodes = invited(world, a="admin", b="writer", reader="reader", guest="reader", thief="writer")
     honest = nodes[:-1]
@@ -95,25 +97,30 @@ def revocations(world: World) -> None:
     world.run_until(everybody_sees_everybody)
     granted = grant(world, guest, "main", at=honest[0])
     agree(world, nodes)
-    written: dict[str, set[str]] = {each.name: set() for each in nodes}
+    written: dict[str, set[str]] = {node.name: set() for node in nodes}
     counted: dict[str, set[str]] = {}
-    revoke_in, withdraw_in = rng.randrange(2), rng.randrange(2)
+    revoke_in = rng.randrange(2)
+    withdraw_in = rng.randrange(2)
     for turn in range(2):
         with ExitStack() as faults:
-            order, size = rng.sample(nodes, len(nodes)), rng.randint(1, 2)
+            order = rng.sample(nodes, len(nodes))
+            size = rng.randint(1, 2)
             faults.enter_context(world.partition(order[:size], order[size:]))
-            faults.enter_context((skewed := rng.choice(nodes)).skew(rng.choice((-YEAR_S, -60.0, 3600.0, YEAR_S))))
-            skewed.inside.env.now()  # a reader that is cut off may not look at its clock
+            skewed = rng.choice(nodes)
+            faults.enter_context(skewed.skew(rng.choice((-YEAR_S, -60.0, 3600.0, YEAR_S))))
+            skewed.inside.env.now()  # the fault must fire, and a reader that is cut off might never read its clock
             _write(world, rng, written)
             if turn == revoke_in:
                 at = rng.choice(honest)
                 counted["thief"] = written["thief"] & set(at.node.set("tokens"))
                 world.revoke("thief", at=at)
             if turn == withdraw_in:
-                withdraw(world, guest, granted, at=(at := rng.choice(honest)))
+                at = rng.choice(honest)
+                withdraw(world, guest, granted, at=at)
                 counted["guest"] = written["guest"] & set(at.node.set("tokens"))
             _write(world, rng, written)
-            (victim := rng.choice(honest)).crash()
+            victim = rng.choice(honest)
+            victim.crash()
             victim.restart()
         world.run_for(rng.uniform(0.2, 3.0))
     agree(world, honest)
@@ -125,27 +132,31 @@ def revocations(world: World) -> None:
     agree(world, honest)
 
     expected = {"again"}.union(*(written | counted).values())
-    returned = {each.fields.get("element") for each in guest.node.space().rejected_writes() if each.path == ("tokens",)}
+    returned = {
+        write.fields.get("element") for write in guest.node.space().rejected_writes() if write.path == ("tokens",)
+    }
     assert returned == written["guest"] - counted["guest"] and not written["reader"]
     world.sometimes(bool(returned), "writes of the guest were returned")
     world.sometimes(written["thief"] != counted["thief"], "writes of the thief did not count")
-    for each in honest:
-        assert set(each.node.set("tokens")) == expected, f"{each.name}: {set(each.node.set('tokens')) ^ expected}"
-        assert each.node.space().value == guest.node.space().value
-    ids = {each.node.id for each in honest}
+    for node in honest:
+        assert set(node.node.set("tokens")) == expected, f"{node.name}: {set(node.node.set('tokens')) ^ expected}"
+        assert node.node.space().value == guest.node.space().value
+    ids = {node.node.id for node in honest}
     world.run_until(
-        lambda: all({m.id for m in each.node.members() if m.state == "alive"} == ids for each in honest), within=120.0
+        lambda: all({member.id for member in node.node.members() if member.state == "alive"} == ids for node in honest),
+        within=120.0,
     )
 
 
 def _write(world: World, rng: Random, written: dict[str, set[str]]) -> None:
-    """Each node that may adds tokens, and changes what the others wrote."""
+    """Let each node that has the right add tokens, and edit what the others wrote."""
     for _ in range(3):
-        for each in world.nodes:
-            token, space = f"{each.name} {len(written[each.name])}", each.node.space()
+        for node in world.nodes:
+            token = f"{node.name} {len(written[node.name])}"
+            space = node.node.space()
             with suppress(AccessDenied):
                 space.set("tokens").add(token)
-                written[each.name].add(token)
+                written[node.name].add(token)
                 _edit(rng, space)
         world.run_for(0.3)
 

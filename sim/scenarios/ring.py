@@ -1,4 +1,4 @@
-"""Four nodes in a ring, each shouting to the one across: every way goes through a neighbour that has the same to do."""
+"""Tests that relays cannot deadlock. Four nodes form a ring, and each floods the opposite one through a neighbour."""
 
 from __future__ import annotations
 
@@ -15,61 +15,66 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-BODY_BYTES, FLOOD_S, ANSWERED_WITHIN_S = 120_000, 10.0, 40.0
+BODY_BYTES = 120_000
+FLOOD_S = 10.0
+ANSWERED_WITHIN_S = 40.0
 SMALL = NodeConfig(dialer=DialerConfig(lanes=LanesConfig(window_bytes=1 << 20, outbound_bytes_max=1 << 20)))
 
 
 @scenario(nodes=4, seeds=range(20), config=SMALL)
 def ring(world: World) -> None:
-    """Relays whose lanes are full do not wait for each other: what has no room is dropped and counted, and the flood
-    over, everybody answers. If taking in waited on handing on, each would wait for the next, all around, for ever."""
+    """Relays with full lanes drop and count messages instead of waiting. All nodes answer again after the flood.
+
+    If a relay stopped receiving until it could forward, each would wait for the next one forever.
+    """
     world.run_until(everybody_sees_everybody, within=10.0)
     a, b, c, d = world.nodes
     across = {a: c, b: d, c: a, d: b}
-    for each in world.nodes:
+    for member in world.nodes:
 
-        @each.node.on("alive")  # type: ignore[untyped-decorator, unused-ignore]
+        @member.node.on("alive")  # type: ignore[untyped-decorator, unused-ignore]
         async def alive(request: object) -> bool:
             return True
 
-        @each.node.on_message  # type: ignore[untyped-decorator, unused-ignore]
-        async def take(message: object) -> None:
-            """It came; how many did is not the point."""
+        @member.node.on_message  # type: ignore[untyped-decorator, unused-ignore]
+        async def on_message(message: object) -> None:
+            """Discard the message."""
 
     sent = 0
 
     async def flood(node: SimNode) -> None:
         nonlocal sent
-        ends = world.now + FLOOD_S
+        deadline = world.now + FLOOD_S
         message = Send(encode_value(bytes(BODY_BYTES)))
-        while world.now < ends:
+        while world.now < deadline:
             if node.inside.delivery.relay.send(across[node].node.id, message):  # ``node.send`` would wait
                 sent += 1
             else:
-                await asyncio.sleep(0.003)  # full: its own messages take what room there is
+                await asyncio.sleep(0.003)  # retry soon, so that its own messages keep the lane full
 
     with world.partition([a], [c]), world.partition([b], [d]):
         world.run_for(25.0)
-        for each, nearer in ((a, b), (b, c), (c, d), (d, a)):  # all the same way round: the worst that can be
-            relay = each.inside.delivery.relay
-            relay._paths = {across[each].node.id: nearer.node.id}
+        # Fix all routes in the same direction, so that waiting would form a cycle.
+        for member, next_hop in ((a, b), (b, c), (c, d), (d, a)):
+            relay = member.inside.delivery.relay
+            relay._paths = {across[member].node.id: next_hop.node.id}
             relay.heard = lambda member, neighbour: None
             relay.forget_path = lambda member: None
         with world.bandwidth(500_000):
-            for each in world.nodes:
-                world.start_in(each, flood(each))
+            for member in world.nodes:
+                world.start_in(member, flood(member))
             world.run_for(FLOOD_S)
         answered: set[str] = set()
 
         async def ask(node: SimNode) -> None:
             while not await _answers(node, across[node]):  # noqa: ASYNC110
-                await asyncio.sleep(0.5)  # nothing tells when a way has room again
+                await asyncio.sleep(0.5)  # there is no event for a route that is free again
             answered.add(node.name)
 
-        for each in world.nodes:
-            world.start_in(each, ask(each))
+        for member in world.nodes:
+            world.start_in(member, ask(member))
         world.run_until(lambda: len(answered) == 4, within=ANSWERED_WITHIN_S)
-    dropped = sum(each.node.dropped.get("no_route", 0) for each in world.nodes)
+    dropped = sum(member.node.dropped.get("no_route", 0) for member in world.nodes)
     assert dropped > 0, "no lane was ever full: nothing was tried"
     world.found(f"{sent} sent, {dropped} dropped by relays")
 

@@ -26,12 +26,12 @@ AGREE_WITHIN_S = 120.0
 
 @dataclass(frozen=True)
 class ScriptRun:
-    """Its ``str`` is the name under which all commands and replay files find it. No ``faults``: the usual ones."""
+    """The options of ``gossamer sim app``. Its ``str`` is the scenario's name in commands and replay files."""
 
     script: str
     nodes: int
     seconds: float
-    faults: tuple[str, ...] = ()
+    faults: tuple[str, ...] = ()  # empty for the default kinds
     args: tuple[str, ...] = ()
     disks: bool = True
 
@@ -46,7 +46,8 @@ class ScriptRun:
         """The reverse of ``str``. Raises ``ValueError``."""
         script, _, query = name.partition(SCRIPT_MARK)
         values = parse_qs(query, keep_blank_values=True, separator=",")
-        (nodes,), (seconds,) = values.get("nodes", []), values.get("seconds", [])
+        (nodes,) = values.get("nodes", [])
+        (seconds,) = values.get("seconds", [])
         faults = tuple(values.get("fault", ()))
         if not CLASSES.keys() >= set(faults):
             raise ValueError(f"not all of {faults} are faults")
@@ -77,7 +78,7 @@ class ScriptRun:
 
 
 class ScriptScenario(Scenario):
-    """A script instead of a test. What it prints is shown in the report only, and it reads no input."""
+    """Runs a script as a scenario. The script reads no input, and its output appears only in the report."""
 
     def __init__(self, run: ScriptRun) -> None:
         super().__init__(run.run, run.nodes, (), None, {}, disks=run.disks)
@@ -98,7 +99,7 @@ class ScriptScenario(Scenario):
 
     def tell(self, seed: int, **options: Any) -> Outcome:
         streams = sys.stdin, sys.stdout, sys.stderr
-        sys.stdin = sys.stdout = sys.stderr = _nowhere()
+        sys.stdin = sys.stdout = sys.stderr = _null_stream()
         try:
             return super().tell(seed, **options)
         finally:
@@ -106,8 +107,8 @@ class ScriptScenario(Scenario):
 
 
 @functools.cache
-def _nowhere() -> TextIO:
-    """It stays open, since a script's log handlers may outlive its run."""
+def _null_stream() -> TextIO:
+    """Open the null device once. It stays open, since a script's log handlers may outlive its run."""
     return Path(os.devnull).open("r+", encoding="utf-8", errors="replace")
 
 

@@ -1,4 +1,4 @@
-"""A cut down the middle, writes on both sides, a heal."""
+"""Tests the simplest partition: both sides write, and then it heals."""
 
 from __future__ import annotations
 
@@ -13,15 +13,16 @@ from sim.world import World
 def split(world: World) -> None:
     """Counts made on each side of a 3|2 split add up after the heal."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    left, right = world.nodes[:3], world.nodes[3:]
+    left = world.nodes[:3]
+    right = world.nodes[3:]
     with world.partition(left, right):
-        for each in (left[0], right[0]):
-            each.node.counter("n").increment()
-            each.node.set("s").add(each.name)
+        for node in (left[0], right[0]):
+            node.node.counter("n").increment()
+            node.node.set("s").add(node.name)
         world.run_for(30.0)
-        assert not converged(world)  # the fault did bite
+        assert not converged(world)  # the partition had an effect
         check_clocks(world)
     demand_rounds(world, 1, links_within=10.0)
-    for each in world.nodes:
-        assert each.node.counter("n").value == 2
-        assert sorted(each.node.set("s")) == [left[0].name, right[0].name]
+    for node in world.nodes:
+        assert node.node.counter("n").value == 2
+        assert sorted(node.node.set("s")) == [left[0].name, right[0].name]

@@ -1,4 +1,4 @@
-"""Cuts in three, at birth, one way, and links that come and go."""
+"""Tests unusual partitions: into three parts, from the start, in one direction, and flapping."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ from sim.world import World
 
 @scenario(nodes=6, seeds=range(10))
 def three_way_heal(world: World) -> None:
-    """Three islands of two are joined one after the other, and hold one state."""
+    """Three partitions of two nodes are reconnected one after another, and converge."""
     world.run_until(everybody_sees_everybody, within=10.0)
     islands = [world.nodes[:2], world.nodes[2:4], world.nodes[4:]]
-    ab, bc, ac = (world.partition(islands[one], islands[other]) for one, other in ((0, 1), (1, 2), (0, 2)))
-    for each in world.nodes:
-        each.node.counter("n").increment()
-        each.node.set("s").add(each.name)
+    ab = world.partition(islands[0], islands[1])
+    bc = world.partition(islands[1], islands[2])
+    ac = world.partition(islands[0], islands[2])
+    for node in world.nodes:
+        node.node.counter("n").increment()
+        node.node.set("s").add(node.name)
     world.run_for(20.0)
     check_clocks(world)
     for cut in (bc, ac, ab):
@@ -25,12 +27,12 @@ def three_way_heal(world: World) -> None:
         world.run_for(5.0)
     world.run_until(everybody_sees_everybody, within=20.0)
     world.run_until(converged, within=10.0)
-    assert {each.node.counter("n").value for each in world.nodes} == {6}
+    assert {node.node.counter("n").value for node in world.nodes} == {6}
 
 
 @scenario(nodes=0, seeds=range(10))
 def birth_split(world: World) -> None:
-    """Nodes that are born cut off from each other find each other when the cut is gone."""
+    """Nodes that start in different partitions find each other when the network heals."""
     left = world.spawn(2)
     first = left[0]
     with world.partition(["n1", "n2"], ["n3", "n4", "n5"]):
@@ -46,7 +48,7 @@ def birth_split(world: World) -> None:
 
 @scenario(nodes=3, seeds=range(10))
 def one_way(world: World) -> None:
-    """A link that carries in one direction only: what the one says still reaches the other, over the third."""
+    """A link works in one direction only. Writes still travel both ways, through a third node."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, b, _ = world.nodes
     with world.one_way(a, b):
@@ -59,13 +61,13 @@ def one_way(world: World) -> None:
 
 @scenario(nodes=4, seeds=range(10))
 def flapping_link(world: World) -> None:
-    """A link that comes and goes every second never stops the mesh, and nobody stays declared dead."""
+    """A link fails about once a second. No write is lost, and no node stays marked as down."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, b, *_ = world.nodes
     rng = world.seed.stream("story")
     for _ in range(15):
         with world.partition([a], [b]) as cut:
-            cut.asked = False  # it may be shorter than a beat
+            cut.asked = False  # it may be too short to have an effect
             a.node.counter("n").increment()
             world.run_for(rng.random())
         b.node.counter("n").increment()

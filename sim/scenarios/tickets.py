@@ -1,4 +1,4 @@
-"""A quota that several spend at once: what is shared out is never spent twice."""
+"""Tests that the rights of a bounded counter are never spent twice, and never lost."""
 
 from __future__ import annotations
 
@@ -11,23 +11,25 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-TICKETS, ROUNDS = 60, 40
+TICKETS = 60
+ROUNDS = 40
 
 
 @scenario(nodes=4, seeds=range(10))
 def tickets(world: World) -> None:
-    """Four box offices share sixty tickets, are cut off from each other, lose power, and pass tickets on: each ticket
-    is sold once, and in the end all are."""
+    """Four box offices sell and transfer sixty tickets during a partition and a crash. Each is sold exactly once."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    rng, sold = world.seed.stream("story"), 0
+    rng = world.seed.stream("story")
+    sold = 0
     world.nodes[0].node.bounded_counter("left").increment(TICKETS)
     world.run(world.nodes[0].node.space().confirm("all", 10.0))
 
     def sell(rounds: int) -> int:
         done = 0
         for _ in range(rounds):
-            office = rng.choice([each for each in world.nodes if each.answers])
-            left, wanted = office.node.bounded_counter("left"), rng.randrange(1, 4)
+            office = rng.choice([node for node in world.nodes if node.answers])
+            left = office.node.bounded_counter("left")
+            wanted = rng.randrange(1, 4)
             try:
                 left.decrement(wanted)
                 done += wanted
@@ -36,29 +38,29 @@ def tickets(world: World) -> None:
                     left.decrement()
                     done += 1
             if left.rights and rng.random() < 0.5:
-                to = rng.choice([each for each in world.nodes if each is not office])
+                to = rng.choice([node for node in world.nodes if node is not office])
                 if to.answers:
                     left.transfer(rng.randrange(1, left.rights + 1), to=to.node.space().actor)
-            world.run(office.node.space().flush())  # so that no power cut takes a sale back
+            world.run(office.node.space().flush())  # so that a crash cannot undo a sale
             world.run_for(rng.random() * 0.2)
             if check_rights(world, "left") > TICKETS - done - sold:
                 raise Violated(f"more than {TICKETS - done - sold} tickets are left of {TICKETS}")
         return done
 
     sold += sell(10)
-    names = rng.sample(world.nodes, 4)
-    with world.partition(names[:2], names[2:]):
+    offices = rng.sample(world.nodes, 4)
+    with world.partition(offices[:2], offices[2:]):
         sold += sell(ROUNDS // 2)
-        names[0].crash()
+        offices[0].crash()
         sold += sell(ROUNDS // 2)
-    names[0].restart()
+    offices[0].restart()
     demand_rounds(world, 2)
     check_values(world)
     if check_rights(world, "left") != TICKETS - sold:
         raise Violated(f"{sold} were sold of {TICKETS}, and {check_rights(world, 'left')} are left")
-    for each in world.nodes:
-        mine = each.node.bounded_counter("left")
+    for node in world.nodes:
+        mine = node.node.bounded_counter("left")
         mine.decrement(mine.rights)
     demand_rounds(world, 2)
-    if any(each.node.bounded_counter("left").value for each in world.nodes):
+    if any(node.node.bounded_counter("left").value for node in world.nodes):
         raise Violated("some tickets belong to nobody")

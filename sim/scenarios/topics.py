@@ -1,4 +1,4 @@
-"""Topics while the network does its worst."""
+"""Tests the delivery of topics under network faults, and to nodes that have just joined."""
 
 from __future__ import annotations
 
@@ -7,25 +7,27 @@ from collections.abc import Iterable
 
 from mesh.core.config import NodeConfig
 from mesh.messaging.config import MessagingConfig
+from sim.base.faults import Fault
 from sim.checkers.messages import Reader, Undelivered
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-FAULTS_S, SETTLE_WITHIN_S = 40.0, 60.0
-NEWCOMERS, OLDER_NS = 8, 1_000_000_000
+FAULTS_S = 40.0
+SETTLE_WITHIN_S = 60.0
+NEWCOMERS = 8
+OLDER_NS = 1_000_000_000  # a newcomer must not receive messages from this long before its start
 
-
-SMALL = NodeConfig(messaging=MessagingConfig(window_bytes=1 << 20))  # so that a long cut costs messages
+SMALL = NodeConfig(messaging=MessagingConfig(window_bytes=1 << 20))  # so that a long partition drops messages
 
 
 @scenario(nodes=4, seeds=range(20), config=SMALL)
 def topics(world: World) -> None:
-    """Cut, slowed, paused and clogged, every reader gets each message once and in order, or counts it as dropped."""
+    """Under network faults and pauses, each subscriber gets each message once and in order, or counts it as dropped."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    world.run_for(3.0)  # everybody has joined: from now on what is published is for all
-    readers = [Reader(world, each) for each in world.nodes]
+    world.run_for(3.0)  # until all have joined, so that every message is due at every node
+    readers = [Reader(world, member) for member in world.nodes]
     world.run_for(0.1)
     published: set[str] = set()
     is_over = False
@@ -41,47 +43,52 @@ def topics(world: World) -> None:
                 await node.node.publish(f"from.{node.name}", body, priority=rng.choice(("high", "normal")))
             await asyncio.sleep(rng.random() * 0.5)
 
-    for each in world.nodes:
-        world.start_in(each, publish(each))
+    for member in world.nodes:
+        world.start_in(member, publish(member))
     rng = world.seed.stream("story")
-    ends = world.now + FAULTS_S
-    while world.now < ends:
+    deadline = world.now + FAULTS_S
+    while world.now < deadline:
         nodes = list(world.nodes)
         rng.shuffle(nodes)
-        fault = (
-            lambda nodes: world.partition(nodes[:1], nodes[1:]),
-            lambda nodes: world.partition(nodes[:2], nodes[2:]),
-            lambda nodes: world.clog(nodes[0], nodes[1]),
-            lambda nodes: world.bandwidth(100_000),
-            lambda nodes: nodes[0].pause(2.0),
-        )[rng.randrange(5)](nodes)
+        fault: Fault
+        match rng.randrange(5):
+            case 0:
+                fault = world.partition(nodes[:1], nodes[1:])
+            case 1:
+                fault = world.partition(nodes[:2], nodes[2:])
+            case 2:
+                fault = world.clog(nodes[0], nodes[1])
+            case 3:
+                fault = world.bandwidth(100_000)
+            case _:
+                fault = nodes[0].pause(2.0)
         with fault:
             world.run_for(1.0 + rng.random() * 12.0)
         world.run_for(rng.random() * 4.0)
     is_over = True
 
     def arrived(world: World) -> bool:
-        return all(len(each.bodies) + each.dropped >= len(published) for each in readers)
+        return all(len(reader.bodies) + reader.dropped >= len(published) for reader in readers)
 
     world.run_until(arrived, within=SETTLE_WITHIN_S)
-    world.run_for(5.0)  # what comes now came twice
+    world.run_for(5.0)  # gives duplicates time to arrive
     for reader in readers:
         reader.check(published)
-    world.found(f"{len(published)} published; dropped {[each.dropped for each in readers]}")
+    world.found(f"{len(published)} published; dropped {[reader.dropped for reader in readers]}")
 
 
-def knows_me(node: SimNode, me: SimNode) -> bool:
-    return any(each.id == me.node.id for each in node.node.members())
+def _has_member(node: SimNode, other: SimNode) -> bool:
+    return any(member.id == other.node.id for member in node.node.members())
 
 
 @scenario(nodes=3, seeds=range(20))
 def newcomers(world: World) -> None:
-    """Nodes join while others publish: what was sent while two knew each other reaches the reader, from the very
-    first message of a log on, and what is much older than the reader does not."""
+    """Nodes join while others publish. A subscriber gets every message sent while it and the publisher knew each
+    other, and none from long before its start."""
     rng = world.seed.stream("story")
-    readers: list[tuple[Reader, int, int]] = []  # when its node began, and when it read
+    readers: list[tuple[Reader, int, int]] = []  # with the times at which its node started and had subscribed
     reading: list[SimNode] = []
-    published: dict[str, tuple[int, frozenset[str]]] = {}  # when, and who knew the publisher and was known to it
+    published: dict[str, tuple[int, frozenset[str]]] = {}  # by body: its time, and the nodes that must receive it
     is_over = False
 
     async def publish(node: SimNode) -> None:
@@ -90,16 +97,17 @@ def newcomers(world: World) -> None:
         while not is_over:
             number += 1
             body = f"{node.name}-{number}"
-            knows = {each.id for each in node.node.members()}
+            knows = {member.id for member in node.node.members()}
             published[body] = (
                 world.loop.now,
-                frozenset(each.name for each in reading if each.node.id in knows and knows_me(each, node)),
+                frozenset(other.name for other in reading if other.node.id in knows and _has_member(other, node)),
             )
             await node.node.publish("news", body, priority=rng.choice(("high", "normal")))
             await asyncio.sleep(rng.expovariate(8.0))
 
     def begin(nodes: Iterable[SimNode]) -> None:
-        began, new = world.loop.now, [Reader(world, each) for each in nodes]
+        began = world.loop.now
+        new = [Reader(world, node) for node in nodes]
         world.run_for(0.02)
         for reader in new:
             readers.append((reader, began, world.loop.now))
@@ -107,7 +115,7 @@ def newcomers(world: World) -> None:
             world.start_in(reader.node, publish(reader.node))
 
     begin(world.nodes)
-    world.latency(0.02)  # so long after a node is known the links to it are still being made
+    world.latency(0.02)  # so that a node is known before the links to it are open
     for _ in range(NEWCOMERS):
         world.run_for(rng.expovariate(2.0))
         begin(world.spawn(1))
@@ -115,8 +123,8 @@ def newcomers(world: World) -> None:
     world.run_for(5.0)
     is_over = True
     world.run_for(10.0)
-    for reader, began, reads in readers:
-        due = {body for body, (at, known) in published.items() if at >= reads and reader.node.name in known}
+    for reader, began, subscribed in readers:
+        due = {body for body, (at, known) in published.items() if at >= subscribed and reader.node.name in known}
         old = {body for body, (at, _) in published.items() if at < began - OLDER_NS}
         if missed := due - set(reader.bodies):
             raise Undelivered(f"{reader.node.name} misses {len(missed)} of {len(due)}, {min(missed)} among them")

@@ -1,4 +1,4 @@
-"""Things that are slow, full, late or wrong, and still work."""
+"""Tests single faults of links, processes, clocks and disks, each with the behaviour that it should cause."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ NARROW = NodeConfig(
 
 @scenario(nodes=4, seeds=range(10))
 def detour(world: World) -> None:
-    """A cable between two is cut and nobody has noticed: a write takes the way round in a fraction of a second."""
+    """A link is cut, and neither end has noticed yet. A write takes another route in a fraction of a second."""
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_for(2.0)
     a, b, *_ = world.nodes
@@ -37,13 +37,13 @@ def detour(world: World) -> None:
 
 @scenario(nodes=4, seeds=range(10))
 def freeze(world: World) -> None:
-    """A process stands still for eight seconds: it is declared down, comes back, and everybody believes it again."""
+    """A process is paused for eight seconds. It is declared down, and is alive for all members once it resumes."""
     world.run_until(everybody_sees_everybody, within=10.0)
     frozen, *others = world.nodes
     frozen.pause(8.0)
     world.run_for(7.5)
     others[0].node.counter("n").increment()
-    states = {member.state for each in others for member in each.node.members() if member.name == frozen.name}
+    states = {member.state for other in others for member in other.node.members() if member.name == frozen.name}
     assert states == {"down"}, f"a frozen node is {states}"
     world.run_until(everybody_sees_everybody, within=15.0)
     world.run_until(converged, within=10.0)
@@ -51,7 +51,7 @@ def freeze(world: World) -> None:
 
 @scenario(nodes=4, seeds=range(10))
 def hiccup(world: World) -> None:
-    """Whoever is slow to answer for a second or two is doubted at most: it answers for itself, and nobody drops it."""
+    """Nodes pause for one or two seconds. They refute any suspicion, and stay members."""
     world.run_until(everybody_sees_everybody, within=10.0)
     rng = world.seed.stream("story")
     for _ in range(4):
@@ -64,7 +64,7 @@ def hiccup(world: World) -> None:
 
 @scenario(nodes=3, seeds=range(3), config=NARROW)
 def overload(world: World) -> None:
-    """Ten times more is written than a link takes at once: it queues within its bounds, and all of it arrives."""
+    """A node writes faster than its links can send. Its queues stay bounded, and all accepted writes arrive."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, b, c = world.nodes
     with world.bandwidth(2_000_000):
@@ -72,11 +72,11 @@ def overload(world: World) -> None:
             try:
                 a.node.register(f"r{number}").set("x" * 200_000)
             except MeshError:
-                pass  # refused by name: that is the bound
+                pass  # backpressure may refuse a write
             world.run_for(0.05)
-        waits = max(link._lanes.queued(lane) for link in a.inside.dialer.links.values() for lane in range(4))
-        if waits > 2 * FRAME_BYTES_MAX:
-            raise Violated(f"{waits} bytes wait in a lane that takes {FRAME_BYTES_MAX}")
+        queued = max(link._lanes.queued(lane) for link in a.inside.dialer.links.values() for lane in range(4))
+        if queued > 2 * FRAME_BYTES_MAX:
+            raise Violated(f"{queued} bytes wait in a lane that takes {FRAME_BYTES_MAX}")
         b.node.counter("n").increment()
         world.run_until(converged, within=60.0)
     world.run_for(3.0)
@@ -86,52 +86,54 @@ def overload(world: World) -> None:
 
 @scenario(nodes=3, seeds=range(10))
 def clock_strobe(world: World) -> None:
-    """A wall clock jumps to and fro between a day ago and years ahead: no write loses to one its author had seen."""
+    """Wall clocks jump between a day behind and years ahead. No write loses to one that its author had seen."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    rng, winners = world.seed.stream("story"), Winners()
+    rng = world.seed.stream("story")
+    winners = Winners()
     written = []
     for number in range(40):
         node = rng.choice(world.nodes)
-        node.skew(rng.choice((-86_400.0, -3.0, 3.0, 3e7, 9e8))).asked = False
+        skew = node.skew(rng.choice((-86_400.0, -3.0, 3.0, 3e7, 9e8)))
+        skew.asked = False
         register = node.node.register("r")
-        saw, value = register.value, f"{node.name} {number}"
+        saw = register.value
+        value = f"{node.name} {number}"
         register.set(value)
         winners.wrote("r", value, saw)
         written.append(value)
         world.run_for(rng.random() * 0.05)
-        for each in world.nodes:
-            clock = each.node.space().clock
+        for member in world.nodes:
+            clock = member.node.space().clock
             if all(clock == other.node.space().clock for other in world.nodes):
-                winners.demand("r", each.node.register("r").value, set(written))
+                winners.demand("r", member.node.register("r").value, set(written))
     world.run_until(converged)
     check_values(world)
-    for each in world.nodes:
-        winners.demand("r", each.node.register("r").value, set(written))
+    for member in world.nodes:
+        winners.demand("r", member.node.register("r").value, set(written))
 
 
 @scenario(nodes=3, seeds=range(10))
 def slow_disk(world: World) -> None:
-    """A disk that takes a second for each commit slows its own node's promises, and nobody else's."""
+    """A disk that takes a second for each commit delays the flushes of its own node only."""
     world.run_until(everybody_sees_everybody, within=10.0)
     slow, *others = world.nodes
     with slow.slow_disk(1.0):
         for _ in range(20):
-            for each in world.nodes:
-                each.node.counter("n").increment()
+            for member in world.nodes:
+                member.node.counter("n").increment()
             world.run_for(0.05)
-        for each in others:
-            world.run(each.node.space().flush(), within=0.2)
+        for member in others:
+            world.run(member.node.space().flush(), within=0.2)
         world.run_for(0.2)
-        assert all(each.node.counter("n").value >= 40 for each in world.nodes)
+        assert all(member.node.counter("n").value >= 40 for member in world.nodes)
         world.run(slow.node.space().flush(), within=60.0)
     world.run_until(converged, within=20.0)
-    assert {each.node.counter("n").value for each in world.nodes} == {60}
+    assert {member.node.counter("n").value for member in world.nodes} == {60}
 
 
 @scenario(nodes=3, seeds=range(10))
 def torn_journal(world: World) -> None:
-    """The power goes in the middle of a commit: whatever part of it is on disk, what was promised is there, and nobody
-    has seen what its author forgot."""
+    """The power fails during a commit. Flushed writes survive, and no peer has a write that its author has lost."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a = world.nodes[0]
     for number in range(6):
@@ -149,5 +151,5 @@ def torn_journal(world: World) -> None:
         assert a.node.counter("n").value >= promised
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_until(converged, within=20.0)
-    if any(each.node.counter("n").value < promised for each in world.nodes):
-        raise Violated(f"{promised} were promised: {[each.node.counter('n').value for each in world.nodes]}")
+    if any(member.node.counter("n").value < promised for member in world.nodes):
+        raise Violated(f"{promised} were promised: {[member.node.counter('n').value for member in world.nodes]}")

@@ -10,7 +10,7 @@ import pytest
 from sim.base.plan import load
 from sim.extensions.tasks.scenarios import site
 from sim.scenario import find, scenario, shipped
-from sim.scenarios.chaos import told
+from sim.scenarios.chaos import run_chaos
 from sim.world import World
 
 REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans: the draws of a seed may change since
@@ -77,7 +77,7 @@ def test_a_shipped_story_also_holds_when_idle_time_is_skipped(name: str, monkeyp
 @scenario(nodes=5)
 def busy_chaos(world: World) -> None:
     """As ``chaos`` was when it found what is told again below."""
-    told(world, writes_per_s=4.0)
+    run_chaos(world, writes_per_s=4.0)
 
 
 def replay(name: str) -> None:

@@ -121,7 +121,7 @@ def test_tables_hold_under_chaos(seed, monkeypatch):
     monkeypatch.setattr(chaos, "CORE", [kind for kind in draws.CORE if kind != "rot"])
     with World(seed=seed) as world:
         world.spawn(4, config=chaos.FOLDING)
-        chaos.told(world, writes_per_s=3.0)
+        chaos.run_chaos(world, writes_per_s=3.0)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
