@@ -31,12 +31,7 @@ class History:
         self.fresh.append(source if type(source) is bytes else change)
 
     def extend(self, run: Sequence[Change]) -> None:
-        """Append changes of one actor that follow each other."""
-        firsts, changes, places = self._settled().setdefault(run[0].actor, ([], [], []))
-        firsts += [change.seq for change in run]
-        changes += run
-        self._next = following = self._next + len(run)
-        places += range(following - len(run), following)
+        self.fresh += [change.source if type(change.source) is bytes else change for change in run]
 
     def weight(self) -> tuple[int, int]:
         """How many changes are kept, and their bytes."""
