@@ -125,7 +125,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
 
     def encode(self) -> bytes:
         """Return the standalone form of the change, which ``decode`` reads."""
-        item = self._wire() if self.raw is None and self.source is None else msgspec.Raw(self.item())
+        item = self._wire() if self.raw is None and self.source is None else msgspec.Raw(self.raw or self.item())
         return _encode((VERSION, self.actor, self.seq, self.hlc, item))
 
     @staticmethod

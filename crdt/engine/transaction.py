@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from crdt.core.causal import Op, Store
-from crdt.core.clock import INDEX_BITS, Dot
+from crdt.core.clock import ONE
 from crdt.core.errors import TransactionOpen
 from crdt.core.marks import subject_of
 from crdt.core.path import Route, Step, as_steps, as_wire
@@ -40,7 +39,10 @@ class Transaction:
     Internal: ``upcoming``, ``write``.
     """
 
-    __slots__ = ("_doc", "_grown", "_ops", "_places", "_savepoint", "_seq", "_stamp", "_undo", "_weak", "_weak_stamp")
+    __slots__ = (
+        "_doc", "_grown", "_must_prune", "_ops", "_places", "_savepoint", "_stamp", "_undo", "_weak", "_weak_stamp",
+        "upcoming",
+    )  # fmt: skip
 
     def __init__(self, doc: Writer, weak_stamp: int | None = None) -> None:
         self._doc = doc
@@ -50,7 +52,8 @@ class Transaction:
         self._undo: list[Any] = []  # what to restore, and how it was, in turns: no function for each, nor a tuple
         self._grown: Store | None = None  # what the latest operation only added to
         self._places: list[tuple[Step, ...]] = []  # what was written at
-        self._seq = self._stamp = 0
+        self._must_prune = False  # whether an object at one of those places may be empty now
+        self.upcoming = self._stamp = 0
         self._savepoint: _Savepoint | None = None  # while it is open inside another one
 
     def __enter__(self) -> None:
@@ -68,36 +71,44 @@ class Transaction:
             doc.guard()
         if doc._root.closed:
             doc.require_open()
-        doc._tell()
-        self._seq = doc._clock[doc.index] + 1
+        if doc._unread is not None:
+            doc._tell()
+        self.upcoming = doc._clock[doc.index] + 1
         self._stamp = doc.hlc.tick() if self._weak_stamp is None else self._weak_stamp
-        doc._names, doc._refs = {}, []
+        if doc._names:
+            doc._names, doc._refs = {}, []
         doc._transaction = self
 
-    @property
-    def upcoming(self) -> int:
-        return self._seq + len(self._ops)
-
-    def write(self, op: Op) -> None:
+    def write(self, op: Op, store: Any = None) -> None:
+        """Perform a checked operation, and note how to undo it. ``store`` is its object, if the caller has it."""
         doc = self._doc
-        if doc.check_op is not None:
-            doc.check_op(op)
-        if op.store is not None:
-            doc.target(op.path, op.store)
-        if doc.has_paged_maps or doc.before_write is not None:
-            doc._prepare((op,))
-        if op.path.__class__ is Route:
-            op.path = doc.spelled(op.path)
-        dot = self._seq + len(self._ops) << INDEX_BITS | doc.index
-        self._remember(op, dot)
+        steps = (op.path,) if type(op.path) is str else as_steps(op.path, [doc.actor, *doc._names])
+        self._places.append(steps)
+        dot = self.upcoming * ONE + doc.index
+        if store is None and type(op) is Delete:
+            store = doc.holders(steps)[-1]
+            self._remember_deleted(store.children, steps[-1])
+        else:
+            if store is None:
+                assert op.store is not None
+                store = doc.holders(steps)[-1].open(steps[-1], op.store)
+            grown = store if op.adds else None
+            if grown is None or grown is not self._grown:
+                self._undo += (store, store.memento(op, dot, doc._refs))
+                self._grown = grown
         self._ops.append(op)
+        self.upcoming += 1
         stamp = self._stamp
         if self._weak_stamp is not None and self._weak_stamp != stamp and type(op) is Write:
             stamp = self._weak_stamp
-            self._weak.append(_WeakWrite(self._places[-1], (dot, stamp, op.value)))
-        doc._perform(op, dot, doc._refs, stamp)
+            self._weak.append(_WeakWrite(steps, (dot, stamp, op.value)))
+        if op.perform(store, dot, doc._refs, stamp):
+            self._must_prune = True
+        if type(steps) is Route:
+            doc.settle(steps, False)
+            self._must_prune = True
         if doc.stale.indexes:
-            doc.stale.invalidate(subject_of(self._places[-1]))
+            doc.stale.invalidate(subject_of(steps))
 
     def _save(self) -> _Savepoint:
         self._grown = None  # the next write needs an undo entry of its own
@@ -111,6 +122,8 @@ class Transaction:
         if doc._transaction is not self:
             return  # it was aborted as a whole, and the document may be in another transaction by now
         self._take_back(savepoint.undo_count)
+        self._must_prune = True
+        self.upcoming -= len(self._ops) - savepoint.ops_count
         del self._ops[savepoint.ops_count :]
         del doc._refs[savepoint.names_count :]
         doc._names = dict(list(doc._names.items())[: savepoint.names_count])
@@ -125,7 +138,7 @@ class Transaction:
             self._undo.pop().restore(memento)
         self._grown = None
 
-    def __exit__(self, kind: type[BaseException] | None, *rest: BaseException | TracebackType | None) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: object = None, traceback: object = None) -> None:
         if (savepoint := self._savepoint) is not None:
             self._savepoint = None
             savepoint.outer._weak_stamp = savepoint.weak_stamp
@@ -133,20 +146,20 @@ class Transaction:
                 savepoint.outer._roll_back_to(savepoint)
             return
         doc, ops = self._doc, self._ops
+        if kind is not None or not ops:
+            self._roll_back()
+            return
         try:
-            if kind is None and ops:
-                doc._require_fit(doc._change(ops, self._seq, 0, 1 << 62))  # no step is longer on the wire
+            change = doc._change(tuple(ops), self.upcoming - len(ops), self._stamp)
+            doc._require_fit(change)  # the change keeps the bytes that this encodes
         except BaseException:
             self._roll_back()
             raise
-        if kind is not None:
-            self._roll_back()
-            return
         doc._transaction = None
-        self._prune()
+        if self._must_prune:
+            self._prune()
         try:
-            if ops:
-                doc._commit(ops, self._seq, self._stamp)
+            doc._commit(change)
         finally:
             if self._weak:
                 self._repeat_weak_writes()
@@ -180,28 +193,12 @@ class Transaction:
         for steps in dict.fromkeys(self._places):
             self._doc.settle(steps, True)
 
-    def _remember(self, op: Op, dot: Dot) -> None:
-        """Note how to take ``op`` back; later ones are taken back before it."""
-        doc, path = self._doc, op.path
-        parent: Any = doc._root
-        steps: tuple[Step, ...] = (path,) if type(path) is str else as_steps(path, [doc.actor, *doc._names])
-        if len(steps) > 1:
-            parent = doc.holders(steps)[-1]
-        key = steps[-1]
-        self._places.append(steps)
-        if isinstance(op, Delete):
-            self._grown = None
-            # The copy is reset and goes on living; the original waits, untouched, for the undo of what came before.
-            slot = parent.children[key]
-            parent.children[key] = copy_slot(slot)
-            self._undo += (_Place(parent.children, key), slot)
-        else:
-            assert op.store is not None
-            store = parent.open(key, op.store)
-            if op.adds and store is self._grown:
-                return
-            self._grown = store if op.adds else None
-            self._undo += (store, store.memento(op, dot, doc._refs))
+    def _remember_deleted(self, children: dict[Any, Slot], key: Step) -> None:
+        self._grown = None
+        # The copy is reset and goes on living; the original waits, untouched, for the undo of what came before.
+        slot = children[key]
+        children[key] = copy_slot(slot)
+        self._undo += (_Place(children, key), slot)
 
 
 class _Place:

@@ -9,9 +9,9 @@ from weakref import ref as weakref
 
 from crdt.core.actors import check_actor
 from crdt.core.causal import Op, Store
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, SEQ_MAX, Dot
+from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, SEQ_MAX, Dot
 from crdt.core.errors import ActorReused, ChangeTooLarge, CrdtError, InvalidValue, LogClosed, TransactionOpen
-from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, Hlc
+from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, HLC_MAX, Hlc
 from crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS, subject_of
 from crdt.core.paged import Paged, Pager
 from crdt.core.path import Name, Route, Step, WireStep, as_keys, as_wire, is_deep, resolved, whose
@@ -116,40 +116,39 @@ class Writer(Tree):
         if self.on_access is not None:
             self.on_access()
         transaction = self._transaction
-        if transaction is not None:
-            transaction.write(op)
-            return
         if self._unread is not None:
             self._tell()
-        index = self.index
         try:
-            if self.guard is not None:
+            if self.guard is not None and transaction is None:
                 self.guard()
             if self.check_op is not None:
                 self.check_op(op)
             if self._root.closed:
                 self.require_open()
-            store = op.store
-            if store is not None and not checked:
-                self.target(op.path, store)
+            if not checked and op.store is not None:
+                found = self.target(op.path, op.store)
             if self.has_paged_maps or self.before_write is not None:
                 self._prepare((op,))
                 found = None
-            seq = self._clock[index] + 1
-            if op.path.__class__ is Route:
+            if type(op.path) is Route:
                 op.path = self.spelled(op.path)
                 found = None
-            if store is None or len(self._names) > NAMES_UNCHECKED:
-                self._require_fit(self._change((op,), seq, 0, 1 << 62))
+            if transaction is not None:
+                transaction.write(op, found)
+                return
+            seq = self._clock[self.index] + 1
+            if op.store is None or len(self._names) > NAMES_UNCHECKED:
+                self._require_fit(self._change((op,), seq, HLC_MAX))
         except BaseException:
-            self._names, self._refs = {}, []
+            if transaction is None:
+                self._names, self._refs = {}, []
             raise
         stamp = self.hlc.tick()
         if found is None:
-            self._perform(op, seq << INDEX_BITS | index, self._refs, stamp)
-        elif op.perform(found, seq << INDEX_BITS | index, self._refs, stamp):
+            self._perform(op, seq * ONE + self.index, self._refs, stamp)
+        elif op.perform(found, seq * ONE + self.index, self._refs, stamp):
             self.settle(as_keys(op.path), True)
-        self._commit((op,), seq, stamp)
+        self._commit(self._change((op,), seq, stamp))
 
     def seen(self, dots: Iterable[Dot]) -> tuple[int, ...]:
         """For handles: others' dots as reference, seq, …, for the operation about to be written."""
@@ -346,7 +345,7 @@ class Writer(Tree):
             self._perform_below(op, dot, refs, stamp)
             return
         slot = self._opened(path, store)
-        if op.perform(slot, dot, refs, stamp) and self._transaction is None:
+        if op.perform(slot, dot, refs, stamp):
             self.settle(as_keys(path), True)
 
     def _perform_below(self, op: Op, dot: Dot, refs: Sequence[int], stamp: int) -> None:
@@ -355,26 +354,21 @@ class Writer(Tree):
         holder = self.holders(steps)[-1]
         op.perform(holder if op.store is None else holder.open(steps[-1], op.store), dot, refs, stamp)
         # Whatever it did: if there is no such element (it was forgotten), what was opened on the way goes again.
-        self.settle(steps, self._transaction is None)
+        self.settle(steps, True)
 
-    def _commit(self, ops: tuple[Op, ...] | list[Op], seq: int, stamp: int) -> None:
-        step = stamp - self._stamp
+    def _commit(self, change: Change) -> None:
+        ops = change.what.ops
         if self._news or self._names:
-            change = self._change(ops, seq, stamp, step)
             self._news = {}
             self._names, self._refs = {}, []
-        else:
-            change = Change(self.actor, seq, stamp, Item(0, step, ops))
-        if step < 0:
-            change.what.step = stamp
-            change.what.is_absolute = True
-        self._clock[self.index] = seq + len(ops) - 1
-        self._root.is_asked = False
-        self._stamp = stamp
+        self._clock[self.index] = change.seq + len(ops) - 1
+        if self._root.is_asked:
+            self._root.is_asked = False
+        self._stamp = change.hlc
         if self._digest is not None:
             self._digest = self._digest.after((change,))
         if self._history is not None:
-            self._history.append(change)
+            self._history.fresh.append(change)
         has_defaults = DEFAULT_MARKS in self._root.children
         if has_defaults or self.stale.indexes:
             self.stale.note(ops, self._root)
@@ -383,22 +377,24 @@ class Writer(Tree):
         if has_defaults:
             self.reconcile(is_local=True)
 
-    def _change(self, ops: Sequence[Op], seq: int, stamp: int, step: int) -> Change:
+    def _change(self, ops: Sequence[Op], seq: int, stamp: int) -> Change:
         """The change of these operations, as it would be now."""
+        is_absolute = stamp < self._stamp
+        step = stamp if is_absolute else stamp - self._stamp
         if not self._news and not self._names:
-            return Change(self.actor, seq, stamp, Item(0, step, ops))
+            return Change(self.actor, seq, stamp, Item(0, step, ops, (), is_absolute))
         names, deps, needs = dict(self._names), list[int](), dict[str, int]()
         for index in self._news:
             actor, count = self.actors.names[index], self._clock[index]
             deps += (names.setdefault(actor, len(names)), count)
             needs[actor] = count
-        return Change(self.actor, seq, stamp, Item(deps or 0, step, ops, tuple(names)), needs)
+        return Change(self.actor, seq, stamp, Item(deps or 0, step, ops, tuple(names), is_absolute), needs)
 
     def _require_fit(self, change: Change) -> None:
         size = len(change.item())
         if size > CHANGE_BYTES_MAX:
             raise ChangeTooLarge(size, CHANGE_BYTES_MAX)
-        if change.last > SEQ_MAX:
+        if change.seq + len(change.what.ops) - 1 > SEQ_MAX:
             raise CrdtError(f"{self.actor} has written all the operations there are: renew it")
 
     def _intern(self, actor: str) -> int:

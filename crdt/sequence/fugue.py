@@ -48,9 +48,10 @@ class Fugue:
         author = self.authors.get(actor)
         while author and low <= high and (span := author.reaching(low << INDEX_BITS | actor)) is not None:
             start = span.first >> INDEX_BITS
-            begin, low = max(low, start), start + span.size
+            begin = low if low > start else start
+            low = start + span.size
             if begin <= high:
-                yield span, begin, min(high, low - 1)
+                yield span, begin, high if high < low else low - 1
 
     def hook(self, index: int, forgets: bool) -> Hook:
         """Where an element put in at ``index`` hangs (Fugue, Algorithm 1). ``forgets``: as if what does not show were
@@ -266,13 +267,6 @@ class Fugue:
         return right.first == left.first + (left.size << INDEX_BITS)  # unless something between them was forgotten
 
     # -- taking back -------------------------------------------------------------------------------------------------
-
-    def pieces(self, actor: int, low: int, high: int) -> Iterator[tuple[int, int, Any]]:
-        """What shows of these elements: numbers of first and last, content."""
-        for span, begin, end in self.spans_among(actor, low, high):
-            if span.live:
-                start = span.first >> INDEX_BITS
-                yield begin, end, span.content[begin - start : end - start + 1]
 
     def show(self, actor: int, low: int, high: int, content: Any) -> None:
         """Undo ``hide`` of a piece."""

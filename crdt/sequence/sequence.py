@@ -96,10 +96,7 @@ class SequenceStore(Fugue, Store):
         if hook == ROOT:
             return 0
         actor, number = hook >> 1 & INDEX_MASK, hook >> INDEX_BITS + 1
-        author = self.authors[actor]
-        if actor == doc.index and number == author.count and hook & 1:
-            return doc.upcoming - author.last  # typing on
-        seq, offset, width = author.outside(number)
+        seq, offset, width = self.authors[actor].outside(number)
         if actor != doc.index:
             doc.seen(())
             return [doc.refer(doc.actors.names[actor]), seq, offset << 1 | hook & 1]
@@ -191,9 +188,9 @@ class SequenceStore(Fugue, Store):
 
     # -- changing ----------------------------------------------------------------------------------------------------
 
-    def places(self, actor: int, low: int, high: int) -> Iterator[tuple[int, int, int]]:
+    def places(self, actor: int, low: int, high: int) -> Iterable[tuple[int, int, int]]:
         """Where these elements are shown: actor, first and last number."""
-        yield actor, low, high
+        return ((actor, low, high),)
 
     def erase(self, actor: int, low: int, high: int) -> None:
         """Remove elements."""
@@ -310,11 +307,21 @@ class SequenceStore(Fugue, Store):
         return twin
 
     def memento(self, op: Any, dot: Dot, refs: Sequence[int]) -> Any:
-        if isinstance(op, Erase):
-            wheres = (w for each in op.ranges(self, dot, refs) for w in self.places(*each))
-            return [(where[0], *piece) for where in wheres for piece in self.pieces(*where)]
+        if not op.adds and isinstance(op, Erase):
+            return self.visible_pieces(op.ranges(self, dot, refs))
         author = self.authors.get(dot & INDEX_MASK)
         return dot & INDEX_MASK, 0 if author is None else author.count
+
+    def visible_pieces(self, ranges: Iterable[Range]) -> list[tuple[int, int, int, Any]]:
+        """Return the visible parts of ``ranges``: the actor, the first and last number, and the content."""
+        pieces = []
+        for named in ranges:
+            for actor, low, high in self.places(*named):
+                for span, begin, end in self.spans_among(actor, low, high):
+                    if span.live:
+                        start = span.first >> INDEX_BITS
+                        pieces.append((actor, begin, end, span.content[begin - start : end - start + 1]))
+        return pieces
 
     def restore(self, memento: Any) -> None:
         if isinstance(memento, list):

@@ -108,6 +108,10 @@ class Spans:
                 left -= span.size
         raise IndexError(index)
 
+    def is_end_of(self, span: Span | None, index: int) -> bool:
+        """Whether the last edit was in ``span``, and that span ends right before ``index``."""
+        return span is not None and span is self._hot and self._at + span.size == index
+
     def position(self, span: Span) -> int:
         """How many elements show before ``span``."""
         index = 0

@@ -119,7 +119,7 @@ def create_flat(doc: Writer, key: str, id: str, fields: dict[str, Value]) -> boo
     ops.append(Write((marks_key, RECORDS, id), NO_PARTS, ()))
     table.children[id] = MapStore(doc.actors, registers)
     marks.child(RECORDS, MapStore).children[id] = RegisterStore((dot, stamp, NO_PARTS))
-    doc._commit(ops, seq, stamp)
+    doc._commit(doc._change(ops, seq, stamp))
     return True
 
 

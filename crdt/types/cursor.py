@@ -62,7 +62,13 @@ class SequenceHandle(Container):
 
     def _place(self, store: SequenceStore | None, index: int) -> Place:
         """Where to put something in before ``index``, for the operation about to be written."""
-        return 0 if store is None else store.place(store.hook(index, self._doc.forgets), self._doc)
+        if store is None:
+            return 0
+        doc = self._doc
+        author = store.authors.get(doc.index)
+        if author is not None and store.spans.is_end_of(author.tail, index):
+            return doc.upcoming - author.last  # right after this actor's latest element, as when typing
+        return store.place(store.hook(index, doc.forgets), doc)
 
     def _checked(self, index: int) -> int:
         size, index = len(self), operator.index(index)
@@ -90,16 +96,14 @@ class SequenceHandle(Container):
         if not count:
             return
         ranges = store.ranges(index, count)
-        if len(ranges) == 1:
-            doc.write(self._erase(self._wire, store.targets(ranges, doc)), True)
-        else:
+        if len(ranges) > 1:
             ranges.sort(key=lambda each: (each[0] != doc.index, each))
-            if len(ranges) <= RANGES_MAX:
-                doc.write(self._erase(self._wire, store.targets(ranges, doc)), True)
-            else:
-                with self._doc.together():
-                    for at in range(0, len(ranges), RANGES_MAX):
-                        doc.write(self._erase(self._wire, store.targets(ranges[at : at + RANGES_MAX], doc)))
+        if len(ranges) <= RANGES_MAX:
+            doc.write(self._erase(self._wire, store.targets(ranges, doc)), True, store)
+            return
+        with self._doc.together():
+            for at in range(0, len(ranges), RANGES_MAX):
+                doc.write(self._erase(self._wire, store.targets(ranges[at : at + RANGES_MAX], doc)))
 
 
 class Cursor:

@@ -93,17 +93,18 @@ class Text(Readable):
             _require_text(text)
         doc = self._doc
         store = doc.target(self._wire, TextStore, False)
-        is_empty = store is None or not store.spans.live
-        size, index = len(self) if is_empty else store.spans.live, operator.index(index)
+        stored = 0 if store is None else store.spans.live
+        size = stored or len(self)
+        index = operator.index(index)
         if index < 0:
             index += size
         if not 0 <= index <= size:
             raise IndexError(f"index {index} of a text of {size}")
-        if is_empty:
+        if not stored:
             store = doc.target(self._wire, TextStore)  # a default is expanded only for a valid index
         if len(text) <= CHUNK:
             if text:
-                doc.write(InsertText(self._wire, self._place(store, index), text), True)
+                doc.write(InsertText(self._wire, self._place(store, index), text), True, store)
             return
         with self._doc.together():
             for at in range(0, len(text), CHUNK):
@@ -187,7 +188,8 @@ class Text(Readable):
 
     def __len__(self) -> int:
         store = self._doc.find(self._path, TextStore)
-        return len(self.value) if store is None or not store.spans.live else store.spans.live
+        stored = 0 if store is None else store.spans.live
+        return stored or len(self.value)
 
     def _there(self, index: int, count: int) -> tuple[int, int]:
         """``count`` code points from ``index`` on, counted from the beginning. Raises ``IndexError``."""
@@ -223,7 +225,8 @@ def _carried(base: str, now: str, edits: list[Edit]) -> list[Edit]:
             store.insert(seq << INDEX_BITS, text, store.hook(_index(store, begin, size), False))
     carried = []
     for begin, end, text in edits:
-        pieces = [(_index(store, low - 1, size), high - low + 1) for low, high, _ in store.pieces(0, begin + 1, end)]
+        visible = store.visible_pieces([(0, begin + 1, end)])
+        pieces = [(_index(store, low - 1, size), high - low + 1) for _, low, high, _ in visible]
         at = pieces[0][0] if pieces else _index(store, begin, size)
         carried.append((at, at, text))
         carried += [(start, start + count, "") for start, count in pieces]
