@@ -42,13 +42,6 @@ class Ours:
         self.text = self.doc.text("t")
 
     def edit(self, patches: list[tuple[int, int, str]]) -> None:
-        if len(patches) == 1 and not (patches[0][1] and patches[0][2]):
-            at, gone, new = patches[0]
-            if gone:
-                self.text.delete(at, gone)
-            else:
-                self.text.insert(at, new)
-            return
         with self.doc.transaction():
             for at, gone, new in patches:
                 if gone:
