@@ -21,7 +21,7 @@ from yarl import URL
 from .address import ALL_INTERFACES, split_address
 from .base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed, DialFault
 from .certificate import binding_of, client_context, server_context
-from .conduit import CLOSE_S, WebSocketConduit, printable, report_bug
+from .conduit import CLOSE_S, WebSocketConduit, printable
 from .errors import NO_NODE, UNKNOWN_NAME
 from .host_names import NAMES, Names
 from .interfaces import Interfaces, system_interfaces
@@ -140,7 +140,8 @@ class WebSocketTransport:
 
     def _finished(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
-        report_bug(task)
+        if not task.cancelled() and (bug := task.exception()) is not None:
+            self._loop.call_exception_handler({"message": f"{task.get_name()} failed", "exception": bug, "task": task})
 
     async def _dial(
         self, dial: _Dial, address: str, on_done: Callable[[Conduit | DialFailed], None], timeout_s: float
