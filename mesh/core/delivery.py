@@ -31,6 +31,7 @@ from mesh.protocol.facts import Fact
 from mesh.protocol.reasons import DropReason
 from mesh.state.spaces import Spaces
 from mesh.transport.base import Env, Lane, Storage
+from mesh.transport.deadlines import timeout_of
 from mesh.transport.dialer import Dialer
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
@@ -58,7 +59,7 @@ class Delivery:
             dial=dial, deliver=deliver, on_space=self._has_space, drop=drop, run=run, incarnation_of=incarnation_of,
         )  # fmt: skip
         self.relay = self.out.relay
-        self.direct = Direct(self.out, first=first)
+        self.direct = Direct(self.out, first=first, timeout=timeout_of(env))
         self.streams = StreamReaders(env, self.out, on_fault=on_fault, first=first)
         self.answers = Answers(env, storage if durable else None, spaces.journal, spaces.batch.add)
         self.begun = asyncio.Event()  # set once the program can use the node

@@ -439,7 +439,7 @@ def _check_priority(priority: Priority) -> None:
 
 
 def _checked_seconds(what: str, given: float | timedelta | None) -> float | None:
-    if given is None or (isinstance(given, int | float) and not isnan(given)):
+    if given is None or (isinstance(given, (int, float)) and not isnan(given)):
         return given
     if not isinstance(given, timedelta):
         raise ValueError(f"{what} must be a number of seconds or None, or a timedelta, not {given!r:.80}")

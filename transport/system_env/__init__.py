@@ -20,6 +20,7 @@ from random import Random
 from typing import Any, TypeVar
 
 from ..base import SECOND, Discovery, Elsewhere, Storage, StorageFault, Thread, Timer, Transport, Usage
+from ..deadlines import Deadlines
 from ..errors import Forked, KeyFileUnsafe, Misuse
 from ..file_spool import FileSpool
 from ..identity import ED25519, KEY_BYTES, Suite
@@ -143,6 +144,8 @@ class SystemEnv:
         self._loop = asyncio.get_running_loop()
         self._websockets = WebSocketTransport(interfaces=self.interfaces)
         self.transport: Transport = self._websockets
+        self._deadlines = Deadlines(self._loop)
+        self.timeout = self._deadlines.timeout
         self._open_storage = open_storage
         self._tunes = tune_interpreter
         self._seed = os.urandom(32) if seed is None else seed
@@ -276,6 +279,7 @@ class SystemEnv:
             for task in list(self._tasks):
                 task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        self._deadlines.close()
         self._closed = True
         self._helper.end()
         for worker in self._workers.values():

@@ -8,7 +8,6 @@ registered with another timeout. An exception ends only the handler that raised 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf
@@ -40,7 +39,7 @@ from mesh.messaging.content.failures import (
     fault_of,
     shortened,
 )
-from mesh.messaging.content.handler import Handler, OutOfTime
+from mesh.messaging.content.handler import Handler, OutOfTime, run_handler
 from mesh.messaging.content.metadata import NOTHING, Context, read_about
 from mesh.messaging.content.received import Declined, Message, Request
 from mesh.messaging.content.shares import Shares
@@ -48,6 +47,7 @@ from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import Env, StorageFault, Timer
 from mesh.transport.codec import encode_value
+from mesh.transport.deadlines import timeout_of
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
@@ -78,13 +78,14 @@ class Handlers:
         self._env, self._out, self._items_of, self._drop = env, out, items_of, drop
         self._begun, self._is_over = begun, False
         self._registry = registry
+        self._timeout = timeout_of(env)
         self.handler_s = handler_s
         self._answers, self.once = answers, answers.once
         self._held = held
         self._running: dict[tuple[NodeId, int], Timer] = {}
         self._sizes: dict[tuple[NodeId, int], int] = {}
         self._polls: set[tuple[NodeId, int]] = set()  # those of ``_running`` that count as no handler
-        self._of_peer: Counter[NodeId] = Counter()
+        self._of_peer: dict[NodeId, int] = {}
         self._keyed: dict[tuple[NodeId, int], Slot] = {}  # who waits for an answer under a key
         self._called_off: dict[tuple[NodeId, int], None] = {}  # its word for that may overtake a question
         self._partly: dict[NodeId, tuple[str, list[Handler]]] = {}  # letters that some handlers took, and others not
@@ -183,8 +184,8 @@ class Handlers:
 
     def _is_full(self, peer: NodeId, size: int) -> bool:
         """Whether nothing of so many bytes can be begun for ``peer``."""
-        running, _ = self.fill()
-        is_crowded = running >= HANDLERS_MAX or self._of_peer[peer] >= OF_ONE_PEER_MAX
+        running = len(self._running) - len(self._polls)
+        is_crowded = running >= HANDLERS_MAX or self._of_peer.get(peer, 0) >= OF_ONE_PEER_MAX
         return self._is_over or is_crowded or not self._held.has_room(peer, size)
 
     def _start_poll(self, peer: NodeId, number: int, work: Callable[[], Awaitable[None]], size: int) -> None:
@@ -199,7 +200,7 @@ class Handlers:
         self._number += 1
         task = (peer, -self._number if number is None else number)
         if task not in self._polls:
-            self._of_peer[peer] += 1
+            self._of_peer[peer] = self._of_peer.get(peer, 0) + 1
         self._sizes[task] = size
         self._held.take(peer, size)
         self._running[task] = self._env.spawn(self._until_done(task, work), f"handler {task[1]}")
@@ -216,9 +217,9 @@ class Handlers:
             self._held.take(task[0], -self._sizes.pop(task))
             if task in self._polls:
                 self._polls.remove(task)
-            else:
+            elif self._of_peer[task[0]] > 1:
                 self._of_peer[task[0]] -= 1
-            if not self._of_peer[task[0]]:
+            else:
                 del self._of_peer[task[0]]
         return timer
 
@@ -303,7 +304,7 @@ class Handlers:
                 if until < inf:
                     limit = min(limit, until - asyncio.get_running_loop().time())
                 with self._registry.hooks.handling("send", "", message) as span:
-                    await handler.run(message, limit)
+                    await run_handler(handler.call, message, limit, self._timeout)
             except BodyRefused as wrong:
                 misfit = misfit or wrong
             except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
@@ -368,7 +369,8 @@ class Handlers:
         number, budget = message.number, message.budget_ms / 1000
         loop = asyncio.get_running_loop()
         deadline = loop.time() + budget
-        await self._begun.wait()
+        if not self._begun.is_set():
+            await self._begun.wait()
         if handler is None:
             fault = await self._hand_out(peer, message.body, context, until=inf if context.key else deadline)
             if fault is None:
@@ -382,7 +384,8 @@ class Handlers:
             request = Request(body, peer, deadline, context, self._registry.caller(peer))
             with self._registry.hooks.handling("request", message.name, request) as span:
                 try:
-                    answer = await handler.run(request, limit if context.key else min(limit, budget))
+                    allowed_s = limit if context.key else min(limit, budget)
+                    answer = await run_handler(handler.call, request, allowed_s, self._timeout)
                 except asyncio.CancelledError:
                     if span is not None and deadline - loop.time() < min(budget / 10, TIMED_OUT_S):
                         span.fail(OutOfTime(budget))

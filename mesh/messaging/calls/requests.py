@@ -17,12 +17,15 @@ from mesh.messaging.content.failures import failure
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.transport.base import SECOND, Lane
 from mesh.transport.codec import decode_value
+from mesh.transport.deadlines import Timeout
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
 BUDGET_MS_MAX = 7 * 24 * 3600 * 1000
 PRIORITIES = ("high", "normal", "low")
 Priority = Literal["high", "normal", "low"]
+# The lane of each priority, and whether its messages overtake those that wait there.
+_LANES = {"high": (Lane.DIRECT, True), "normal": (Lane.DIRECT, False), "low": (Lane.SYNC, False)}
 AGAIN_S = 0.2  # how often a way is looked for (guess: a link comes up in less)
 
 
@@ -32,7 +35,8 @@ class Direct:
     Requests are numbered from ``first``, which differs in each run of a node: a reply to an earlier run may still come.
     """
 
-    def __init__(self, out: Outgoing, *, first: int) -> None:
+    def __init__(self, out: Outgoing, *, first: int, timeout: Timeout) -> None:
+        self._timeout = timeout
         self._out = out
         self._waiting: dict[int, tuple[NodeId, str, asyncio.Future[Any]]] = {}
         self._first = self._number = first
@@ -53,7 +57,7 @@ class Direct:
         was sent. What has not left this node after ``ttl_s`` never does, here or with those on the way. A low priority
         goes behind topics and repair, and has room of its own."""
         self.messages_sent += 1
-        message, (lane, urgent) = Send(body, about), _how(priority)
+        message, (lane, urgent) = Send(body, about), _LANES[priority]
         ttl_ns = 0 if ttl_s is None else max(1, int(ttl_s * SECOND))
         out = self._out
         if out.is_near(peer) and out.link_soon(peer) is None and out.try_send(peer, message, lane, urgent, ttl_ns):
@@ -93,13 +97,14 @@ class Direct:
         says what became of the question."""
         timeout_s = min(BUDGET_MS_MAX / 1000 if timeout_s is None else timeout_s, BUDGET_MS_MAX / 1000)
         budget_ms = max(0, int(timeout_s * 1000))
+        lane, urgent = _LANES[priority]
         self._number += 1
         number = self._number
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         try:
-            async with asyncio.timeout(timeout_s):
+            async with self._timeout(timeout_s):
                 await self._out.send_linked(
-                    peer, RequestMessage(number, name, budget_ms, body, about, items), *_how(priority)
+                    peer, RequestMessage(number, name, budget_ms, body, about, items), lane, urgent
                 )
                 self._waiting[number] = peer, name or ON_MESSAGE, answer  # what was not sent is not lost with a link
                 return await answer
@@ -157,8 +162,3 @@ class Direct:
         for peer, name, answer in self._waiting.values():
             if not answer.done():
                 answer.set_exception(AnswerLost(peer, name))
-
-
-def _how(priority: Priority) -> tuple[Lane, bool]:
-    """On which lane, and whether it goes before what waits there."""
-    return Lane.SYNC if priority == "low" else Lane.DIRECT, priority == "high"

@@ -31,7 +31,7 @@ from mesh.messaging.content.failures import (
     fault_of,
     shortened,
 )
-from mesh.messaging.content.handler import Handler, HandlerScope
+from mesh.messaging.content.handler import Handler, run_handler
 from mesh.messaging.content.metadata import NOTHING, read_about
 from mesh.messaging.content.received import Request
 from mesh.messaging.content.shares import Shares
@@ -39,6 +39,7 @@ from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import SECOND, Env, Lane, Timer
 from mesh.transport.codec import encode_value
+from mesh.transport.deadlines import timeout_of
 from mesh.transport.identity import NodeId
 
 FEEDS_MAX = 1024  # generators at work here at once; the next is answered "busy"
@@ -176,6 +177,12 @@ class StreamSenders:
     async def _feed(self, peer: NodeId, message: StreamOpen, handler: Handler, feed: _Feed) -> None:
         key, context, span = (peer, message.number), NOTHING, None
         fault: Fault | None = None
+
+        async def send_all(request: Request[Any]) -> None:
+            async with aclosing(handler.call(request)) as values:
+                async for value in values:
+                    await self._send_one(key, feed, encode_body(value))
+
         try:
             await self._begun.wait()
             context = read_about(message.about)
@@ -184,9 +191,7 @@ class StreamSenders:
             request = Request(body, peer, inf, context, self._registry.caller(peer))
             hooks = self._registry.hooks.handling("stream", message.name, request) if message.name else nullcontext()
             with hooks as span:  # the items of a call of ours are a part of that
-                async with HandlerScope(request, handler.timeout or inf), aclosing(handler.call(request)) as values:
-                    async for value in values:
-                        await self._send_one(key, feed, encode_body(value))
+                await run_handler(send_all, request, handler.timeout or inf, timeout_of(self._env))
         except (AnswerLost, Closed, NotReached) as wrong:  # a way is gone: tell whoever still listens
             cancel_if_stopping(wrong, self._out)
             fault = Fault(FAILED, shortened(summary(wrong)))

@@ -7,12 +7,12 @@ import inspect
 from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from math import inf
-from types import TracebackType
 from typing import Any
 
 from mesh.base.messages import TEXT_CHARS_MAX
 from mesh.messaging.content.body import Wanted
 from mesh.messaging.content.received import Message, Request, at_work, handling
+from mesh.transport.deadlines import Timeout
 
 MessageHandler = Callable[[Any], object]  # async, or not
 RequestHandler = Callable[[Any], object]  # the same, or an async generator
@@ -65,42 +65,35 @@ class Handler:
         self.is_stream = inspect.isasyncgenfunction(function)
         self.wanted = Wanted(function)
 
-    async def run(self, what: Message[Any] | Request[Any], limit_s: float) -> Any:
-        """What it returns for ``what``. Raises what it raises, ``OutOfTime`` and ``CancelledInside``."""
-        async with HandlerScope(what, limit_s):
-            result = self.call(what)
-            return await result if inspect.isawaitable(result) else result
 
-
-class HandlerScope:
-    """Around a handler while it runs: what it sends follows from ``what``, it has ``limit_s``, and it ends with a body
-    that was streamed to it. Raises ``OutOfTime``, and ``CancelledInside``."""
-
-    __slots__ = ("_before", "_limit_s", "_scope", "_what")
-
-    def __init__(self, what: Message[Any] | Request[Any] | None, limit_s: float) -> None:
-        self._what, self._limit_s = what, limit_s
-        self._scope = asyncio.timeout(None if limit_s == inf else limit_s)
-
-    async def __aenter__(self) -> None:
-        self._before = handling.get()
-        handling.set(self._what)
-        at_work.set(asyncio.current_task())
-        await self._scope.__aenter__()
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, wrong: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        handling.set(self._before)
-        try:
-            await self._scope.__aexit__(kind, wrong, trace)
-        except TimeoutError:
-            raise OutOfTime(self._limit_s) from None
-        finally:
-            if self._what is not None and isinstance(self._what.body, AsyncGenerator):
-                with suppress(RuntimeError):  # something it left behind still reads: its asker will end that
-                    await self._what.body.aclose()
-        if kind is asyncio.CancelledError:
-            task = asyncio.current_task()
-            if task is not None and not task.cancelling():
-                raise CancelledInside("a task that it awaited was cancelled") from None
+async def run_handler(
+    call: Callable[[Any], Any], received: Message[Any] | Request[Any], limit_s: float, timeout: Timeout
+) -> Any:
+    """Return ``call(received)``, awaited if it is async. What it sends continues the trace of ``received``, and a body
+    that was streamed to it is closed afterwards. Raises what it raises, ``OutOfTime`` and ``CancelledInside``."""
+    task = asyncio.current_task()
+    before = handling.get()
+    handling.set(received)
+    at_work.set(task)
+    has_own_timeout = False
+    try:
+        async with timeout(None if limit_s == inf else limit_s):
+            try:
+                result = call(received)
+                return await result if inspect.isawaitable(result) else result
+            except TimeoutError:
+                has_own_timeout = True  # an ordinary error of the handler, and not the end of ``limit_s``
+                raise
+    except TimeoutError:
+        if has_own_timeout:
+            raise
+        raise OutOfTime(limit_s) from None
+    except asyncio.CancelledError:
+        if task is not None and not task.cancelling():
+            raise CancelledInside("a task that it awaited was cancelled") from None
+        raise
+    finally:
+        handling.set(before)
+        if isinstance(received.body, AsyncGenerator):
+            with suppress(RuntimeError):  # a task that the handler left behind still reads; the caller will end that
+                await received.body.aclose()

@@ -192,6 +192,8 @@ def read_about(about: bytes) -> Context:
                 ids[: 2 * ID_BYTES], ids[2 * ID_BYTES :], whole[-1] & SAMPLED,
                 "" if state is None else _state_of(_state.decode(state)),
             )  # fmt: skip
+        if not fields:
+            return Context(trace, is_recorded=is_recorded)
         by = _by.decode(fields.pop("by")) if "by" in fields else []
         key = _key.decode(fields.pop("key")) if "key" in fields else ""
         via = _via.decode(fields.pop("via")) if "via" in fields else ""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 from mesh.transport.identity import NodeId
 
 
@@ -19,15 +17,15 @@ class Shares:
 
     def __init__(self, bytes_max: int, least: int) -> None:
         self._max, self._least, self.size = bytes_max, least, 0
-        self._held: Counter[NodeId] = Counter()
+        self._held: dict[NodeId, int] = {}
 
     def of(self, node: NodeId) -> int:
         """What ``node`` holds."""
-        return self._held[node]
+        return self._held.get(node, 0)
 
     def share(self, node: NodeId) -> int:
         """How much ``node`` may hold at present."""
-        return max(self._least, (self._max - self.size + self._held[node]) // 2)
+        return max(self._least, (self._max - self.size + self._held.get(node, 0)) // 2)
 
     def fill(self) -> tuple[int, int]:
         """What the node with most holds, and its share."""
@@ -35,11 +33,11 @@ class Shares:
 
     def has_room(self, node: NodeId, size: int) -> bool:
         """Whether ``node`` may hold so much more."""
-        return self._held[node] + size <= self.share(node)
+        return self._held.get(node, 0) + size <= self.share(node)
 
     def take(self, node: NodeId, size: int) -> None:
         """``node`` holds so much more, or less (negative)."""
         self.size += size
-        self._held[node] += size
-        if not self._held[node]:
-            del self._held[node]
+        held = self._held.pop(node, 0) + size
+        if held:
+            self._held[node] = held

@@ -145,12 +145,13 @@ class Outgoing:
     ) -> None:  # fmt: skip
         """Wait for space on the way to ``peer``, then queue ``message``; it expires at ``until``, in event loop time.
         Raises ``NotReached``, and ``Closed`` when the node stops meanwhile: nothing was sent."""
-        is_large = not self.is_near(peer) and isinstance(message, Repaired) and len(message.body) > FLOODED_BYTES_MAX
-        if is_large and not self._is_closed:
+        is_large = isinstance(message, Repaired) and len(message.body) > FLOODED_BYTES_MAX
+        if is_large and not self.is_near(peer) and not self._is_closed:
             self.retransmission.find_path(peer)
         while not self._is_closed:
             has_space = self.is_near(peer) or self.retransmission.has_space(peer, lane, urgent)
-            if has_space and self.try_send(peer, message, lane, urgent, _left_ns(until)):
+            ttl_ns = 0 if until is None else max(1, int((until - asyncio.get_running_loop().time()) * SECOND))
+            if has_space and self.try_send(peer, message, lane, urgent, ttl_ns):
                 return
             if not self._has_way(peer):
                 raise NotReached(peer, "there is no connection to it now")
@@ -249,7 +250,3 @@ class Outgoing:
     def close(self) -> None:
         """End the timers, too."""
         self._expiry.close()
-
-
-def _left_ns(until: float | None) -> int:
-    return 0 if until is None else max(1, int((until - asyncio.get_running_loop().time()) * SECOND))
