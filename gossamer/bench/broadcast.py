@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 
 from gossamer.bench.nodes import SECRET
+from gossamer.bench.rivals import Zenoh, free_zenoh_address, zenoh_session
 from gossamer.bench.table import Line, show
 from mesh import Node
 
@@ -30,25 +31,31 @@ async def ours() -> list[float]:
             nodes.append(await stack.enter_async_context(node))
         for node in nodes:
             await node.wait_for_members(NODES, timeout=10)
+        # Members are known before all are linked, and a write that shares its loop with TLS handshakes takes 30 ms.
+        async with asyncio.timeout(30):
+            while any(len(node._running("the bench").neighbours) < NODES - 1 for node in nodes):  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
         watches = [node.space("main").watch("x") for node in nodes[1:]]
         took = []
         for number in range(ROUNDS):
             began = time.perf_counter()
             first.register("x").set(number)
-            await asyncio.gather(*(anext(watch) for watch in watches))
+            for watch in watches:
+                await anext(watch)
             took.append((time.perf_counter() - began) * 1000)
+        await first.space("main").confirm("all")
         return took
 
 
 async def zenoh_s() -> list[float]:
     """The same with Zenoh sessions in one process; empty where it is not installed."""
-    try:
-        import zenoh
-    except ImportError:
+    if Zenoh.missing():
         return []
     loop = asyncio.get_running_loop()
     arrived: asyncio.Queue[tuple[int, str, float]] = asyncio.Queue()  # which reader, what, when
-    sessions = [await asyncio.to_thread(zenoh.open, zenoh.Config()) for _ in range(NODES)]
+    address = free_zenoh_address()
+    sessions = [await asyncio.to_thread(zenoh_session, "listen", address)]
+    sessions += [await asyncio.to_thread(zenoh_session, "connect", address) for _ in range(NODES - 1)]
 
     def tell(reader: int, sample: Any) -> None:
         loop.call_soon_threadsafe(arrived.put_nowait, (reader, sample.payload.to_string(), time.perf_counter()))
@@ -90,8 +97,9 @@ async def main() -> None:
     for _ in range(3):
         mine += await ours()
         theirs += await zenoh_s()
+    beside = {"zenoh": statistics.median(theirs)} if theirs else {}
     lines = [
-        Line("a write is read by all, p50", mine, "ms", beside={"zenoh": statistics.median(theirs)} if theirs else {}),
+        Line("a write is read by all, p50", mine, "ms", beside=beside, times={"zenoh": 1 / 3}),
         Line("a write is read by all, p99", [p99(mine)], "ms", beside={"zenoh": p99(theirs)} if theirs else {}),
     ]
     show("broadcast", lines, ["ours is shared state, signed, over TLS, applied; Zenoh's a message, without any of it"])

@@ -180,7 +180,7 @@ class Zenoh(Blocking):
     name, module = "zenoh", "zenoh"
 
     async def connect(self, told: dict[str, Any]) -> None:
-        self._session = _zenoh_session("connect", told["address"])
+        self._session = zenoh_session("connect", told["address"])
         import zenoh
 
         self.put = self._session.declare_publisher("bench/topic", congestion_control=zenoh.CongestionControl.BLOCK).put
@@ -204,9 +204,8 @@ class Zenoh(Blocking):
 
     @staticmethod
     def serve(given: str) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            address = f"tcp/127.0.0.1:{free.getsockname()[1]}"
-        session, tally = _zenoh_session("listen", address), Tally()
+        address = free_zenoh_address()
+        session, tally = zenoh_session("listen", address), Tally()
         kept = (
             session.declare_subscriber("bench/topic", lambda sample: tally.take(sample.payload.to_bytes())),
             session.declare_queryable("bench/ask", lambda query: query.reply("bench/ask", query.payload.to_bytes())),
@@ -216,7 +215,12 @@ class Zenoh(Blocking):
         del kept
 
 
-def _zenoh_session(how: str, address: str) -> Any:
+def free_zenoh_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return f"tcp/127.0.0.1:{free.getsockname()[1]}"
+
+
+def zenoh_session(how: str, address: str) -> Any:
     import zenoh
 
     config = zenoh.Config()

@@ -40,7 +40,7 @@ class Line:
     def target(self) -> str:
         bounds = ((">=", self.at_least), ("<=", self.at_most))
         wanted = [f"{sign} {_text(bound, self.unit)}" for sign, bound in bounds if bound is not None]
-        return ", ".join([*wanted, *(f"{times:g}x {who}" for who, times in self.times.items())])
+        return ", ".join([*wanted, *(f"{times:.3g}x {who}" for who, times in self.times.items())])
 
     @property
     def verdict(self) -> str:
