@@ -14,6 +14,8 @@ import json
 import os
 import statistics
 import sys
+from collections.abc import Coroutine
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -27,6 +29,7 @@ from mesh.messaging.config import MessagingConfig
 COUNT, ROUNDS = 1_000_000, 3
 RIVALS_COUNT = 200_000  # what the others are timed with: seconds each all the same
 SINGLE_COUNT = 20_000
+BATCH = 1_000
 RATES, OFFER_S = (1_000, 10_000, 50_000), 2.0
 QUESTIONS, IN_FLIGHT = 1_000, 64
 TOPIC = "bench.messages"
@@ -77,7 +80,35 @@ class Single(Gossamer):
     config = NodeConfig(messaging=MessagingConfig(seal_items=1))
 
 
-async def serve(address: str) -> None:
+class Uvloop(Gossamer):
+    """Both nodes run on uvloop."""
+
+    name = "gossamer on uvloop"
+    module = "uvloop"
+
+    async def request_ms(self) -> float:
+        async with self:
+            await self.ask(QUESTIONS)  # the others have warmed up with topics
+            return await self.ask(QUESTIONS) * 1e3
+
+
+def on_uvloop(work: Coroutine[Any, Any, Any]) -> Any:
+    import uvloop
+
+    return uvloop.run(work)
+
+
+class Batched(Gossamer):
+    """With ``publish_many`` and ``batches``."""
+
+    name = "gossamer, in batches"
+
+    async def publish(self, count: int) -> None:
+        for sent in range(0, count, BATCH):
+            await self.node.publish_many(TOPIC, [plain()] * min(BATCH, count - sent))
+
+
+async def serve(address: str, *, in_batches: bool) -> None:
     async with Node("reader", secret=SECRET, listen="127.0.0.1:0", bootstrap=[address], discovery=False) as node:
         await node.wait_for_members(2, timeout=10)
 
@@ -92,8 +123,13 @@ async def serve(address: str) -> None:
             def more() -> dict[str, Any]:
                 return {"dropped": messages.dropped, "peak_mb": peak_mb()}
 
-            async for message in messages:
-                tally.take(message.body, more)
+            if in_batches:
+                async for batch in messages.batches():
+                    for message in batch:
+                        tally.take(message.body, more)
+            else:
+                async for message in messages:
+                    tally.take(message.body, more)
 
 
 class Bare(Side):
@@ -154,10 +190,10 @@ class Seen:
     def add(self, what: str, name: str, value: float) -> None:
         self._rounds.setdefault(what, {}).setdefault(name, []).append(value)
 
-    def line(self, what: str, unit: str, **target: float) -> Line:
+    def line(self, what: str, unit: str, ours: str = Gossamer.name, **target: Any) -> Line:
         by_name = self._rounds[what]
-        others = {name: statistics.median(each) for name, each in by_name.items() if name != Gossamer.name}
-        return Line(what, by_name[Gossamer.name], unit, beside=others, **target)  # type: ignore[arg-type]
+        others = {name: statistics.median(rounds) for name, rounds in by_name.items() if name != ours}
+        return Line(what, by_name[ours], unit, beside=others, **target)
 
     def ratio(self, what: str, name: str) -> list[float]:
         """Ours to another's, round by round."""
@@ -174,7 +210,7 @@ async def measure(side: Any, seen: Seen, count: int) -> None:
         seen.add("CPU to read one", side.name, told["cpu_s"] / count * 1e6)
         if isinstance(side, Gossamer):
             seen.add("reader's peak memory", side.name, told["peak_mb"])
-        if isinstance(side, Bare | Single):
+        if isinstance(side, Bare | Single | Batched):
             return
         for rate in RATES:
             told = await side.offer(rate, OFFER_S)
@@ -206,12 +242,16 @@ async def main(count: int) -> None:
     others: list[type[Side]] = [Bare, *(each for each in RIVALS if not each.missing())]
     for _ in range(ROUNDS):
         await measure(Gossamer(), seen, count)
+        await measure(Batched(), seen, count)
         await measure(Single(), seen, min(count, SINGLE_COUNT))
+        if not Uvloop.missing():
+            seen.add("question and answer, p50", Uvloop.name, await asyncio.to_thread(on_uvloop, Uvloop().request_ms()))
         for rival in others:
             await measure(rival(), seen, min(count, RIVALS_COUNT))
         await crowded([Gossamer, *others], seen, min(count, RIVALS_COUNT))
     lines = [
         seen.line("topic", "/s", at_least=250_000),
+        replace(seen.line("topic", "/s", Batched.name), what="topic, in batches", times={"zenoh": 1.1}),
         seen.line("topic, all cores busy", "/s"),
         Line("topic, beside bare aiohttp", seen.ratio("topic", Bare.name), "x", at_least=1.5),
         Line("topic, beside one message a frame", seen.ratio("topic", Single.name), "x"),
@@ -224,9 +264,12 @@ async def main(count: int) -> None:
         lines.append(seen.line(f"one way, {rate:,}/s, p99", "ms", at_most=6))
     lines += [
         seen.line("one way, urgent, p50", "ms", at_most=0.4),
-        seen.line("question and answer, p50", "ms", at_most=0.8),
+        replace(seen.line("question and answer, p50", "ms"), times={"zenoh": 1 / 1.3}),
         seen.line(f"answers, {IN_FLIGHT} in flight", "/s", at_least=8_000),
     ]
+    if not Uvloop.missing():
+        line = seen.line("question and answer, p50", "ms", Uvloop.name)
+        lines.append(replace(line, what="question and answer with uvloop, p50", times={"zenoh": 1}))
     notes = [
         f"medians of {ROUNDS} rounds in turns; {count:,} messages of {BODY_BYTES + 2} bytes each round, and each time "
         "sent == delivered + reported, exactly",
@@ -238,8 +281,10 @@ async def main(count: int) -> None:
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case [Gossamer.name | Single.name, address]:
-            asyncio.run(serve(address))
+        case [Gossamer.name | Single.name | Batched.name as name, address]:
+            asyncio.run(serve(address, in_batches=name == Batched.name))
+        case [Uvloop.name, address]:
+            on_uvloop(serve(address, in_batches=False))
         case [Bare.name, _]:
             asyncio.run(serve_bare())
         case options:

@@ -6,7 +6,7 @@ import builtins
 import contextlib
 from abc import abstractmethod
 from collections import Counter as Tally
-from collections.abc import AsyncGenerator, AsyncIterable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
@@ -348,10 +348,8 @@ class Messenger:
         outside of a handler, the message carries no trace. Raises ``ValueError`` (topic) and ``ValueRefused`` (body):
         nothing was queued.
         """
-        if (on_full != "wait" or priority != "normal") and (on_full not in ON_FULL or priority not in PRIORITIES):
-            raise ValueError(
-                f"on_full must be one of {ON_FULL} and priority one of {PRIORITIES}, got {on_full!r} and {priority!r}"
-            )
+        if on_full != "wait" or priority != "normal":
+            _check_publishing(on_full, priority)
         runtime = self._running("node.publish()")
         context = runtime.delivery.causes.of_topic(cause)
         if context is not NOTHING or self._registry.hooks:
@@ -364,6 +362,28 @@ class Messenger:
         """The same within a span and the hooks."""
         with self._registry.hooks.calling("publish", topic, None, context, cause) as about:
             await runtime.topics.publish(topic, body, about, on_full, urgent)
+
+    async def publish_many(
+        self, topic: str, bodies: Iterable[Any], *, on_full: OnFull = "wait", priority: Priority = "normal",
+        cause: Cause = None,
+    ) -> None:  # fmt: skip
+        """``publish`` each of ``bodies`` as a message of its own, in order. This is faster than a loop.
+
+        All bodies are read and encoded first, so ``ValueRefused`` means that none was queued. With ``on_full="error"``,
+        it raises ``PublishFull`` and queues none unless the queue has space for all, or ``ValueError`` if it never
+        will. If the call is cancelled or the node stops, the first ones may have been published. Hooks see one call.
+        """
+        _check_publishing(on_full, priority)
+        bodies = list_of_bodies(bodies)
+        runtime = self._running("node.publish_many()")
+        context = runtime.delivery.causes.of_topic(cause)
+        with self._registry.hooks.calling("publish", topic, None, context, cause) as about:
+            await runtime.topics.publish_many(topic, bodies, about, on_full, priority == "high")
+
+    def _blocking_publish_many(
+        self, do: Callable[..., Any], /, topic: str, bodies: Iterable[Any], **options: Any
+    ) -> None:
+        do(self.publish_many, topic, list_of_bodies(bodies), **options)
 
     def group(self, name: str, *, returns: Any = None) -> Group:
         """``async with node.group("cooks") as group:`` joins the group for the block, and receives its messages.
@@ -436,6 +456,20 @@ class Messenger:
 def _check_priority(priority: Priority) -> None:
     if priority not in PRIORITIES:
         raise ValueError(f"priority must be one of {PRIORITIES}, not {priority!r}")
+
+
+def list_of_bodies(bodies: Iterable[Any]) -> list[Any]:
+    """Read the bodies of a batch. The caller's thread does that, since an iterator may block or belong to it."""
+    if isinstance(bodies, str | bytes | bytearray | Mapping):
+        raise TypeError(f"publish_many() takes a list of bodies, not a {type(bodies).__name__}: use publish()")
+    return [*bodies]
+
+
+def _check_publishing(on_full: OnFull, priority: Priority) -> None:
+    if on_full not in ON_FULL or priority not in PRIORITIES:
+        raise ValueError(
+            f"on_full must be one of {ON_FULL} and priority one of {PRIORITIES}, got {on_full!r} and {priority!r}"
+        )
 
 
 def _checked_seconds(what: str, given: float | timedelta | None) -> float | None:

@@ -157,7 +157,7 @@ ARGUMENTS: dict[str, Any] = {
     **dict.fromkeys(["amount", "units", "count"], 1),
     **dict.fromkeys(["index", "source"], 0),
     "anchor": "[[],[]]", "callback": lambda change: None,
-    **dict.fromkeys(["items", "values"], ("a",)),
+    **dict.fromkeys(["items", "values", "bodies"], ("a",)),
     "to": "ann", "capability": "echo", "type": Counter, "other": {"a"}, "how": "", "data": b"a", "changes": {"a": 1},
     "handler": lambda message: None, "hook": lambda call: nullcontext(), "nodes": (), "token": "eyJhIjoxfQ.e30",
 }  # fmt: skip

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.durations import to_seconds
+from mesh.core.messenger import list_of_bodies
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.errors import NotPrivate
 from mesh.extensions.agents.extension import AgentsExtension
@@ -56,6 +57,15 @@ class Namespace:
     def publish(self, topic: str, body: Any, **options: Any) -> Awaitable[None]:
         """Like ``Node.publish``, for a topic of this namespace."""
         return self._node.publish(self._topic(topic), body, **options)
+
+    def publish_many(self, topic: str, bodies: Iterable[Any], **options: Any) -> Awaitable[None]:
+        """Like ``Node.publish_many``, for a topic of this namespace."""
+        return self._node.publish_many(self._topic(topic), bodies, **options)
+
+    def _blocking_publish_many(
+        self, do: Callable[..., Any], /, topic: str, bodies: Iterable[Any], **options: Any
+    ) -> None:
+        do(self.publish_many, topic, list_of_bodies(bodies), **options)
 
     def subscribe(self, pattern: str, *, returns: Any = None) -> Subscription:
         """Like ``Node.subscribe``, for the topics of this namespace. ``message.topic`` begins with its name."""

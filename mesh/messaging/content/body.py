@@ -3,18 +3,26 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import is_dataclass
 from functools import partial
 from itertools import count
-from typing import Any, TypeVar, get_args, get_origin
+from typing import Any, TypeVar, cast, get_args, get_origin
+
+import msgspec
 
 from mesh.base.bodies import as_type, check_type, encode_typed
 from mesh.messaging.content.received import Encoded, Message, Request
 from mesh.transport.codec import decode_value, encode_value
 from mesh.transport.errors import ValueRefused
+from mesh.transport.frame import array_header
+
+DECODED_TOGETHER_MIN = 8  # fewer bodies are decoded faster one by one
+INVALID = object()
 
 _STREAMS = (AsyncIterator, AsyncIterable, AsyncGenerator)
+_encode_checked = msgspec.msgpack.Encoder(order="deterministic").encode  # as ``encode_value`` after its checks
 
 
 class BodyRefused(Exception):
@@ -30,6 +38,32 @@ def encode_body(body: Any) -> bytes:
     except ValueRefused:
         pass  # the next error, if any, is the one to show
     return encode_typed(body)
+
+
+def encode_bodies(bodies: list[Any]) -> Iterable[bytes]:
+    """``encode_body`` for each. Plain values are checked as one list, which runs no Python code for each of them."""
+    with suppress(ValueRefused):
+        encode_value(bodies)
+        return map(_encode_checked, bodies)
+    return map(encode_body, bodies)
+
+
+def decode_bodies(raws: Sequence[bytes]) -> list[Any]:
+    """Decode the bodies of one frame, as one list where possible. Each invalid one becomes ``INVALID``."""
+    if len(raws) >= DECODED_TOGETHER_MIN:
+        with suppress(ValueRefused):
+            bodies = cast(list[Any], decode_value(array_header(len(raws)) + b"".join(raws)))
+            # Half a value in one body and the rest in the next would make a valid list too.
+            if [*map(_encode_checked, bodies)] == [*raws]:
+                return bodies
+    return [*map(_decode_or_invalid, raws)]
+
+
+def _decode_or_invalid(raw: bytes) -> Any:
+    try:
+        return decode_value(raw, extended=True)
+    except ValueRefused:
+        return INVALID
 
 
 def body_as(value: Any, wanted: Any) -> Any:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable
+from itertools import accumulate
 from typing import Literal, Protocol
 
 from mesh.base.errors import Closed, PublishFull
@@ -110,6 +112,33 @@ class Publisher:
             at = now if urgent or self._has_lingered(now) else self._closed_ns + self._linger_ns
             self._timer = self._env.call_at(at, self._on_time)
 
+    async def publish_many(self, items: list[bytes], on_full: OnFull, urgent: bool) -> None:
+        """Take ``items`` as ``publish`` would one by one, except that ``PublishFull`` means that none was taken."""
+        if on_full == "error":
+            size = sum(map(len, items)) + ITEM_EXTRA * len(items)
+            if size > self._pending_max:
+                raise ValueError(
+                    f"these messages need {size} bytes, and the queue holds {self._pending_max}; none was published. "
+                    "Publish fewer at once, or with on_full='wait'"
+                )
+            if self._bytes + size > self._pending_max:
+                await self._env.sleep(0)
+                raise PublishFull(self._bytes, self._pending_max)
+            on_full = "wait"  # for the space that another task takes meanwhile
+        taken = 0
+        while taken < len(items):
+            # Up to a frame of items joins the queue in one step. ``publish`` takes the last one, and decides for all.
+            run = items[taken : taken + self._items_max]
+            del run[_fitting(run, self._seal_bytes) + 1 :]
+            taken += len(run)
+            size = sum(map(len, run)) + ITEM_EXTRA * len(run)
+            if self._bytes + size <= self._pending_max and not self._is_closed:
+                self._items += run[:-1]
+                self._bytes += size - len(run[-1]) - ITEM_EXTRA
+                del run[:-1]
+            for item in run:
+                await self.publish(item, on_full, urgent)
+
     def renew(self) -> None:
         """Go on in a new log, from the next frame on."""
         self.log = self._new_log()
@@ -171,9 +200,8 @@ class Publisher:
 
     def _close_one(self) -> None:
         items = self._items[: self._items_max]
+        del items[max(1, _fitting(items, self._seal_bytes)) :]
         size = sum(map(len, items))
-        while size > self._seal_bytes and len(items) > 1:
-            size -= len(items.pop())
         del self._items[: len(items)]
         self._bytes -= size + ITEM_EXTRA * len(items)
         stamp = max(0, self._env.now() // MILLISECOND) << STAMP_BITS | self.route(items, self._next)
@@ -191,3 +219,8 @@ class Publisher:
         for room in waiting:
             if not room.done():
                 room.set_result(None)
+
+
+def _fitting(items: list[bytes], bytes_max: int) -> int:
+    """Return how many of the first ``items`` fit into ``bytes_max``."""
+    return bisect_right([*accumulate(map(len, items))], bytes_max)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import count, repeat
 from typing import Annotated, Any
 
 import msgspec
@@ -16,7 +15,7 @@ from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
 from mesh.messaging.topics.envelopes import Envelopes
 from mesh.messaging.topics.pattern import ANY, TOPIC_BYTES_MAX, Pattern
-from mesh.messaging.topics.subscription import Subscription
+from mesh.messaging.topics.subscription import Chunk, Subscription
 from mesh.protocol.reasons import DropReason
 from mesh.transport.codec import VALUE_BYTES_MAX
 from mesh.transport.frame import SignedFrame
@@ -169,17 +168,16 @@ class Readers:
         readers = {() if topic in denied else self._route(topic): None for topic in topics}
         if len(readers) == 1:  # nearly always: one topic, or the same readers for all of them
             for reader in next(iter(readers)):
-                reader.put(
-                    zip(items, repeat(origin), count(frame.first), strict=False), len(items), len(frame.raw), abouts
-                )
+                reader.put(Chunk(origin, items, range(frame.first, frame.last + 1), abouts, len(frame.raw)))
         else:
             for reader in dict.fromkeys(each for group in readers for each in group):
-                mine = [
-                    (item, origin, at)
-                    for at, item in enumerate(items, frame.first)
-                    if item[0] not in denied and reader in self._route(item[0])
-                ]  # fmt: skip
-                reader.put(iter(mine), len(mine), sum([len(item[1]) for item, _, _ in mine]), abouts)
+                matching = {
+                    number: (topic, body)
+                    for number, (topic, body) in enumerate(items, frame.first)
+                    if topic not in denied and reader in self._route(topic)
+                }
+                size = sum(len(body) for _, body in matching.values())
+                reader.put(Chunk(origin, [*matching.values()], [*matching], abouts, size))
         if not is_own and "" in topics:
             for at, (topic, body) in enumerate(items, frame.first):
                 if not topic:

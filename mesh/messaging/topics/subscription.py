@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from itertools import repeat
 from types import TracebackType
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
 from mesh.base.bodies import as_type, check_type
 from mesh.base.loggers import escaping_logger
+from mesh.messaging.content.body import INVALID, decode_bodies
 from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, read_about
 from mesh.messaging.topics.pattern import Pattern
 from mesh.protocol.reasons import DropReason
-from mesh.transport.codec import decode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId, Origin
 
@@ -24,16 +25,19 @@ READS_PER_TURN = 4096  # then others on this loop get a turn; more than what com
 
 log = escaping_logger("gossamer.topics")
 
-Entry = tuple[tuple[str, bytes], Origin, int]  # topic and body, whose, which number
 
+class Chunk(msgspec.Struct):
+    """The messages of one frame that match a subscription. They stay encoded until they are read."""
 
-class _Chunk(NamedTuple):
-    """Messages that came in one frame: read, or dropped, one after another without being taken apart before."""
+    origin: Origin
+    items: Sequence[tuple[str, bytes]]  # topic and body
+    numbers: Sequence[int]  # of these in the log of ``origin``
+    abouts: Mapping[int, bytes]  # the metadata of some of them, by number
+    encoded_bytes: int
 
-    entries: Iterator[Entry]
-    messages: int
-    size: int
-    abouts: Mapping[int, bytes]
+    @property
+    def size(self) -> int:
+        return self.encoded_bytes + ENTRY_BYTES * len(self.items)
 
 
 class TopicMessage(Accompanied, msgspec.Struct, frozen=True, gc=False):
@@ -99,9 +103,8 @@ class Subscription:
         self._has_warned = False
         self._bytes_max, self._bytes, self._reads = bytes_max, 0, 0
         self._opened, self._closed, self._drop, self._check = opened, closed, drop, check
-        self._chunks: deque[_Chunk] = deque()
-        self._entries: Iterator[Entry] = iter(())  # of the chunk that is being read
-        self._abouts: Mapping[int, bytes] = {}  # what travels beside some of them
+        self._chunks: deque[Chunk] = deque()
+        self._decoded: deque[TopicMessage] = deque()  # the unread messages of the current chunk
         self._size = 0  # what that chunk weighs, until it is read to its end
         self._waiter: asyncio.Future[None] | None = None
         self._is_open = self._was_open = False
@@ -109,19 +112,14 @@ class Subscription:
 
     # -- the room's side -------------------------------------------------------------------------------------------
 
-    def put(self, entries: Iterator[Entry], count: int, size: int, abouts: Mapping[int, bytes]) -> None:
-        """Queue ``count`` messages of ``size`` bytes, and drop the oldest beyond the limit. The node calls this.
-
-        ``abouts`` has the metadata of some of them, by sequence number.
-        """
-        size += ENTRY_BYTES * count
-        self._chunks.append(_Chunk(entries, count, size, abouts))
-        self._bytes += size
+    def put(self, chunk: Chunk) -> None:
+        """Queue the messages of a frame, and drop the oldest beyond the limit. The node calls this."""
+        self._chunks.append(chunk)
+        self._bytes += chunk.size
         while self._bytes > self._bytes_max and len(self._chunks) > 1:
             oldest = self._chunks.popleft()
             self._bytes -= oldest.size
-            self.dropped += oldest.messages
-            self._drop(DropReason.READ_TOO_SLOWLY, oldest.messages)
+            self._skip(DropReason.READ_TOO_SLOWLY, len(oldest.items))
         self._wake()
 
     @property
@@ -165,47 +163,75 @@ class Subscription:
             )
         return self
 
+    def batches(self) -> AsyncIterator[list[TopicMessage]]:
+        """``async for messages in subscription.batches()`` reads the same messages in lists, which is faster.
+
+        A list has messages that arrived together, and at least one. It never waits for more, and need not match a call
+        of ``publish_many``.
+        """
+        return _Batches(aiter(self))
+
     async def __anext__(self) -> TopicMessage:
-        self._reads += 1
+        while True:
+            while not self._decoded:
+                await self._decode_next_chunk()
+            message = self._decoded.popleft()
+            if self._returns is None:
+                return message
+            if (typed := self._typed(message)) is not None:
+                return typed
+
+    async def _next_batch(self) -> list[TopicMessage]:
+        batch = [await anext(self)]
+        if self._returns is None:
+            batch += self._decoded
+            self._decoded.clear()
+        while self._decoded:
+            try:
+                typed = self._typed(self._decoded[0])
+            except Exception:  # noqa: BLE001 - from the program's class; the next read raises it, after this batch
+                break
+            self._decoded.popleft()
+            if typed is not None:
+                batch.append(typed)
+        return batch
+
+    async def _decode_next_chunk(self) -> None:
         if self._reads >= READS_PER_TURN:
             self._reads = 0
             await asyncio.sleep(0)
-        while True:
-            entry = next(self._entries, None)
-            if entry is None:
-                self._bytes -= self._size
-                self._size = 0
-                while not self._chunks:
-                    await self._wait()
-                chunk = self._chunks.popleft()
-                self._entries, self._size, self._abouts = chunk.entries, chunk.size, chunk.abouts
-                continue
-            (topic, raw), origin, seq = entry
-            try:
-                body = decode_value(raw, True)  # also the extended form; a keyword would slow each message
-            except ValueRefused:
-                self._skip(DropReason.INVALID_VALUE)
-                continue
-            if self._returns is not None:
-                try:
-                    body = as_type(body, self._returns)
-                except ValueRefused as wrong:
-                    self._skip_unfit(topic, wrong)
-                    continue
-            if self._abouts:
-                return TopicMessage(topic, body, origin, seq, self._abouts.get(seq, b""))
-            return TopicMessage(topic, body, origin, seq)
+        self._bytes -= self._size
+        self._size = 0
+        while not self._chunks:
+            await self._wait()
+        chunk = self._chunks.popleft()
+        self._size = chunk.size
+        self._reads += len(chunk.items)
+        topics, raws = zip(*chunk.items, strict=True)
+        bodies = decode_bodies(raws)
+        abouts = map(chunk.abouts.get, chunk.numbers, repeat(b""))
+        messages = map(TopicMessage, topics, bodies, repeat(chunk.origin), chunk.numbers, abouts)
+        valid = [message for message in messages if message.body is not INVALID]
+        self._decoded += valid
+        if len(valid) < len(bodies):
+            self._skip(DropReason.INVALID_VALUE, len(bodies) - len(valid))
 
-    def _skip(self, reason: DropReason) -> None:
-        self.dropped += 1
-        self._drop(reason, 1)
+    def _typed(self, message: TopicMessage) -> TopicMessage | None:
+        """Convert the body to the type of ``returns``. A message that does not fit is skipped, since an error would
+        let one publisher end the loop of every subscriber."""
+        try:
+            return msgspec.structs.replace(message, body=as_type(message.body, self._returns))
+        except ValueRefused as error:
+            self._skip(DropReason.INVALID_BODY, 1)
+            if not self._has_warned:
+                self._has_warned = True
+                text = "messages that do not fit `returns=` are skipped, the first on %r: %.300s"
+                log.warning(text, message.topic, error.rule)
+            return None
 
-    def _skip_unfit(self, topic: str, wrong: ValueRefused) -> None:
-        """An error here would let one publisher end the loop of every subscriber."""
-        self._skip(DropReason.INVALID_BODY)
-        if not self._has_warned:
-            self._has_warned = True
-            log.warning("messages that do not fit `returns=` are skipped, the first on %r: %.300s", topic, wrong.rule)
+    def _skip(self, reason: DropReason, count: int) -> None:
+        self.dropped += count
+        self._drop(reason, count)
 
     async def _wait(self) -> None:
         if not self._is_open:
@@ -219,3 +245,15 @@ class Subscription:
             await self._waiter
         finally:
             self._waiter = None
+
+
+class _Batches(AsyncIterator[list[TopicMessage]]):
+    """Unlike a generator, this can still be read after a timeout has cancelled one read."""
+
+    _ends_with_node = True  # also in the blocking form
+
+    def __init__(self, subscription: Subscription) -> None:
+        self._subscription = subscription
+
+    async def __anext__(self) -> list[TopicMessage]:
+        return await self._subscription._next_batch()

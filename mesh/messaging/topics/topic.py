@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial
+from itertools import repeat
 from typing import Any
 
 import msgspec
@@ -33,10 +34,10 @@ from mesh.base.messages import (
     Want,
 )
 from mesh.base.own_loop import check_home
-from mesh.base.state_config import StateConfig
+from mesh.base.state_config import TURN_NS_MAX, StateConfig
 from mesh.base.wire import encode
 from mesh.messaging.config import MessagingConfig
-from mesh.messaging.content.body import encode_body
+from mesh.messaging.content.body import encode_bodies, encode_body
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
 from mesh.messaging.topics.copies import Copies
@@ -60,14 +61,21 @@ from mesh.protocol.reasons import DropReason
 from mesh.state.intake.verifier import Done, Pending, Verifier
 from mesh.state.replica.fork_proof import Proof
 from mesh.transport.base import MILLISECOND, SECOND, Env
-from mesh.transport.errors import FrameInvalid
+from mesh.transport.errors import FrameInvalid, ValueRefused
 from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 
 ELDERS_NS = SECOND  # guess: who has what a neighbour lacks is heard of within so long
 AGO_MAX_NS = 1 << 60  # whatever a neighbour says, so that it can be passed on
+ENCODED_AT_ONCE = 128  # bodies of a batch between two looks at the clock
 
 _item = msgspec.msgpack.Encoder().encode
+
+
+def _enveloped(envelopes: Envelopes, topic: str, item: bytes) -> bytes:
+    """Return ``item`` encrypted if its topic is private, and else as it is."""
+    cover = envelopes.cover(topic)
+    return _item((cover, b"", b"", None, envelopes.seal(cover, item))) if cover else item
 
 
 class Topics:
@@ -162,17 +170,40 @@ class Topics:
     def publish(self, topic: str, body: Any, about: bytes, on_full: OnFull, urgent: bool) -> Coroutine[Any, Any, None]:
         """Queue ``body`` for all who subscribed, here too. Raises ``ValueError``, ``ValueRefused``, ``PublishFull``."""
         if topic not in self._checked:
-            check_topic(topic)
-            if self._guard is not None:
-                self._guard.require(self._guard.topic(topic))
-            if len(self._checked) >= ROUTES_MAX:
-                self._checked.clear()
-            self._checked[topic] = None
-        item = (topic, encode_body(body), about) if about else (topic, encode_body(body))
-        raw = _item(item)
-        if self._envelopes is not None and (cover := self._envelopes.cover(topic)):
-            raw = _item((cover, b"", b"", None, self._envelopes.seal(cover, raw)))
-        return self._publisher.publish(raw, on_full, urgent)
+            self._check_topic(topic)
+        item = _item((topic, encode_body(body), about) if about else (topic, encode_body(body)))
+        if self._envelopes is not None:
+            item = _enveloped(self._envelopes, topic, item)
+        return self._publisher.publish(item, on_full, urgent)
+
+    async def publish_many(self, topic: str, bodies: list[Any], about: bytes, on_full: OnFull, urgent: bool) -> None:
+        """``publish`` for each body. All are encoded first, so that a refused one leaves nothing half published."""
+        self._check_topic(topic)
+        items: list[bytes] = []
+        turn_ends_ns = self._env.mono() + TURN_NS_MAX
+        for start in range(0, len(bodies), ENCODED_AT_ONCE):
+            if self._env.mono() > turn_ends_ns:
+                await self._env.sleep(0)
+                turn_ends_ns = self._env.mono() + TURN_NS_MAX
+            columns: list[Iterable[object]] = [repeat(topic), encode_bodies(bodies[start : start + ENCODED_AT_ONCE])]
+            if about:
+                columns.append(repeat(about))
+            encoded = map(_item, zip(*columns, strict=False))
+            if self._envelopes is not None:
+                encoded = map(partial(_enveloped, self._envelopes, topic), encoded)
+            try:
+                items.extend(encoded)
+            except ValueRefused as error:
+                raise ValueRefused(error.rule, f"[{len(items)}]{error.path}") from None
+        await self._publisher.publish_many(items, on_full, urgent)
+
+    def _check_topic(self, topic: str) -> None:
+        check_topic(topic)
+        if self._guard is not None:
+            self._guard.require(self._guard.topic(topic))
+        if len(self._checked) >= ROUTES_MAX:
+            self._checked.clear()
+        self._checked[topic] = None
 
     def broadcast(self, body: Any, about: bytes) -> Coroutine[Any, Any, None]:
         """Queue ``body`` for the message handlers of all other members."""
