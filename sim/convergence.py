@@ -1,13 +1,14 @@
-"""Convergence: the live nodes of a world hold the same state, and equal clocks never meant anything else.
+"""Checks that the running nodes of a world have converged to the same state.
 
-Strong eventual consistency (Shapiro et al. 2011): replicas that saw the same operations are equal. The second law is
-checked at every look, long before the end: it catches a dependence on order while both sides are still apart.
+Strong eventual consistency (Shapiro et al. 2011) has two parts: all replicas eventually receive all operations, and
+replicas that have received the same operations are equal. The second part is checked at each poll, so a state that
+depends on the order of operations is caught before later writes can hide the difference.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from mesh.core.handles import _is_listed
 from sim.base.verdict import Violated
@@ -18,76 +19,92 @@ if TYPE_CHECKING:
 
 
 class Diverged(Violated):
-    """Two nodes saw the same operations and differ: a bug in the state itself."""
+    """Two nodes have applied the same operations, but their states differ."""
 
 
 Clock = dict[str, int]
-Row = tuple[str, Clock, Any]  # the name of a node, and its clock and copy of a space
-ID_CHARS = 40  # of a log's text that are its node's
+ID_CHARS = 40  # the name of a log begins with this many characters of its node's id
 
 
-def _spaces(nodes: Iterable[SimNode], space: str) -> list[Row]:
-    """Name, clock and space of each that answers."""
-    held = [(each.name, each.node.space(space)) for each in nodes if each.is_member]
-    return [(name, there.clock, there) for name, there in held]
+class SpaceCopy(NamedTuple):
+    """One node's copy of a space. ``space`` is None if the node should have a copy, but has none yet."""
+
+    node: str
+    clock: Clock
+    space: Any
+
+
+def _copies_of(nodes: Iterable[SimNode], space: str) -> list[SpaceCopy]:
+    """Return each running member's copy of ``space``. This opens the space where it is not open."""
+    opened = [(member.name, member.node.space(space)) for member in nodes if member.is_member]
+    return [SpaceCopy(name, held.clock, held) for name, held in opened]
 
 
 def check_clocks(world: World, space: str = "main") -> None:
     """Raise an ``AssertionError`` if two running nodes have equal clocks but different digests of ``space``."""
-    _compare(_spaces(world.nodes, space))
+    _compare(_copies_of(world.nodes, space))
 
 
-def _compare(rows: Iterable[Row]) -> None:
-    """A digest costs as much as the state is large: it is made only where clocks are equal."""
+def _compare(rows: Iterable[SpaceCopy]) -> None:
+    """Raise ``Diverged`` if equal clocks have different digests. Digests are costly, so no others are computed."""
     seen: dict[frozenset[tuple[str, int]], tuple[str, Any]] = {}
     for name, clock, held in rows:
         other, known = seen.setdefault(frozenset(clock.items()), (name, held))
-        if known is not held and (ours := held.digest()) != (theirs := known.digest()):
+        if known is held:
+            continue
+        ours = held.digest()
+        theirs = known.digest()
+        if ours != theirs:
             raise Diverged(f"{other} and {name} saw the same operations and hold {theirs[:12]} and {ours[:12]}")
 
 
 def check_values(world: World, space: str = "main") -> None:
-    """Raise ``Diverged`` if two live nodes with equal clocks *show* something else: a tie settled by arrival is not in
-    the digest of what is stored. Or if one has a digest that is not of what it stores: it is kept by key meanwhile."""
+    """Raise ``Diverged`` for two kinds of bug that a comparison of digests misses.
+
+    Nodes may store the same state and still show different values, if they break a tie by the order of arrival. And a
+    digest is updated incrementally, so it may differ from one that is computed from scratch.
+    """
     seen: dict[tuple[tuple[str, int], ...], tuple[str, dict[str, Any]]] = {}
-    for each in world.nodes:
-        if each.is_member:
-            held: Any = each.node.space(space)
-            clock, value = tuple(sorted(held.clock.items())), held.value
-            kept, held._doc._digest = held.digest(), None
-            if held.digest() != kept:
-                raise Diverged(f"{each.name} holds something else than its changes made of it")
-            other, known = seen.setdefault(clock, (each.name, value))
+    for member in world.nodes:
+        if member.is_member:
+            held: Any = member.node.space(space)
+            clock = tuple(sorted(held.clock.items()))
+            value = held.value
+            incremental = held.digest()
+            held._doc._digest = None
+            if held.digest() != incremental:
+                raise Diverged(f"{member.name} holds something else than its changes made of it")
+            other, known = seen.setdefault(clock, (member.name, value))
             if known != value:
                 keys = [key for key in sorted({*known, *value}) if known.get(key) != value.get(key)]
                 raise Diverged(
-                    f"{other} and {each.name} saw the same operations and show at {keys[0]!r} "
+                    f"{other} and {member.name} saw the same operations and show at {keys[0]!r} "
                     f"{known.get(keys[0])!r} and {value.get(keys[0])!r}"
                 )
 
 
-def _copies(nodes: Iterable[SimNode]) -> dict[str, list[Row]]:
-    """The copies of each of the app's spaces. This opens none: a node that should have one and lacks it is empty."""
-    running = [each for each in nodes if each.is_member]
-    copies = {"main": _spaces(running, "main")}
-    runtimes = {each.name: each.inside for each in running if hasattr(each.node, "_runtime")}
+def _copies(nodes: Iterable[SimNode]) -> dict[str, list[SpaceCopy]]:
+    """Return the copies of each of the app's spaces, without opening any. A missing copy counts as empty."""
+    running = [member for member in nodes if member.is_member]
+    copies = {"main": _copies_of(running, "main")}
+    runtimes = {member.name: member.inside for member in running if hasattr(member.node, "_runtime")}
     titles = {replica.title for runtime in runtimes.values() for replica in runtime.spaces.of_program()}
     for title in sorted(titles - {"main"}):
         rows = copies[title] = []
         for name, runtime in runtimes.items():
             if not _is_listed(runtime, title):
-                continue  # it is private, and this node is outside
+                continue  # the space is private, and this node has no access
             if (space := runtime.spaces.opened.held(title)) is not None:
-                rows.append((name, space.clock, space))
+                rows.append(SpaceCopy(name, space.clock, space))
             elif not runtime.spaces.is_partial(title):
-                rows.append((name, {}, None))
+                rows.append(SpaceCopy(name, {}, None))
     return copies
 
 
-def _agree(rows: list[Row]) -> bool:
-    if any(clock != rows[0][1] for _, clock, _ in rows):
+def _agree(rows: list[SpaceCopy]) -> bool:
+    if any(row.clock != rows[0].clock for row in rows):
         return False
-    return len({held.digest() for _, _, held in rows if held is not None}) <= 1
+    return len({row.space.digest() for row in rows if row.space is not None}) <= 1
 
 
 class Converged:
@@ -110,30 +127,30 @@ class Converged:
             _compare(copies[self._space or "main"])
         return all(map(_agree, copies.values()))
 
-    def _copies(self, world: World) -> dict[str, list[Row]]:
-        nodes = [each for each in world.nodes if each.name not in self._but]
-        return _copies(nodes) if self._space is None else {self._space: _spaces(nodes, self._space)}
+    def _copies(self, world: World) -> dict[str, list[SpaceCopy]]:
+        nodes = [member for member in world.nodes if member.name not in self._but]
+        return _copies(nodes) if self._space is None else {self._space: _copies_of(nodes, self._space)}
 
     def explain(self, world: World) -> str:
-        """Who lacks whose writes in the first space that differs, in a few words."""
+        """Describe which writes each node lacks, in the first space that differs."""
         copies = self._copies(world)
         space = next((title for title, rows in copies.items() if not _agree(rows)), self._space or "main")
         rows = copies[space]
-        most: Clock = {}
+        newest: Clock = {}
         for _, clock, _ in rows:
             for actor, count in clock.items():
-                most[actor] = max(count, most.get(actor, 0))
-        names = {str(each.node.id)[:ID_CHARS]: each.name for each in world.nodes if hasattr(each, "node")}
-        told = []
+                newest[actor] = max(count, newest.get(actor, 0))
+        names = {str(member.node.id)[:ID_CHARS]: member.name for member in world.nodes if hasattr(member, "node")}
+        lines = []
         for name, clock, _ in rows:
             lacks: dict[str, int] = {}
-            for actor, count in most.items():
+            for actor, count in newest.items():
                 if (missing := count - clock.get(actor, 0)) > 0:
                     writer = names.get(actor[:ID_CHARS], actor[:8])
                     lacks[writer] = lacks.get(writer, 0) + missing
             whose = " and ".join(f"{count} of {writer}" for writer, count in sorted(lacks.items()))
-            told.append(f"{name} lacks {f'writes: {whose}' if lacks else 'nothing'}")
-        return ("" if space == "main" else f"in the space {space!r}, ") + "; ".join(told)
+            lines.append(f"{name} lacks writes: {whose}" if lacks else f"{name} lacks nothing")
+        return ("" if space == "main" else f"in the space {space!r}, ") + "; ".join(lines)
 
 
 converged = Converged()
@@ -159,6 +176,6 @@ class CaughtUp(Converged):
 
 def everybody_sees_everybody(world: World) -> bool:
     """Whether every running node sees every other running node as alive. Pass it to ``World.run_until``."""
-    live = [each for each in world.nodes if each.is_member]
-    ids = {each.node.id for each in live}
-    return all(ids <= {member.id for member in each.node.members() if member.state == "alive"} for each in live)
+    live = [member for member in world.nodes if member.is_member]
+    ids = {member.node.id for member in live}
+    return all(ids <= {member.id for member in member.node.members() if member.state == "alive"} for member in live)

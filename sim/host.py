@@ -15,7 +15,7 @@ from sim.base.faults import Fault
 from sim.base.place import from_the_app
 from sim.machine.machine import Machine, Process
 from sim.machine.storage import Fate
-from sim.node import Disks, SimNode
+from sim.node import Disks, SimNode, WorldServices
 from sim.process.entry_point import EntryPoint
 from sim.process.modules import Globals, close_log_handlers
 from sim.process.open_files import OpenFiles
@@ -26,16 +26,16 @@ from sim.running import NotReached
 
 if TYPE_CHECKING:
     from mesh import Node
-    from sim.world import World
 
 FIRST_UPTIME_S = (600, 86_400)  # how long a machine has been on when its program first starts
 BOOT_S = (5, 60)  # the same after a power cut
-START_LOOK_S = 0.001
+START_POLL_S = 0.001
 BUSY_START_S = 0.1  # a program whose threads never all wait counts as started after this time
 NODE_START_S = 30.0  # the same if its node does not finish starting
 STOP_WITHIN_S = 90.0  # as long as systemd waits
 
-_HAVE_STARTED: set[str] = set()  # programs, in any world: libraries keep their globals from one world to the next
+# The programs that have started in any world. If one fails to start later, a library's globals are a likely cause.
+_HAVE_STARTED: set[str] = set()
 
 
 class Host(SimNode["Node"]):
@@ -45,14 +45,14 @@ class Host(SimNode["Node"]):
     """
 
     def __init__(
-        self, world: World[Any], machine: Machine, entry: EntryPoint, args: Sequence[str], environ: Mapping[str, str]
+        self, world: WorldServices, machine: Machine, entry: EntryPoint, args: Sequence[str], environ: Mapping[str, str]
     ) -> None:
         super().__init__(world, machine, entry.run, None, {"args": args, "environ": environ})
         self.exit_code: int | None = None
         self._entry = entry
         self._node: Any = None
-        self._booted = 0
-        self._has_lost_data = False  # of its files, which then is the likelier cause of a failed start
+        self._booted = 0  # the world's time at which the machine was powered on; it may be negative
+        self._has_lost_data = False  # whether a power cut has damaged files, which better explains a failed start
         self._signals = Signals()
 
     @property
@@ -80,7 +80,7 @@ class Host(SimNode["Node"]):
 
     @property
     def owner(self) -> Process:
-        """The event loop of its node, or else the first that runs."""
+        """The owner of the event loop that runs the host's node, or else of the first running loop."""
         assert self.process is not None
         if self.inside is not None:
             own: Process = self.inside.env.process
@@ -106,9 +106,11 @@ class Host(SimNode["Node"]):
             for name in unknown:
                 del self._options[name]
             raise TypeError(f"a host restarts with args=… or environ=…, not with {', '.join(sorted(unknown))}")
-        machine, world = self.machine, self._world
+        machine = self.machine
+        world = self._world
         if not machine.epoch or not machine.powered:
-            uptime_s = machine.seed.stream(f"uptime/{self.name}").randint(*BOOT_S if machine.epoch else FIRST_UPTIME_S)
+            uptime_range_s = BOOT_S if machine.epoch else FIRST_UPTIME_S
+            uptime_s = machine.seed.stream(f"uptime/{self.name}").randint(*uptime_range_s)
             self._booted = world.loop.now - uptime_s * SECOND
         process = self._new_process()
         process.booted = self._booted
@@ -116,19 +118,27 @@ class Host(SimNode["Node"]):
         process.globals = Globals(self._entry.app, argv, self._options["environ"])
         main = MainThread(world.scheduler, process, partial(self._run, process))
         self._signals = process.locals[Signals] = Signals(main, partial(self._exit, process))
-        self._node = self.exit_code = None
+        self._node = None
+        self.exit_code = None
         self.started = False
         world.note(f"start {machine.epoch}", self.name)
         main.wake(0)
         return self._wait_for_start(process)
 
     async def _wait_for_start(self, process: Process) -> None:
-        world, began = self._world, self._world.now
+        world = self._world
+        began = world.now
         while True:
-            await asyncio.sleep(START_LOOK_S)
+            await asyncio.sleep(START_POLL_S)
             is_busy = any(thread.is_runnable for thread in world.scheduler.threads if thread.process is process)
             is_joining = self._node is not None and self._node._starting is not None
-            if world.now - began >= (NODE_START_S if is_joining else BUSY_START_S if is_busy else 0.0):
+            if is_joining:
+                limit_s = NODE_START_S
+            elif is_busy:
+                limit_s = BUSY_START_S
+            else:
+                break
+            if world.now - began >= limit_s:
                 break
         self.started = True
         _HAVE_STARTED.add(self._entry.name)
@@ -137,12 +147,14 @@ class Host(SimNode["Node"]):
         if self._node is None or self._node._env is None:
             self._node = node
         if node is self._node:
-            for callback in self._world.on_start if has_started else self._world.on_boot:
+            callbacks = self._world.on_start if has_started else self._world.on_boot
+            for callback in callbacks:
                 callback(self)
 
     def _run(self, process: Process) -> None:
         """The main thread, from the first line of the program to the end of its process."""
-        scheduler, signals = self._world.scheduler, self._signals
+        scheduler = self._world.scheduler
+        signals = self._signals
         try:
             status = _status_of(self._entry, signals)
             if not process.alive:

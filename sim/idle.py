@@ -1,7 +1,8 @@
-"""Skips idle time: after a minute of nothing but upkeep, time jumps to shortly before the next deadline that matters.
+"""Skips idle time, so that a test can wait for days without simulating each heartbeat.
 
-All clocks jump. Only the ages of heartbeats and leases leave the skipped time out (``transport.upkeep.skipped_ns``).
-The loop knows nothing of this: it is driven from one look at its calendar to the next, so its steps cost no more.
+After a minute of nothing but upkeep (``sim/loop/agenda.py``), time jumps to shortly before the next deadline. All
+clocks jump. Only the ages of heartbeats and leases leave the skipped time out (``transport.upkeep.skipped_ns``).
+The event loop knows nothing of this. It is driven from one check for idleness to the next, so its steps cost no more.
 """
 
 from __future__ import annotations
@@ -20,17 +21,17 @@ if TYPE_CHECKING:
     from mesh.core.runtime import Runtime
 
 QUIET_NS = 60 * SECOND  # longer than the retries and back-offs that follow from any work
-LOOK_EVERY_NS = 5 * SECOND
-# Upkeep sends packets and writes to disks, and these have no marks. So a look is repeated until it falls between them.
-RETRY_NS = 67 * MILLISECOND  # in step with no heartbeat
+CHECK_EVERY_NS = 5 * SECOND
+# The packets and disk writes of upkeep are not marked as upkeep. So a check is repeated until it falls between them.
+RETRY_NS = 67 * MILLISECOND  # not in step with any heartbeat
 RETRIES_MAX = 30
 RUN_IN_NS = 2 * SHORT_NS  # simulated after each jump, so that all polls have seen the new time before the app does
-FREE_NS = 2 * RUN_IN_NS  # with a nearer deadline the world is not idle; no deadline passes unseen between two looks
+FREE_NS = 2 * RUN_IN_NS  # with a nearer deadline the world is not idle, so none passes unseen between two checks
 # Garbage collection takes several rounds. So a long wait has several jumps, each a multiple of the idle time so far.
 JUMP_GROWTH = 4
 FIRST_JUMP_NS = 3600 * SECOND
 JUMP_NS_MAX = 365 * 86_400 * SECOND
-# A machine may stay off. A partition that splits the members is noticed by ``_members_agree``; others are topology.
+# Only these faults allow a jump while they are active. ``_members_agree`` detects a partition that splits the members.
 LASTING_FAULTS = ("crash", "kill", "partition", "firewall")
 
 
@@ -41,34 +42,34 @@ class Skipper:
         self._scheduler = scheduler
         self._loop = scheduler.loop
         self._faults = faults
-        self._look_at = 0
+        self._next_check = 0
         self._retries = 0
         self._idle_since: int | None = None
         self._landing = 0  # a jump is under way while this is in the future
-        self._members: list[int] = []  # the versions of all member tables at the last look
-        self._deadline = 0  # of the last look
-        self._left_at: object = None  # the ``_traces`` at the end of the last drive
+        self._members: list[int] = []  # the versions of all member tables at the last check
+        self._deadline = 0  # the first deadline, as of the last check
+        self._last_activity: object = None  # the result of ``_activity`` at the end of the last drive
 
     def drive(self, until: int | None, done: Callable[[], bool] | None, goal: int | None = None) -> bool:
         """``goal`` is the end of the whole wait, if the caller stops at ``until`` only to check a condition."""
-        if self._loop.has_ready or self._left_at != self._traces():
+        if self._loop.has_ready or self._last_activity != self._activity():
             self._idle_since = None
             self._landing = 0
         end = FOR_EVER if until is None else until
         try:
             return self._drive(end, done, goal or end)
         finally:
-            self._left_at = self._traces()
+            self._last_activity = self._activity()
 
     def still_until(self) -> int:
         """Return a time before which no code runs."""
-        if self._loop.has_ready or self._left_at != self._traces():
+        if self._loop.has_ready or self._last_activity != self._activity():
             return self._loop.now
         earliest = self._loop.calendar.earliest()
         return FOR_EVER if earliest is None else max(earliest, self._landing)
 
-    def _traces(self) -> object:
-        """What changes when the test does something between two drives."""
+    def _activity(self) -> object:
+        """Return a value that changes when the test does something between two drives."""
         return self._loop.calendar.added, self._loop.steps, [fault.active for fault in self._faults]
 
     def _drive(self, end: int, done: Callable[[], bool] | None, goal: int) -> bool:
@@ -77,31 +78,31 @@ class Skipper:
         while True:
             if self._landing > loop.now:
                 jump(loop, min(self._landing, end))
-                self._look_at = loop.now + RUN_IN_NS
+                self._next_check = loop.now + RUN_IN_NS
             earliest = loop.now if loop.has_ready else loop.calendar.earliest()
             if earliest is None:
                 return self._scheduler.drive(None if end == FOR_EVER else end, done)
-            # A world with few events needs no more looks than it has events.
-            if self._scheduler.drive(min(end, max(self._look_at, earliest)), done):
+            # Nothing can change before the next event, so no check is needed until then.
+            if self._scheduler.drive(min(end, max(self._next_check, earliest)), done):
                 return True
             if loop.failures:
                 return False
-            if loop.now >= self._look_at:
-                self._look(goal)
+            if loop.now >= self._next_check:
+                self._check_idle(goal)
             if loop.now >= end:
                 return False
 
-    def _look(self, goal: int) -> None:
+    def _check_idle(self, goal: int) -> None:
         """Note whether the world is idle, and plan a jump if it has been for long enough."""
         now = self._loop.now
-        self._look_at = now + LOOK_EVERY_NS
+        self._next_check = now + CHECK_EVERY_NS
         if any(fault.active and not fault.muted and fault.kind not in LASTING_FAULTS for fault in self._faults):
             self._idle_since = None
             return
         agenda = read_agenda(self._loop, now + FREE_NS)
         if agenda is None and self._retries < RETRIES_MAX:
             self._retries += 1
-            self._look_at = now + RETRY_NS
+            self._next_check = now + RETRY_NS
             return
         self._retries = 0
         if agenda is None or not agenda.marks or not _extensions_agree(agenda.marks):

@@ -59,12 +59,12 @@ def _fingerprint(root: object) -> list[object]:
     """The content of collections and of the app's objects. A library's object counts by its identity."""
     found: list[object] = []
     values = [root]
-    for value in values:  # it grows meanwhile
+    for value in values:  # a breadth-first search, which appends to this list
         parts: Iterable[object] = ()
         if isinstance(value, str | bytes | int):
             found.append(value)
         elif isinstance(value, float):
-            found.append(value.hex())
+            found.append(value.hex())  # as text, since NaN is not equal to itself
         elif isinstance(value, dict | list | tuple | set | deque | bytearray):
             found.append(len(value))
             parts = chain.from_iterable(value.items()) if isinstance(value, dict) else value

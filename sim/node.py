@@ -1,45 +1,91 @@
-"""A simulated machine and the node on it: start, stop, kill. ``node_faults.py`` has its other faults."""
+"""The test's handle on one simulated machine: start, stop, crash, and the faults of its process, clock and disk."""
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Callable, Coroutine, Sequence
-from typing import TYPE_CHECKING, Any, Generic, Literal
+from typing import Any, Generic, Literal, Protocol
 
 from mesh.base.simulated_process import SIMULATED
-from sim.base.faults import Fault
+from mesh.transport.identity import Suite
+from sim.base.faults import Fault, Overrides
 from sim.base.occurrence import OWNER
+from sim.base.seed import Source, chance, exponential
+from sim.loop.loop import SimLoop
 from sim.machine.env import OwnEnv, SimEnv, settle_disk
 from sim.machine.machine import Machine, Process
+from sim.machine.network import Network
 from sim.machine.storage import Fate
-from sim.node_faults import NodeFaults
 from sim.process.libraries import adapt_libraries
+from sim.process.scheduler import Scheduler
 from sim.program import Factory, P, detach_agents
 
-if TYPE_CHECKING:
-    from sim.world import World
-
 Disks = Literal["drawn", "kept", "lost", "torn", "wiped", "replaced"]
-POWER_CUT = (Fate.LOST, Fate.LOST, Fate.KEPT, Fate.KEPT, Fate.TORN)
+DiskFate = Literal["wiped", "replaced", "lying", "rotted", "dead"]
+
+POWER_CUT = (Fate.LOST, Fate.LOST, Fate.KEPT, Fate.KEPT, Fate.TORN)  # one is drawn for each unfinished write
+KILLED = (Fate.LOST, Fate.KEPT)  # the kernel survives a kill, so no write is torn
 SECRET = "the secret of a world"  # of the spawned nodes that are given no other way to admit members
-KILLED = (Fate.LOST, Fate.KEPT)
 
 
-class SimNode(NodeFaults, Generic[P]):
+class WorldServices(Protocol):
+    """The members of ``World`` that its nodes and hosts use."""
+
+    network: Network
+    scheduler: Scheduler
+    source: Source
+    suite: Suite
+    forgetful: dict[str, int]
+    rotted: set[str]
+    scarred_lives: dict[str, list[tuple[int, Any]]]
+    is_resealed: bool
+    on_boot: list[Callable[[SimNode[Any]], None]]
+    on_start: list[Callable[[SimNode[Any]], None]]
+
+    @property
+    def loop(self) -> SimLoop: ...
+    @property
+    def now(self) -> float: ...
+    def note(self, text: str, source: str) -> None: ...
+    def count(self, what: str, by: int = 1) -> None: ...
+    def fault(self, kind: str, text: str) -> Fault: ...
+    def lost_disk(self, node: SimNode[Any], fate: DiskFate) -> None: ...
+    def launch(self, nodes: Sequence[SimNode[Any]]) -> None: ...
+    def start_hosts(self) -> None: ...
+    def run(self, coroutine: Coroutine[Any, Any, None]) -> None: ...
+    def run_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, None]) -> None: ...
+
+
+class SimNode(Generic[P]):
     """A simulated machine and its program. ``node`` is the running program; a restart creates a new one."""
 
     def __init__(
-        self, world: World[Any], machine: Machine, factory: Factory, data: str | None, options: dict[str, Any]
+        self, world: WorldServices, machine: Machine, factory: Factory, data: str | None, options: dict[str, Any]
     ) -> None:
-        super().__init__(world, machine)
+        self._world = world
+        self.machine = machine
+        self.name = machine.name
         self._factory = factory
-        self._data = data
-        self._options = options
+        self._data = data  # the program's directory on the simulated disk
+        self._options = options  # the program's other arguments
         self.node: P
         self._env: SimEnv
-        self._down: Fault | None = None  # what ended it last
-        self._spared = False  # a replay left its last crash out
+        self._down: Fault | None = None  # the last crash or kill
+        self._spared = False  # whether a replay has left out the last crash, so that its restart is left out too
         self.started = False
+
+        # The settings of the machine that faults change.
+        self._skews = Overrides(lambda offset: setattr(machine.clock, "offset", offset), 0)
+        self._drifts = Overrides(lambda ppm: machine.clock.drift(ppm, world.loop.now), 0)
+        self._slowness = Overrides(lambda delay: setattr(machine, "slowness", delay), lambda rng: 0)
+        self._steps = Overrides(machine.work_at, None)
+        self._refusals = Overrides(lambda refusal: setattr(machine.disk, "refusal", refusal), lambda: None)
+
+    @property
+    def process(self) -> Process | None:
+        """The current process, or the last one."""
+        return self.machine.process
 
     @property
     def alive(self) -> bool:
@@ -75,6 +121,8 @@ class SimNode(NodeFaults, Generic[P]):
         assert self.process is not None
         return self.process
 
+    # -- start and end -----------------------------------------------------------------------------------------------
+
     def _new_process(self) -> Process:
         adapt_libraries()
         process = self.machine.boot()
@@ -82,7 +130,7 @@ class SimNode(NodeFaults, Generic[P]):
         return process
 
     def _on_node(self, node: Any, *, has_started: bool) -> None:
-        """The program starts a node of its own."""
+        """Called when the program starts a node that it has created itself. ``Host`` overrides this."""
 
     def boot(self) -> Coroutine[Any, Any, None]:
         """Create a new process and program. The returned coroutine starts the program."""
@@ -93,18 +141,18 @@ class SimNode(NodeFaults, Generic[P]):
         build = lambda: self._factory(self.name, env=env, data=self._data, **self._options)  # noqa: E731
         self.node = process.context.run(build)
         self._world.note(f"start {self.machine.epoch}", self.name)
-        for told in self._world.on_boot:
-            told(self)
+        for callback in self._world.on_boot:
+            callback(self)
 
         self.started = False
 
         async def start(node: Any = self.node) -> None:
             await node.start()
             if self.node is not node:
-                return  # its power went at that very moment, and another one runs
+                return  # the machine has crashed and restarted meanwhile
             self.started = True
-            for told in self._world.on_start:
-                told(self)
+            for callback in self._world.on_start:
+                callback(self)
 
         return start()
 
@@ -124,7 +172,7 @@ class SimNode(NodeFaults, Generic[P]):
     def _lose_power(self, disk: Disks) -> None:
         self.machine.disk.power_cut()
         if disk in ("wiped", "replaced"):
-            self._world.lost_disk(self, disk)  # first: an oracle looks at what is lost with it
+            self._world.lost_disk(self, disk)  # before the wipe, so that checkers can still see what is lost
             self.machine.disk.wipe(keep_keys=disk == "wiped")
             self._world.count(f"disk.{disk}")
 
@@ -147,18 +195,19 @@ class SimNode(NodeFaults, Generic[P]):
         fault.undo_with(self._undo_end)
         self._down = fault
         process.alive = False
-        for fate, count in settle_disk(process, self.machine.seed.stream(f"crash/{process.name}"), fates).items():
+        rng = self.machine.seed.stream(f"crash/{process.name}")
+        for fate, count in settle_disk(process, rng, fates).items():
             self._world.count(f"disk.{fate.value}", count)
         process.end()
         self.machine.powered = not power
         self._world.network.process_ended(process, power)
-        self._bury()
+        self._keep_ended_program()
         self._world.note(kind, self.name)
         self._world.count(kind)
         return fault
 
-    def _bury(self) -> None:
-        """Keep the program that ended: no ``finally`` of it runs; and whoever checks may ask what it knew."""
+    def _keep_ended_program(self) -> None:
+        """Keep the ended program in memory, so that no ``finally`` block runs and checkers can read its state."""
         world = self._world
         if not hasattr(self, "node"):
             return
@@ -191,7 +240,7 @@ class SimNode(NodeFaults, Generic[P]):
 
     def stop(self) -> None:
         """Stop the program gracefully, then end its process."""
-        self._world.run_in(self, _leave(self.node, self._env))
+        self._world.run_in(self, _stop_program(self.node, self._env))
         self.exit()
 
     def begin_stop(self) -> asyncio.Task[None]:
@@ -200,7 +249,7 @@ class SimNode(NodeFaults, Generic[P]):
         The process ends with the returned task, also if that raises. After a kill, the task never ends.
         """
         assert self.process is not None
-        task = self._world.loop.create_task(_leave(self.node, self._env), context=self.process.context.copy())
+        task = self._world.loop.create_task(_stop_program(self.node, self._env), context=self.process.context.copy())
         task.add_done_callback(lambda _: self.exit())
         return task
 
@@ -211,8 +260,190 @@ class SimNode(NodeFaults, Generic[P]):
             process.end()
             self._world.network.process_ended(process, power=False)
             self.machine.disk.close_all()
-            self._bury()
+            self._keep_ended_program()
             self._world.note("exit", self.name)
+
+    # -- faults of the process ---------------------------------------------------------------------------------------
+
+    def pause(self, seconds: float | None = None) -> Fault:
+        """Freeze the program, like SIGSTOP, for the given time or until the fault is removed. Then everything that
+        became due runs."""
+        process = self.process
+        if process is None or not process.alive:
+            raise ValueError(f"{self.name} does not run")
+        world = self._world
+        fault = world.fault("pause", self.name if seconds is None else f"{self.name} for {seconds:g} s")
+        if fault.muted:
+            return fault
+        before = process.missed
+        fault.gauge = lambda: process.missed + len(process.held or ()) - before
+        process.pause()
+
+        def resume() -> None:
+            world.note("resume", self.name)
+            process.resume()
+
+        fault.undo_with(resume)
+        world.note("pause" if seconds is None else f"pause {seconds:g}", self.name)
+        if seconds is not None:
+            world.loop.at(world.loop.now + round(seconds * 1e9), fault.remove, world.source)
+        return fault
+
+    def stutter(self, stall: float, every: float) -> Fault:
+        """Freeze the program for ``stall`` seconds, every ``every`` seconds."""
+        process = self.process
+        world = self._world
+        if process is None or not process.alive:
+            raise ValueError(f"{self.name} does not run")
+        if not 0.0 < stall < every:
+            raise ValueError(f"a program stands still for a part of the time, got {stall} of {every} s")
+        fault = world.fault("stutter", f"{self.name} for {stall:g} of {every:g} s")
+        if fault.muted:
+            return fault
+        before = process.missed
+        fault.gauge = lambda: process.missed + len(process.held or ()) - before
+        stalled = False
+
+        def stop() -> None:
+            nonlocal stalled
+            if fault.active and process.alive:
+                stalled = True
+                process.pause()
+                world.loop.at(world.loop.now + round(stall * 1e9), resume, world.source)
+                world.loop.at(world.loop.now + round(every * 1e9), stop, world.source)
+
+        def resume() -> None:
+            nonlocal stalled
+            if stalled:
+                stalled = False
+                process.resume()
+
+        fault.undo_with(resume)
+        world.note(f"stutter {stall:g} {every:g}", self.name)
+        stop()
+        return fault
+
+    def busy(self, mean: float = 0.001) -> Fault:
+        """Make each step of the program take a random time, with the given mean in seconds.
+
+        Without this, steps take no time, so no message arrives between two steps of a task unless it sleeps.
+        """
+        if mean <= 0.0:
+            raise ValueError(f"a step takes some time, got {mean} s")
+        fault = self._world.fault("busy", f"{self.name}, {mean * 1e3:g} ms a step")
+        if fault.muted:
+            return fault
+        rng = self.machine.seed.stream(f"busy/{fault.key}")
+
+        def step() -> int:
+            fault.fire()
+            return exponential(rng, round(mean * 1e9))
+
+        self._steps.begin(fault, step)
+        self._world.note(f"busy {mean:g}", self.name)
+        return fault
+
+    # -- faults of the clock -----------------------------------------------------------------------------------------
+
+    def skew(self, seconds: float) -> Fault:
+        """Shift the wall clock by the given seconds, which may be negative. ``remove`` corrects it."""
+        return self._clock_fault("skew", f"{self.name} by {seconds:g} s", self._skews, round(seconds * 1e9))
+
+    def strobe(self, seconds: float, every: float = 0.1) -> Fault:
+        """Make the wall clock jump back and forth between the right time and a shifted one, at a fixed interval."""
+        if every <= 0.0:
+            raise ValueError(f"a clock jumps after a time, got {every} s")
+        fault = self._clock_fault("strobe", f"{self.name} by {seconds:g} s", self._skews, round(seconds * 1e9))
+        if fault.muted:
+            return fault
+        world = self._world
+        offsets = itertools.cycle((0, round(seconds * 1e9)))
+
+        def jump() -> None:
+            if fault.active:
+                self._skews.change(fault, next(offsets))
+                world.loop.at(world.loop.now + round(every * 1e9), jump, world.source)
+
+        world.loop.at(world.loop.now + round(every * 1e9), jump, world.source)
+        return fault
+
+    def drift(self, parts_per_million: int) -> Fault:
+        """Make the wall clock run fast or slow."""
+        return self._clock_fault("drift", f"{self.name} by {parts_per_million} ppm", self._drifts, parts_per_million)
+
+    def _clock_fault(self, kind: str, text: str, setting: Overrides, value: int) -> Fault:
+        clock = self.machine.clock
+        fault = self._world.fault(kind, text)
+        if fault.muted:
+            return fault
+        before = clock.reads_wrong
+        fault.gauge = lambda: clock.reads_wrong - before
+        setting.begin(fault, value)
+        self._world.note(f"{kind} {text}", self.name)
+        if clock.offset == 0 and clock.drift_ppm == 0:
+            fault.asked = False  # the clock is right, so this fault cannot fire
+        return fault
+
+    # -- faults of the disk ------------------------------------------------------------------------------------------
+
+    def slow_disk(self, mean: float) -> Fault:
+        """Delay disk operations and other offloaded work by a random time, with the given mean in seconds."""
+        fault = self._world.fault("slow_disk", f"{self.name} by {mean:g} s")
+        if fault.muted:
+            return fault
+
+        def delay(rng: Any) -> int:
+            fault.fire()
+            return exponential(rng, round(mean * 1e9))
+
+        self._slowness.begin(fault, delay)
+        return fault
+
+    def failing_disk(self, probability: float = 1.0, reason: str = "no space left on device") -> Fault:
+        """Make each commit to disk fail with the given probability."""
+        fault = self._world.fault("failing_disk", f"{self.name} {probability:.0%}")
+        if fault.muted:
+            return fault
+        rng = self.machine.seed.stream(f"disk/{self.name}/{fault.key}")
+
+        def refusal() -> str | None:
+            if chance(rng, probability):
+                fault.fire()
+                return reason
+            return None
+
+        self._refusals.begin(fault, refusal)
+        return fault
+
+    def lying_disk(self) -> Fault:
+        """Make the disk acknowledge commits that are only cached. The next power cut loses them."""
+        disk = self.machine.disk
+        fault = self._world.fault("lying_disk", self.name)
+        if fault.muted:
+            return fault
+        self._world.lost_disk(self, "lying")
+        disk.lying = True
+        disk.on_lie = fault.fire
+        fault.undo_with(lambda: setattr(disk, "lying", False))
+        return fault
+
+    def rot(self, records: int = 1, spare: Callable[[str, bytes], bool] = lambda table, key: False) -> int:
+        """Corrupt up to ``records`` records on disk, so that their checksums fail, and return their number.
+
+        Records for which ``spare(table, key)`` is true are not touched.
+        """
+        fault = self._world.fault("rot", self.name)
+        fault.asked = False  # the caller learns from the result whether there was an effect
+        if fault.muted:
+            return 0
+        broken = self.machine.disk.rot(records, spare)
+        fault.gauge = lambda: broken
+        fault.remove()
+        if broken:
+            self._world.lost_disk(self, "rotted")
+        self._world.count("disk.rot", broken)
+        self._world.note(f"rot {broken}", self.name)
+        return broken
 
     def __repr__(self) -> str:
         return f"SimNode({self.name}{'' if self.alive else ', dead'})"
@@ -221,7 +452,7 @@ class SimNode(NodeFaults, Generic[P]):
 class _OwnNodes:
     """Gives this machine to the nodes and clients that its program creates without ``env=``."""
 
-    def __init__(self, world: World[Any], process: Process, on_node: Callable[..., None]) -> None:
+    def __init__(self, world: WorldServices, process: Process, on_node: Callable[..., None]) -> None:
         self._world = world
         self.suite = world.suite
         self.locals = process.locals
@@ -233,6 +464,6 @@ class _OwnNodes:
         return OwnEnv(owner, self._world.network, self._world.suite)
 
 
-async def _leave(program: Any, env: SimEnv) -> None:
+async def _stop_program(program: Any, env: SimEnv) -> None:
     await program.stop()
     await env.close()

@@ -15,7 +15,7 @@ from sim.world import World
 
 @dataclass(frozen=True)
 class Outcome:
-    """What one seed came to. ``error`` is None when the story held."""
+    """The result of one run. ``error`` is None if the scenario passed."""
 
     name: str
     seed: int
@@ -28,49 +28,45 @@ class Outcome:
     broke: Broke | None = None
 
     def explain(self) -> str:
-        """What broke, in one paragraph."""
+        """Describe the result in one paragraph."""
         if self.error is None:
             return f"{self.name} held with seed {self.seed}"
         return f"{self.name} broke: {describe_failure(self.error, with_values=True)} ({self.context()})"
 
     def context(self) -> str:
-        """Where in the source it broke, and when in which world."""
+        """Describe the failure's source line, seed and virtual time."""
         assert self.error is not None
-        notes = [each for each in getattr(self.error, "__notes__", ()) if not each.startswith("replay: ")]
-        return "; ".join(each for each in (line_of(self.error), *notes) if each)
+        notes = [note for note in getattr(self.error, "__notes__", ()) if not note.startswith("replay: ")]
+        return "; ".join(part for part in (line_of(self.error), *notes) if part)
 
     def configuration(self) -> list[str]:
-        """What the seed came to, a line each: nodes, network, and every fault with its time and how often it bit."""
+        """Return lines that describe the run: its nodes, its network, each fault, and each awaited condition."""
         world = self.world
         assert world is not None
-        lines = [f"{len(world.nodes)} nodes: {', '.join(each.name for each in world.nodes)}", *world.settings()]
+        lines = [f"{len(world.nodes)} nodes: {', '.join(node.name for node in world.nodes)}", *world.settings()]
         if world.operations:
             lines.append(f"{len(world.operations)} operations of clients, {world.operations[0]} first")
-        lines += [
-            f"{each.began / 1e9:8.3f} s to {'the end' if each.ended is None else f'{each.ended / 1e9:.3f} s'}  "
-            f"{each.key} {each.text}: "
-            + ("left out" if each.muted else f"took effect {counted(each.fired, 'time', 'times')}")
-            for each in world.faults
-        ]
-        lines += [
-            f"{each.began / 1e9:8.3f} s  demanded: {each.name} within {each.within:g} s: "
-            + (f"held after {each.took:.3f} s" if each.held else "did not hold")
-            for each in world.demands
-        ]
+        for fault in world.faults:
+            end = "the end" if fault.ended is None else f"{fault.ended / 1e9:.3f} s"
+            effect = "left out" if fault.muted else f"took effect {counted(fault.fired, 'time', 'times')}"
+            lines.append(f"{fault.began / 1e9:8.3f} s to {end}  {fault.key} {fault.text}: {effect}")
+        for demand in world.demands:
+            result = f"held after {demand.took:.3f} s" if demand.held else "did not hold"
+            lines.append(f"{demand.began / 1e9:8.3f} s  demanded: {demand.name} within {demand.within:g} s: {result}")
         return [*lines, *self.logged(), *self.warnings]
 
     @property
     def findings(self) -> list[str]:
-        """What the story found out, in its own words."""
+        """The texts that the scenario has passed to ``World.found``."""
         return [] if self.world is None else self.world.findings
 
     @property
     def marks(self) -> tuple[tuple[str, bool], ...]:
-        """What the story wants to happen sometimes, and whether it did."""
+        """The conditions of ``World.sometimes``, each with whether it occurred."""
         return () if self.world is None else tuple(self.world.marks.items())
 
     def logged(self) -> list[str]:
-        """What nodes logged as errors, each once: a handler's bugs, for one, of which only its callers hear."""
+        """Return a line for each different error that a node has logged, such as an exception in a handler."""
         assert self.world is not None
         return logged_lines(self.world.logged)
 
@@ -80,13 +76,13 @@ class Outcome:
         return () if self.world is None else tuple(self.world.warnings)
 
     def plan(self) -> Plan:
-        """All of this run as values, ready to be made smaller."""
+        """Return a plan that lists all parts of this run, as the starting point for shrinking."""
         world = self.world
         assert world is not None
         return Plan(
             scenario=world.plan.scenario,
             seed=self.seed,
-            nodes=tuple(each.name for each in world.nodes),
+            nodes=tuple(node.name for node in world.nodes),
             faults=tuple(world.planned) if world.planned else world.plan.faults,
             left_out=world.plan.left_out,
             operations=frozenset(world.operations) if world.operations else None,

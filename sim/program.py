@@ -35,14 +35,14 @@ def app_of(program: Any) -> list[str]:
 
 
 def detach_agents(program: object) -> None:
-    """The program has ended without a stop. Its agents outlive it, and must not publish new functions through it."""
+    """Detach the agents of an ended program. They outlive it, and must not publish new functions through it."""
     if _is_node(program):
         for programs in modules_named("programs"):
             programs.detach(program)
 
 
 def keep_open(program: object) -> None:
-    """Its world is closed. The test may still read the node, so a ``stop`` in the app's clean-up must do nothing."""
+    """Make ``stop`` do nothing in the app's clean-up, since the test may read the node after the world is closed."""
     if _is_node(program):
         cast(Any, program)._opened = None
 
@@ -60,4 +60,5 @@ if TYPE_CHECKING:
 else:
     from typing import TypeVar
 
-    P, Q = TypeVar("P"), TypeVar("Q")
+    P = TypeVar("P")
+    Q = TypeVar("Q")

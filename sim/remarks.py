@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from sim.machine.ambient import Logged
+from sim.node import SimNode
 from sim.program import app_of
 
-if TYPE_CHECKING:
-    from sim.machine.ambient import Logged
-    from sim.node import SimNode
-
-RECENT: deque[str] = deque(maxlen=100)  # of the worlds that ended last; the plugin for pytest takes them
+RECENT: deque[str] = deque(maxlen=100)  # the remarks of the last worlds, which the pytest plugin shows
 
 
 def logged_lines(logged: Iterable[Logged]) -> list[str]:
@@ -20,18 +18,19 @@ def logged_lines(logged: Iterable[Logged]) -> list[str]:
     times: dict[tuple[str, str], list[int]] = {}
     for entry in logged:
         times.setdefault((entry.node, entry.error), []).append(entry.at)
-    return [
-        f"{at[0] / 1e9:8.3f} s  {node} logged an error{f', {len(at)} times' if len(at) > 1 else ''}: {error}"
-        for (node, error), at in times.items()
-    ]
+    lines = []
+    for (node, error), at in times.items():
+        repeats = f", {len(at)} times" if len(at) > 1 else ""
+        lines.append(f"{at[0] / 1e9:8.3f} s  {node} logged an error{repeats}: {error}")
+    return lines
 
 
 class LostApps:
     """Finds the nodes that were restarted without the handlers and agents that the test had added to them."""
 
     def __init__(self) -> None:
-        self._programs: dict[SimNode[Any], object] = {}
-        self._earlier: dict[SimNode[Any], list[str]] = {}
+        self._programs: dict[SimNode[Any], object] = {}  # the newest program of each node
+        self._earlier: dict[SimNode[Any], list[str]] = {}  # the agents or handlers that an earlier program had
 
     def on_boot(self, node: SimNode[Any]) -> None:
         if parts := app_of(self._programs.get(node)):

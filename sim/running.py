@@ -9,7 +9,7 @@ import textwrap
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from mesh.transport.base import SECOND
 from sim.base.errors import Deadlock, SimError
@@ -18,18 +18,18 @@ from sim.idle import Skipper
 from sim.loop.loop import SimLoop
 from sim.machine.ambient import REPLACEMENTS, Ambient
 from sim.machine.machine import Process
+from sim.node import SimNode
 from sim.process.scheduler import Scheduler
-
-if TYPE_CHECKING:
-    from sim.node import SimNode
 
 T = TypeVar("T")
 
-RUN_WITHIN_S = 3600.0  # how long ``run`` waits,
-RUN_STEPS = 20_000  # and longer until so many steps were made: a world that sleeps for years costs nothing
+# By default ``run`` gives up only after both this time and this many steps, since a long sleep costs nothing.
+RUN_WITHIN_S = 3600.0
+RUN_STEPS = 20_000
 RUN_SKIPPED_NS = 10 * 365 * 86_400 * SECOND  # skipped time counts towards neither, and has this limit
-IDLE_LOOKS = 200  # while no code runs, ``run_until`` lets this fraction of its time so far pass between two checks
-LOOK_EVERY_NS = (10_000_000, 50_000_000)  # how often ``run_until`` asks its predicate: in the first second, and then
+FIRST_POLL_NS = 10_000_000  # between two checks of ``run_until``, in its first second
+LATER_POLL_NS = 50_000_000
+IDLE_POLLS = 200  # while no code runs, the interval may grow to the time waited so far divided by this
 
 
 class NodeFailed(SimError):
@@ -40,7 +40,7 @@ class NotReached(SimError, AssertionError):
     """The awaited condition or result was not reached before its deadline."""
 
 
-class Course:
+class TimeControl:
     """The part of a ``World`` that lets time pass. Between two calls everything stands still.
 
     Internal: ``waits``, ``stretched``, ``demands``, ``on_step``, ``scheduler``, ``start_hosts``.
@@ -52,10 +52,10 @@ class Course:
     _ambient: Ambient
 
     def __init__(self) -> None:
-        self.waits: list[int] = []  # ns of each ``run_for``, in order, as the story asked for it
+        self.waits: list[int] = []  # ns of each ``run_for``, in order, as the scenario asked for it
         self.stretched: dict[int, int] = {}  # ns of those waits that lasted longer than asked, by number
-        self.demands: list[Demand] = []
-        self._skipper: Skipper | None = None
+        self.demands: list[Demand] = []  # the conditions that were waited for
+        self._skipper: Skipper | None = None  # None unless idle time is skipped
         self.on_step: list[Callable[[], None]] = []  # checkers that run after every step
         self._starting: list[SimNode[Any]] = []  # hosts that have not run yet
 
@@ -63,7 +63,8 @@ class Course:
         """Let new hosts start, before the test uses one. They start together, so that each finds the others."""
         __tracebackhide__ = True
         if self._starting and not self.loop.is_running() and not self.loop.is_closed():
-            hosts, self._starting = self._starting, []
+            hosts = self._starting
+            self._starting = []
             self._drive(None, lambda: all(host.started or not host.alive or host.is_paused for host in hosts))
 
     @property
@@ -96,23 +97,24 @@ class Course:
         """
         __tracebackhide__ = True
         self.start_hosts()
-        began, deadline = self.loop.now, self.loop.now + round(within * 1e9)
-        name = _said(predicate)
+        began = self.loop.now
+        deadline = began + round(within * 1e9)
+        name = _describe_predicate(predicate)
         demand = Demand(name, began, within)
         self.demands.append(demand)
-        takes = [each for each in inspect.signature(predicate).parameters.values() if each.default is each.empty]
-        arguments = (self,) if takes and takes[0].kind is not takes[0].VAR_POSITIONAL else ()
+        arguments = (self,) if _takes_world(predicate) else ()
         while not predicate(*arguments):
             if self.loop.now >= deadline:
                 explain = getattr(predicate, "explain", None)
                 demand.held = False
                 raise NotReached(f"{name} did not hold within {within:g} s" + (f": {explain(self)}" if explain else ""))
-            step = LOOK_EVERY_NS[self.loop.now - began >= SECOND]
+            step = FIRST_POLL_NS if self.loop.now - began < SECOND else LATER_POLL_NS
             if self._skipper is not None:
                 still_ns = self._skipper.still_until() - self.loop.now
-                step = max(step, min(still_ns, (self.loop.now - began) // IDLE_LOOKS))
+                step = max(step, min(still_ns, (self.loop.now - began) // IDLE_POLLS))
             self._drive(min(deadline, self.loop.now + step), None, goal=deadline)
-        demand.held, demand.took = True, (self.loop.now - began) / 1e9
+        demand.held = True
+        demand.took = (self.loop.now - began) / 1e9
         return demand.took
 
     def run(self, coroutine: Coroutine[Any, Any, T], within: float | None = None) -> T:
@@ -122,7 +124,7 @@ class Course:
         idle.
         """
         __tracebackhide__ = True
-        self._before(coroutine)
+        self._start_hosts_for(coroutine)
         task = self.loop.create_task(coroutine)
         self._finish(task, within)
         return self._result(task)
@@ -130,7 +132,7 @@ class Course:
     def run_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, T], within: float | None = None) -> T:
         """Run a coroutine as part of ``node``'s program, and return its result. A crash raises ``NotReached``."""
         __tracebackhide__ = True
-        self._before(coroutine)
+        self._start_hosts_for(coroutine)
         owner = node.owner
         if not owner.alive:
             coroutine.close()
@@ -145,15 +147,15 @@ class Course:
 
     def start_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a coroutine as part of ``node``'s program, without waiting for it. An exception in it fails the run."""
-        self._before(coroutine)
+        self._start_hosts_for(coroutine)
         return self._start(coroutine, node.owner)
 
-    def _before(self, coroutine: Coroutine[Any, Any, object]) -> None:
+    def _start_hosts_for(self, coroutine: Coroutine[Any, Any, object]) -> None:
         __tracebackhide__ = True
         try:
             self.start_hosts()
         except BaseException:
-            coroutine.close()
+            coroutine.close()  # or Python would warn that it was never awaited
             raise
 
     def _start(self, coroutine: Coroutine[Any, Any, None], process: Process | None) -> asyncio.Task[None]:
@@ -162,17 +164,18 @@ class Course:
         task = loop.create_task(coroutine, context=None if context is None else context.copy())
 
         def ended(task: asyncio.Task[None]) -> None:
-            if not task.cancelled() and (wrong := task.exception()) is not None:
-                self.loop.failures.append((process, f"in {task.get_name()}", wrong))
+            error = None if task.cancelled() else task.exception()
+            if error is not None:
+                self.loop.failures.append((process, f"in {task.get_name()}", error))
 
         task.add_done_callback(ended, context=context)
         return task
 
     def _finish(self, task: asyncio.Task[Any], within: float | None) -> None:
         __tracebackhide__ = True
-        began, most = self.loop.now, self.loop.steps + RUN_STEPS
+        began = self.loop.now
+        steps_max = self.loop.steps + RUN_STEPS
         skipped_before = self.loop.skipped
-
         owner = getattr(task, "owner", None)
 
         def is_over() -> bool:
@@ -181,7 +184,7 @@ class Course:
         def is_overdue() -> bool:
             skipped = self.loop.skipped - skipped_before
             simulated_s = (self.loop.now - began - skipped) / SECOND
-            return (self.loop.steps > most and simulated_s >= RUN_WITHIN_S) or skipped > RUN_SKIPPED_NS
+            return (self.loop.steps > steps_max and simulated_s >= RUN_WITHIN_S) or skipped > RUN_SKIPPED_NS
 
         self._drive(began + round((RUN_WITHIN_S if within is None else within) * 1e9), is_over)
         if within is None and not is_over():
@@ -199,9 +202,10 @@ class Course:
             raise late
 
     def _result(self, task: asyncio.Task[T]) -> T:
-        """Return the result of a task to the test. An error that the test receives is the test's to judge."""
+        """Return the result of a task, or raise its error. The test may expect that, so it no longer fails the run."""
         __tracebackhide__ = True
-        if not task.cancelled() and (error := task.exception()) is not None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
             self.loop.tasks.unhandled.excuse(error)
         return task.result()
 
@@ -233,17 +237,17 @@ class Course:
     def _raise_failures(self) -> None:
         __tracebackhide__ = True
         if self.loop.failures:
-            owner, text, wrong = self.loop.failures[0]
-            if owner is None and isinstance(wrong, AssertionError):
-                raise wrong  # an observer of the tester's own saw a law broken
+            owner, text, error = self.loop.failures[0]
+            if owner is None and isinstance(error, AssertionError):
+                raise error  # an assertion of the test or of a checker is no failure of a node
             name = owner.name if isinstance(owner, Process) else "the test"
-            said = "" if wrong is None else f": {type(wrong).__name__}: {wrong}"
-            notes = "".join(f". {note}" for note in getattr(wrong, "__notes__", ()))
-            raise NodeFailed(f"{name} raised {text} at {self.now:.6f} s{said}{notes}") from wrong
+            details = "" if error is None else f": {type(error).__name__}: {error}"
+            notes = "".join(f". {note}" for note in getattr(error, "__notes__", ()))
+            raise NodeFailed(f"{name} raised {text} at {self.now:.6f} s{details}{notes}") from error
 
 
 def _waits_at(task: asyncio.Task[Any]) -> str:
-    """The chain of its awaits."""
+    """Describe the chain of awaits in which ``task`` is suspended."""
     places = []
     awaited: Any = task.get_coro()
     while (frame := getattr(awaited, "cr_frame", None)) is not None:
@@ -252,8 +256,16 @@ def _waits_at(task: asyncio.Task[Any]) -> str:
     return f"it waits at {' > '.join(places)}"
 
 
-def _said(predicate: Callable[..., object]) -> str:
-    """What is demanded, in words: its name, or of a lambda what it says."""
+def _takes_world(predicate: Callable[..., object]) -> bool:
+    """Whether ``predicate`` has a required parameter."""
+    for parameter in inspect.signature(predicate).parameters.values():
+        if parameter.default is parameter.empty:
+            return parameter.kind is not parameter.VAR_POSITIONAL
+    return False
+
+
+def _describe_predicate(predicate: Callable[..., object]) -> str:
+    """Return the name of ``predicate`` in words, or its source if it is a lambda."""
     name = str(getattr(predicate, "name", None) or getattr(predicate, "__name__", repr(predicate)))
     if name != "<lambda>":
         return name.replace("_", " ").strip()
@@ -261,4 +273,4 @@ def _said(predicate: Callable[..., object]) -> str:
         tree = ast.parse(textwrap.dedent(inspect.getsource(predicate)))
     except (OSError, SyntaxError, TypeError):  # no source, or a piece of it that does not stand alone
         return "a condition of the story"
-    return next(ast.unparse(each.body) for each in ast.walk(tree) if isinstance(each, ast.Lambda))
+    return next(ast.unparse(node.body) for node in ast.walk(tree) if isinstance(node, ast.Lambda))

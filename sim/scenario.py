@@ -13,7 +13,7 @@ import traceback
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
-from types import MappingProxyType
+from types import MappingProxyType, ModuleType
 from typing import Any, overload
 
 from sim.base.assertions import AssertionLoader, describe_failure
@@ -24,10 +24,10 @@ from sim.extensions import modules_named
 from sim.outcome import Outcome
 from sim.world import World
 
-Story = Callable[..., object]
+ScenarioFunction = Callable[..., object]
 
 SCRIPT_MARK = "::app,"  # in the name of a script that `gossamer sim app` runs
-SEED = "gossamer_seed"  # the argument of a test that pytest gives each of its seeds: a name that nobody else has
+SEED = "gossamer_seed"  # the parameter by which pytest passes the seed; the prefix avoids a clash with fixtures
 
 
 class UnknownScenario(SimError):
@@ -35,40 +35,44 @@ class UnknownScenario(SimError):
 
 
 class Scenario:
-    """``story`` told about ``nodes`` spawned nodes. Called with a seed it runs and raises, as pytest wants it.
+    """A function that tests a world with ``nodes`` spawned nodes. A call with a seed runs it, and raises its error.
 
-    ``lent`` is the world of the next run, when a fixture of the test has it already.
+    ``lent`` is the world for the next run, if a pytest fixture has already created it.
     """
 
     lent: World[Any] | None = None
 
     def __init__(
         self,
-        story: Story,
+        function: ScenarioFunction,
         nodes: int,
         seeds: Iterable[int],
         program: Callable[..., Any] | None,
         options: dict[str, Any],
         disks: bool = False,
     ) -> None:
-        functools.update_wrapper(self, story)
-        self.takes, self.others = _arguments(story)
-        self.story, self.nodes, self.seeds = story, nodes, tuple(seeds)
-        self.name = story.__name__.removeprefix("test_").replace("_", "-")
-        self.module = story.__module__
-        self.file = inspect.getsourcefile(story) or ""
-        self.program, self.options = program, options
+        functools.update_wrapper(self, function)
+        self.function = function
+        self.world_parameter, self.other_parameters = _parameters_of(function)
+        self.nodes = nodes
+        self.seeds = tuple(seeds)
+        self.name = function.__name__.removeprefix("test_").replace("_", "-")
+        self.module = function.__module__
+        self.file = inspect.getsourcefile(function) or ""
+        self.program = program
+        self.options = options  # keyword arguments for the nodes
         self.disks = disks
 
     @property
     def needs_pytest(self) -> bool:
         """Whether only pytest can run it: it is in a class, or takes more than the world."""
-        return bool(self.others) or _is_in_class(self.story)
+        return bool(self.other_parameters) or _is_in_class(self.function)
 
     @property
     def moral(self) -> str:
         """The first paragraph of its docstring, as one line."""
-        return " ".join((self.story.__doc__ or "").strip().split("\n\n")[0].split())
+        first_paragraph, _, _ = (self.function.__doc__ or "").strip().partition("\n\n")
+        return " ".join(first_paragraph.split())
 
     def replay(self, seed: int) -> str:
         """The command that runs this seed again."""
@@ -76,7 +80,7 @@ class Scenario:
 
     @property
     def spelled(self) -> str:
-        """How ``find`` finds it from this directory."""
+        """The name under which ``find`` finds this scenario from the working directory."""
         if self.module.startswith(("sim.scenarios.", "sim.extensions.")):
             return self.name
         file = Path(self.file)
@@ -92,28 +96,30 @@ class Scenario:
         recorder: Any = None,
         beside: Mapping[str, Any] = MappingProxyType({}),
     ) -> Outcome:
-        """Run it for one seed; an error is an outcome. ``plan`` tells only a part of it (its own seed is ignored).
+        """Run the scenario with one seed. A failure is returned in the outcome, and not raised.
 
-        ``beside`` are the story's other arguments by name: its ``self``, and the fixtures of its test.
+        ``plan`` selects a part of the run; its own seed is ignored. ``beside`` has the function's other arguments by
+        name: its ``self``, and its fixtures.
         """
-        __tracebackhide__ = _leads_on
+        __tracebackhide__ = _is_raised_elsewhere
         plan = replace(plan or Plan(), scenario=self.spelled, seed=seed)
-        world, self.lent = self.lent or self.world(seed, plan, keep_trace=keep_trace), None
+        world = self.lent or self.world(seed, plan, keep_trace=keep_trace)
+        self.lent = None
         if recorder is not None:
             recorder.attach(world)
         error: BaseException | None = None
         try:
             with world:
                 self.populate(world)
-                told = self.call(world, beside)
-                if inspect.iscoroutine(told):
-                    world.run(told)
+                result = self.call(world, beside)
+                if inspect.iscoroutine(result):
+                    world.run(result)
         except KeyboardInterrupt:
             raise
-        except BaseException as wrong:  # noqa: BLE001 - whatever a story raises is its outcome
+        except BaseException as raised:  # noqa: BLE001 - any error is part of the outcome
             if not self.needs_pytest:
-                wrong.add_note(f"replay: {self.replay(seed)}")
-            error = wrong
+                raised.add_note(f"replay: {self.replay(seed)}")
+            error = raised
         broke = None
         if error is not None:
             broke = Broke(where(error), describe_failure(error), world.now, world.trace_hash, world.seed.unseed())
@@ -122,31 +128,32 @@ class Scenario:
         )
 
     def world(self, seed: int, plan: Plan | None = None, *, keep_trace: bool = False) -> World[Any]:
-        """A world for it, in which nobody is yet."""
+        """Create an empty world with this scenario's settings."""
         return World(seed, program=self.program, keep_trace=keep_trace, plan=plan, disks=self.disks)
 
     def populate(self, world: World[Any]) -> None:
-        """Spawn its nodes, unless they are there."""
+        """Spawn the scenario's nodes, unless the world has some already."""
         if self.nodes and not world.nodes:
             world.spawn(self.nodes, names=world.plan.nodes, **self.options)
 
     def call(self, world: object, beside: Mapping[str, Any]) -> object:
-        """The story with these arguments: by position as far as they reach, since ``mock.patch`` appends its own."""
-        __tracebackhide__ = _leads_on
-        is_rest = inspect.signature(self.story).parameters[self.takes].kind is inspect.Parameter.VAR_POSITIONAL
-        given = {**beside, self.takes: (world,) if is_rest else world}
-        bound = inspect.BoundArguments(inspect.signature(self.story), given)
-        return self.story(*bound.args, **bound.kwargs)
+        """Call the function. Arguments are passed by position if possible, since ``mock.patch`` appends its own."""
+        __tracebackhide__ = _is_raised_elsewhere
+        signature = inspect.signature(self.function)
+        is_variadic = signature.parameters[self.world_parameter].kind is inspect.Parameter.VAR_POSITIONAL
+        given = {**beside, self.world_parameter: (world,) if is_variadic else world}
+        bound = inspect.BoundArguments(signature, given)
+        return self.function(*bound.args, **bound.kwargs)
 
     def __call__(self, seed: int, /, **beside: Any) -> None:
-        __tracebackhide__ = _leads_on
+        __tracebackhide__ = _is_raised_elsewhere
         error = self.tell(seed, beside=beside).error
         if error is not None:
             raise error
 
 
 @overload
-def scenario(story: Story, /) -> Any: ...
+def scenario(story: ScenarioFunction, /) -> Any: ...
 
 
 @overload
@@ -157,11 +164,11 @@ def scenario(
     program: Callable[..., Any] | None = None,
     disks: bool = False,
     **options: Any,
-) -> Callable[[Story], Any]: ...
+) -> Callable[[ScenarioFunction], Any]: ...
 
 
 def scenario(
-    story: Story | None = None, /, *, nodes: int = 0, seeds: Iterable[int] = range(3),
+    story: ScenarioFunction | None = None, /, *, nodes: int = 0, seeds: Iterable[int] = range(3),
     program: Callable[..., Any] | None = None, disks: bool = False, **options: Any,
 ) -> Any:  # fmt: skip
     """Decorator: turn a function of a ``World`` into a scenario. Under pytest it is a test for each of ``seeds``.
@@ -170,95 +177,111 @@ def scenario(
     arguments for the nodes. ``program`` replaces ``Node``. ``disks`` gives each host its own files, as in ``World``.
     """
 
-    def wrap(story: Story) -> Any:
-        if isinstance(story, staticmethod | classmethod):
-            return type(story)(wrap(story.__func__))
-        if inspect.isclass(story) or inspect.isgeneratorfunction(story) or inspect.isasyncgenfunction(story):
+    def wrap(function: ScenarioFunction) -> Any:
+        if isinstance(function, staticmethod | classmethod):
+            return type(function)(wrap(function.__func__))
+        if inspect.isclass(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(
-                f"{story.__name__} has to be a function that returns: `def` or `async def`, without `yield`"
+                f"{function.__name__} has to be a function that returns: `def` or `async def`, without `yield`"
             )
-        made = Scenario(story, nodes, seeds, program, options, disks)
-        is_test = "pytest" in sys.modules and story.__name__.startswith("test")
-        return _test_of(made) if is_test else made
+        wrapped = Scenario(function, nodes, seeds, program, options, disks)
+        is_test = "pytest" in sys.modules and function.__name__.startswith("test")
+        return _test_of(wrapped) if is_test else wrapped
 
     return wrap if story is None else wrap(story)
 
 
-def _is_in_class(story: Story) -> bool:
-    return story.__qualname__.rpartition(".")[0].rpartition(".")[2] not in ("", "<locals>")
+def _is_in_class(function: ScenarioFunction) -> bool:
+    *scopes, _ = function.__qualname__.split(".")
+    return bool(scopes) and scopes[-1] != "<locals>"
 
 
-def _arguments(story: Story) -> tuple[str, list[str]]:
-    """The name of a story's world, and the names of what else its caller has to give."""
-    arguments = [*inspect.signature(story).parameters.values()]
-    if _is_in_class(story) and arguments and arguments[0].name != "world":  # else it is a static method
-        del arguments[0]
-    if not arguments:
-        raise TypeError(f"{story.__name__} takes no world: write `def {story.__name__}(world)`")
-    names = [each.name for each in arguments]
+def _parameters_of(function: ScenarioFunction) -> tuple[str, list[str]]:
+    """Return the name of the parameter that takes the world, and the names of the other required parameters."""
+    parameters = [*inspect.signature(function).parameters.values()]
+    if _is_in_class(function) and parameters and parameters[0].name != "world":  # else it is a static method
+        del parameters[0]
+    if not parameters:
+        raise TypeError(f"{function.__name__} takes no world: write `def {function.__name__}(world)`")
+    names = [parameter.name for parameter in parameters]
     world = "world" if "world" in names else names[0]
-    others = [each.name for each in arguments if each.default is each.empty and not str(each).startswith("*")]
-    is_patched = hasattr(story, "patchings")  # by ``mock.patch``, which gives its mocks itself
-    return world, [] if is_patched else [each for each in others if each != world]
+    if hasattr(function, "patchings"):  # ``mock.patch`` passes its mocks itself
+        return world, []
+    others = []
+    for parameter in parameters:
+        is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+        if parameter.default is parameter.empty and not is_variadic and parameter.name != world:
+            others.append(parameter.name)
+    return world, others
 
 
-def _leads_on(caught: Any) -> bool:
-    """Whether pytest may leave our lines out of a traceback: only when it shows others."""
+def _is_raised_elsewhere(caught: Any) -> bool:
+    """For ``__tracebackhide__``: pytest hides the frames of this file, unless the error was raised in it."""
     return Path(caught.traceback[-1].path) != Path(__file__)
 
 
-def _test_of(made: Scenario) -> Any:
-    """The function that pytest collects: it takes a seed instead of the world, and all else that the story takes."""
+def _test_of(scenario: Scenario) -> Any:
+    """Return the test that pytest collects. It has the function's parameters, with a seed instead of the world."""
     import pytest
 
-    run: Callable[..., object] = made
-    if (drawn := getattr(made.story, "hypothesis", None)) is not None:  # @given below: each example has its own world
-        run, drawn.inner_test = lambda seed, /, **beside: made.call(seed, beside), _in_a_world(made, drawn.inner_test)
+    function = scenario.function
+    hypothesis = getattr(function, "hypothesis", None)  # set by a @given below @scenario
+    if hypothesis is not None:
+        hypothesis.inner_test = _in_a_world(scenario, hypothesis.inner_test)
+    signature = _signature_with_seed(scenario)
 
-    @functools.wraps(made.story)
+    @functools.wraps(function)
     def test(*positional: Any, **named: Any) -> None:
-        __tracebackhide__ = _leads_on
-        given = takes.bind_partial(*positional, **named).arguments
-        seeds = [given.pop(SEED)] if SEED in given else made.seeds  # a ``unittest.TestCase`` is given none
-        if any(isinstance(each, World) for each in seeds):
+        __tracebackhide__ = _is_raised_elsewhere
+        given = signature.bind_partial(*positional, **named).arguments
+        seeds = [given.pop(SEED)] if SEED in given else scenario.seeds  # a ``unittest.TestCase`` is given none
+        if any(isinstance(seed, World) for seed in seeds):
             raise TypeError(
-                f"a decorator above @scenario hides what {made.story.__name__} takes: it needs functools.wraps"
+                f"a decorator above @scenario hides what {function.__name__} takes: it needs functools.wraps"
             )
         for seed in seeds:
-            run(seed, **given)
+            if hypothesis is None:
+                scenario(seed, **given)
+            else:
+                scenario.call(seed, given)  # each example creates its own world from the seed
 
-    story = inspect.signature(made.story)
-    seed = inspect.Parameter(SEED, inspect.Parameter.POSITIONAL_OR_KEYWORD)
-    arguments = [seed if each.name == made.takes else each for each in story.parameters.values()]
-    if hasattr(made.story, "patchings"):  # pytest leaves out the first of them for the mocks
-        arguments.remove(seed)
-        arguments.insert(sum(each.kind is seed.kind for each in arguments), seed)
-    takes = story.replace(parameters=arguments)
-    vars(test).update(scenario=made, __signature__=takes)
-    if inspect.iscoroutinefunction(made.story):  # the world runs it, so it is none to pytest-asyncio
+    vars(test).update(scenario=scenario, __signature__=signature)
+    if inspect.iscoroutinefunction(function):  # the test itself is not async, of which pytest-asyncio would warn
         test = pytest.mark.filterwarnings("ignore:.* is marked with '@pytest.mark.asyncio'")(test)
-    return pytest.mark.parametrize(SEED, made.seeds)(test)
+    return pytest.mark.parametrize(SEED, scenario.seeds)(test)
 
 
-def _in_a_world(made: Scenario, drawn: Story) -> Story:
-    """What Hypothesis runs for each example of a story: it is given a seed for the world."""
-    example = Scenario(drawn, made.nodes, made.seeds, made.program, made.options, made.disks)
+def _signature_with_seed(scenario: Scenario) -> inspect.Signature:
+    signature = inspect.signature(scenario.function)
+    seed = inspect.Parameter(SEED, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+    parameters = list({**signature.parameters, scenario.world_parameter: seed}.values())
+    if hasattr(scenario.function, "patchings"):
+        # pytest takes the first parameters for the mocks of ``mock.patch``, so the seed has to follow them.
+        parameters.remove(seed)
+        parameters.insert(sum(parameter.kind is seed.kind for parameter in parameters), seed)
+    return signature.replace(parameters=parameters)
 
-    @functools.wraps(drawn)
-    def tell(*positional: Any, **named: Any) -> None:
-        given = inspect.signature(drawn).bind(*positional, **named).arguments
-        example(given.pop(made.takes), **given)
 
-    return tell
+def _in_a_world(scenario: Scenario, inner_test: ScenarioFunction) -> ScenarioFunction:
+    """Return the function that Hypothesis calls for each example. It receives a seed in place of the world."""
+    example = Scenario(inner_test, scenario.nodes, scenario.seeds, scenario.program, scenario.options, scenario.disks)
+
+    @functools.wraps(inner_test)
+    def run_example(*positional: Any, **named: Any) -> None:
+        given = inspect.signature(inner_test).bind(*positional, **named).arguments
+        example(given.pop(scenario.world_parameter), **given)
+
+    return run_example
 
 
-def _of(module: Any) -> list[Scenario]:
-    found = [getattr(each, "scenario", each) for each in vars(module).values()]
-    return [each for each in found if isinstance(each, Scenario) and each.module == module.__name__]
+def _scenarios_in(module: ModuleType) -> list[Scenario]:
+    """Return the scenarios that ``module`` defines, without those that it imports."""
+    values = [getattr(value, "scenario", value) for value in vars(module).values()]
+    return [value for value in values if isinstance(value, Scenario) and value.module == module.__name__]
 
 
 def shipped() -> dict[str, Scenario]:
-    """The scenarios that come along, by name."""
+    """Return the scenarios that are part of gossamer, by name."""
     folders = [importlib.import_module("sim.scenarios"), *modules_named("scenarios")]
     modules = {
         info.name: f"{folder.__name__}.{info.name}"
@@ -267,27 +290,54 @@ def shipped() -> dict[str, Scenario]:
     }
     found: dict[str, Scenario] = {}
     for _, module in sorted(modules.items()):
-        for each in _of(importlib.import_module(module)):
-            if (other := found.setdefault(each.name, each)) is not each:
-                raise SimError(f"two stories are called {each.name}: one in {other.module}, one in {each.module}")
+        for new in _scenarios_in(importlib.import_module(module)):
+            first = found.setdefault(new.name, new)
+            if first is not new:
+                raise SimError(f"two stories are called {new.name}: one in {first.module}, one in {new.module}")
     return found
 
 
-def _package(file: Path) -> str:
-    """Let ``file`` import what it can under pytest: what is beside it, or beside its outermost package, beside a
-    ``conftest.py`` above it, and in this directory. The name of its package, with a dot."""
-    root, package = file.resolve().parent, ""
+def _prepare_imports(file: Path) -> str:
+    """Extend ``sys.path`` so that ``file`` can import what it could under pytest. Returns its package, with a dot.
+
+    This adds the folder that has the file or its outermost package, each folder above with a ``conftest.py``, and the
+    working directory.
+    """
+    root = file.resolve().parent
+    package = ""
     while (root / "__init__.py").is_file():
-        root, package = root.parent, f"{root.name}.{package}"
-    sys.path[:0] = {str(root)} - set(sys.path)
-    for each in (*root.parents, Path.cwd()):
-        if str(each) not in sys.path and ((each / "conftest.py").is_file() or each == Path.cwd()):
-            sys.path.append(str(each))
+        package = f"{root.name}.{package}"
+        root = root.parent
+    if str(root) not in sys.path:
+        sys.path.insert(0, str(root))
+    for folder in (*root.parents, Path.cwd()):
+        if str(folder) not in sys.path and ((folder / "conftest.py").is_file() or folder == Path.cwd()):
+            sys.path.append(str(folder))
     return package
 
 
+def _load_file(file: str) -> ModuleType:
+    """Import a file of scenarios. Raises ``UnknownScenario`` if that fails."""
+    path = Path(file)
+    package = _prepare_imports(path)
+    loader = AssertionLoader(f"{package}scenario_{path.stem}", str(path.absolute()))
+    spec = importlib.util.spec_from_file_location(loader.name, path, loader=loader)
+    assert spec is not None and spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    sys.modules[spec.name] = module
+    try:
+        spec.loader.exec_module(module)
+    except (Exception, SystemExit) as error:
+        del sys.modules[spec.name]
+        frames = traceback.extract_tb(error.__traceback__)
+        own_frames = [frame for frame in frames if Path(frame.filename).name == path.name]
+        line = f", line {own_frames[-1].lineno}" if own_frames else ""
+        raise UnknownScenario(f"{file} cannot be loaded{line}: {type(error).__name__}: {error}") from error
+    return module
+
+
 def find(name: str) -> Scenario:
-    """The scenario called ``name``, or ``FILE.py::NAME``, or the only one in ``FILE.py``. Else ``UnknownScenario``."""
+    """Return a shipped scenario, ``FILE.py::NAME``, or the only one in ``FILE.py``. Raises ``UnknownScenario``."""
     file, _, wanted = name.partition("::")
     if not file.endswith(".py"):
         known = shipped()
@@ -298,46 +348,24 @@ def find(name: str) -> Scenario:
                 f"no scenario is called {name}{meant} `gossamer sim list` shows all, FILE.py::NAME is yours"
             )
         return known[name]
-    path = Path(file)
-    if not path.is_file():
+    if not Path(file).is_file():
         raise UnknownScenario(f"there is no file {file}")
     if SCRIPT_MARK in name:
         script: Scenario = importlib.import_module("sim.scenarios.script").scenario_named(name)
         return script
-    loader = AssertionLoader(f"{_package(path)}scenario_{path.stem}", str(path.absolute()))
-    spec = importlib.util.spec_from_file_location(loader.name, path, loader=loader)
-    assert spec is not None and spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    sys.modules[spec.name] = module
-    try:
-        spec.loader.exec_module(module)
-    except (Exception, SystemExit) as wrong:
-        del sys.modules[spec.name]
-        at = next(
-            (
-                each.lineno
-                for each in reversed(traceback.extract_tb(wrong.__traceback__))
-                if Path(each.filename).name == path.name
-            ),
-            None,
-        )
-        line = "" if at is None else f", line {at}"
-        raise UnknownScenario(f"{file} cannot be loaded{line}: {type(wrong).__name__}: {wrong}") from wrong
-    found = {each.name: each for each in _of(module)}
+    found = {defined.name: defined for defined in _scenarios_in(_load_file(file))}
+    if not found:
+        raise UnknownScenario(f"{file} has no function with @scenario (only pytest runs those of a class)")
     if wanted:
         wanted = wanted.removeprefix("test_").replace("_", "-")
     elif len(found) == 1:
         (wanted,) = found
-    has = ", ".join(sorted(found))
     if wanted not in found:
-        raise UnknownScenario(
-            f"{file} has no scenario {wanted}; it has {has}"
-            if wanted and found
-            else f"{file} has {has}: say which, as {file}::NAME"
-            if found
-            else f"{file} has no function with @scenario (only pytest runs those of a class)"
-        )
-    if found[wanted].others:
-        beside = ", ".join(found[wanted].others)
+        names = ", ".join(sorted(found))
+        if wanted:
+            raise UnknownScenario(f"{file} has no scenario {wanted}; it has {names}")
+        raise UnknownScenario(f"{file} has {names}: say which, as {file}::NAME")
+    if found[wanted].other_parameters:
+        beside = ", ".join(found[wanted].other_parameters)
         raise UnknownScenario(f"{wanted} takes {beside} beside its world, which only pytest gives: pytest {file}")
     return found[wanted]

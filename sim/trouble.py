@@ -1,5 +1,6 @@
-"""Starts faults in a simulated world: partitions, lost packets, crashes. Each must have an effect before the world
-ends.
+"""Injects the faults of the network, and lists all faults of a world so that its end can check that each has fired.
+
+The faults of a single machine are in ``node.py``.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import combinations
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import Any, Literal, TypeVar
 
 from sim.base import shapes
 from sim.base.errors import SimError
@@ -17,14 +18,12 @@ from sim.base.plan import Plan, Planned
 from sim.base.seed import Seed, Source, chance
 from sim.machine.network import Network
 from sim.machine.stream import SimConduit
+from sim.node import SimNode
 from sim.sockets.loop import KernelLoop
-
-if TYPE_CHECKING:
-    from sim.node import SimNode
 
 F = TypeVar("F", bound=Fault)
 
-SWIZZLED = 0.5  # that a node is clogged in a swizzle: FoundationDB's figure
+SWIZZLE_CHANCE = 0.5  # the probability that a swizzle clogs a node, as in FoundationDB
 NEVER_FIRED = "asked for and never fired"
 
 
@@ -48,13 +47,13 @@ class Trouble:
     def __init__(self) -> None:
         self.faults: list[Fault] = []
         self.planned: list[Planned] = []  # the faults that were drawn from the seed
-        self._naming = ""
+        self._naming = ""  # the key for new faults, inside ``naming``
 
     def note(self, text: str, source: str = "world") -> None:
         """Add a line to the trace."""
         raise NotImplementedError
 
-    # -- the register ------------------------------------------------------------------------------------------------
+    # -- the list of faults ------------------------------------------------------------------------------------------
 
     def fault(self, kind: str, text: str) -> Fault:
         """Register a custom fault. It must fire before the world ends, unless it is ``muted``."""
@@ -63,12 +62,15 @@ class Trouble:
         return self._register(fault)
 
     def _register(self, fault: F) -> F:
-        same = sum(each.kind == fault.kind for each in self.faults)
+        same = sum(earlier.kind == fault.kind for earlier in self.faults)
         fault.key = self._naming or (fault.kind if same == 0 else f"{fault.kind}#{same + 1}")
         fault.began = self.loop.now
         fault.on_end = lambda: setattr(fault, "ended", self.loop.now)
         if fault.key in self.plan.left_out:
-            fault.muted, fault.asked, fault.active, fault.ended = True, False, False, fault.began
+            fault.muted = True
+            fault.asked = False
+            fault.active = False
+            fault.ended = fault.began
         self.faults.append(fault)
         return fault
 
@@ -90,14 +92,15 @@ class Trouble:
     def naming(self, name: str) -> Iterator[None]:
         """Give the faults that start in this block the name ``name``. Their names and random numbers then stay the same
         when a replay leaves out other faults."""
-        before, self._naming = self._naming, name
+        before = self._naming
+        self._naming = name
         try:
             yield
         finally:
             self._naming = before
 
     def _demand_fired(self) -> list[str]:
-        """Raises ``NeverFired``, or returns warnings in the replay of another failure."""
+        """Raise ``NeverFired`` if a fault had no effect. In the replay of another failure, return a warning instead."""
         idle = [fault for fault in self.faults if fault.asked and not fault.fired]
         if not idle:
             return []
@@ -108,7 +111,7 @@ class Trouble:
         # The recorded run ended before this check, and shrinking may have left a fault too little time to fire.
         return [f"{text}. A replay may be too short for that, so also run the whole seed {self.seed.value}"]
 
-    # -- the network's -----------------------------------------------------------------------------------------------
+    # -- faults of the network ---------------------------------------------------------------------------------------
 
     def partition(self, *groups: Iterable[SimNode[Any] | str] | shapes.Shape) -> Rule:
         """Cut the network between the groups of nodes, until the fault is removed.
@@ -120,8 +123,9 @@ class Trouble:
             return self._rule(Cut(groups[0].text, groups[0].pairs))
         sides = [names_of(group) for group in groups]
         if len(sides) == 1:
-            sides.append([each.name for each in self.nodes if each.name not in sides[0]])
-        if twice := [name for one, other in combinations(sides, 2) for name in one if name in other]:
+            sides.append([node.name for node in self.nodes if node.name not in sides[0]])
+        twice = [name for one, other in combinations(sides, 2) for name in one if name in other]
+        if twice:
             raise ValueError(f"{', '.join(twice)} cannot be on two sides of a partition")
         shape = shapes.islands(*sides)
         return self._rule(Cut(shape.text, shape.pairs))
@@ -160,8 +164,8 @@ class Trouble:
         machines = [node.machine for node in self.nodes if node.name in names_of(one)]
         processes = [machine.process for machine in machines if machine.process is not None]
         processes += [self.loop.kernels.of(machine).process for machine in machines]
-        ends = [conduit for process in processes for conduit in process.conduits if conduit.is_established]
-        return [conduit for conduit in ends if conduit.flow.path.receiver.name in names_of(other)]
+        ends = [end for process in processes for end in process.conduits if isinstance(end, SimConduit)]
+        return [end for end in ends if end.is_established and end.flow.path.receiver.name in names_of(other)]
 
     def swizzle(self, seconds: float, nodes: Sequence[SimNode[Any] | str] | None = None) -> Fault:
         """Clog nodes one after another during the first half of the time, then release them in another order.
@@ -173,20 +177,20 @@ class Trouble:
         if fault.muted:
             return fault
         rng = self.seed.stream(f"swizzle/{fault.key}")
-        everybody = [each.name for each in self.nodes]
-        live = [each.name for each in self.nodes if each.alive] or everybody
-        chosen = names_of(nodes) if nodes is not None else [name for name in live if chance(rng, SWIZZLED)]
+        all_names = [node.name for node in self.nodes]
+        live = [node.name for node in self.nodes if node.alive] or all_names
+        chosen = names_of(nodes) if nodes is not None else [name for name in live if chance(rng, SWIZZLE_CHANCE)]
         chosen = chosen or [rng.choice(live)]
         half = round(seconds * 1e9) // 2
         clogs = []
         for name in rng.sample(chosen, len(chosen)):
-            pairs = {pair for other in everybody if other != name for pair in ((name, other), (other, name))}
+            pairs = {pair for other in all_names if other != name for pair in ((name, other), (other, name))}
             clog = Clog(name, pairs)
             clog.key = f"{fault.key}/{name}"
             clog.active = False
             clogs.append(clog)
-        fault.text = f"{','.join(each.text for each in clogs)} {fault.text}"
-        fault.gauge = lambda: sum(each.fired for each in clogs)
+        fault.text = f"{','.join(clog.text for clog in clogs)} {fault.text}"
+        fault.gauge = lambda: sum(clog.fired for clog in clogs)
 
         def begin(clog: Clog) -> None:
             if fault.active:
@@ -258,7 +262,7 @@ class Trouble:
         get a further delay with mean ``tail``."""
         rule = Latency(
             round(least * 1e9), round(mean * 1e9), round(tail * 1e9), tail_chance if tail else 0.0, _both_ways(between)
-        )  # fmt: skip
+        )
         return self._rule(rule)
 
     def bandwidth(
@@ -269,15 +273,16 @@ class Trouble:
         return self._rule(Bandwidth(bytes_per_s, _both_ways(between), queue_bytes))
 
 
-def names_of(who: Any) -> list[str]:
-    """The names of one node or of several, also of some that are not born yet."""
-    if hasattr(who, "name") or isinstance(who, str):
-        who = (who,)
-    return [each if isinstance(each, str) else each.name for each in who]
+def names_of(nodes: Any) -> list[str]:
+    """Return the names of one node or of several. A node may be given by its name, even before it is spawned."""
+    if hasattr(nodes, "name") or isinstance(nodes, str):
+        nodes = (nodes,)
+    return [node if isinstance(node, str) else node.name for node in nodes]
 
 
 def _from_to(sender: Any, receiver: Any) -> tuple[str, set[tuple[str, str]]]:
-    senders, receivers = names_of(sender), names_of(receiver)
+    senders = names_of(sender)
+    receivers = names_of(receiver)
     return f"{','.join(senders)}>{','.join(receivers)}", {(a, b) for a in senders for b in receivers}
 
 

@@ -1,8 +1,9 @@
 """A simulated world: machines, a network, disks and clocks that follow one seed.
 
-Used from plain, synchronous code: ``run_for`` and ``run_until`` let time pass, in between everything stands still and
-nodes may be looked at and written to. Leaving the world fails when a node raised what nobody handled, and when a fault
-that was asked for never fired.
+A test uses it from synchronous code. ``run_for`` and ``run_until`` advance virtual time. Between such calls nothing
+runs, so the test can read and write the state of nodes directly.
+
+``World`` inherits the methods that advance time from ``running.py``, and the network's faults from ``trouble.py``.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from functools import cached_property, partial
 from io import StringIO
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, cast, get_args, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, cast, get_args, overload
 
 from mesh.base.escaping import escape
 from mesh.base.own_names import RESERVED_NAMESPACES
@@ -30,14 +31,14 @@ from sim.base.trace import Trace
 from sim.host import Host
 from sim.idle import Skipper
 from sim.loop.clock import EPOCH
-from sim.loop.signatures import Memory, StandIn
+from sim.loop.signatures import CachedEd25519, KeyedHashSuite
 from sim.loop.unhandled import parts_of
 from sim.machine.ambient import REPLACEMENTS, Ambient, Logged
 from sim.machine.file_system import FileSystem
 from sim.machine.folder import Folder
 from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
-from sim.node import SimNode
+from sim.node import DiskFate, SimNode
 from sim.process import files, locks, sockets, sqlite  # noqa: F401 - they add their stand-ins
 from sim.process.entry_point import Main, entry_point
 from sim.process.event_loop import WorldLoop
@@ -45,7 +46,7 @@ from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import STAND_INS
 from sim.program import Factory, P, Program, Q, detach_agents, keep_open
 from sim.remarks import RECENT, LostApps, logged_lines
-from sim.running import Course, NodeFailed, NotReached
+from sim.running import NodeFailed, NotReached, TimeControl
 from sim.trouble import NeverFired, Trouble
 
 if TYPE_CHECKING:
@@ -59,13 +60,22 @@ LAN_MEAN_S = 0.0006
 START_WITHIN_S = 60.0
 DATA = "data"
 
-DiskFate = Literal["wiped", "replaced", "lying", "rotted", "dead"]
-
 __all__ = ["NeverFired", "NodeFailed", "NotReached", "Program", "World"]
 
 
+class _WorldOptions(NamedTuple):
+    """The arguments of a world that it needs after its creation."""
+
+    order: str
+    signatures: str
+    latency: tuple[float, float]
+    program: Factory
+    is_invited: bool
+    project: str | None  # the working directory, if each host gets its own copy
+
+
 def _mesh_node(name: str, *, env: Env, data: str | None, **options: Any) -> Any:
-    """The real node, unchanged."""
+    """Create the default program, which is an unmodified ``Node``."""
     from mesh import Node  # late: ``sim`` is imported by programs that have no mesh in them
 
     return Node(name, env=env, data=data, **options)
@@ -75,7 +85,7 @@ async def _wait_forever() -> None:
     await asyncio.Event().wait()
 
 
-class World(Course, Trouble, Generic[P]):
+class World(TimeControl, Trouble, Generic[P]):
     """A deterministic simulation of machines, a network and disks, which runs real nodes. The seed decides everything.
 
         with World(seed=7) as world:
@@ -115,49 +125,52 @@ class World(Course, Trouble, Generic[P]):
         skip_idle: bool | None = None,
         disks: bool = False,
     ) -> None:
-        Course.__init__(self)
+        TimeControl.__init__(self)
         Trouble.__init__(self)
         self.seed = Seed(seed)
-        self._is_invited = invited
-        self._project = str(Path.cwd().resolve()) if disks else None
         self.plan = plan or Plan()
+        project = str(Path.cwd().resolve()) if disks else None
+        self._options = _WorldOptions(order, signatures, latency, program or _mesh_node, invited, project)
+
+        # The parts of the simulation.
         self.loop: WorldLoop = WorldLoop(self.seed.stream("sched") if order == "random" else None)
         self.trace = Trace(keep_trace)
-        self.suite: Suite = StandIn(self.seed) if signatures == "stand-in" else Memory()
-        self.network = Network(self.loop, self.seed, self.trace, round(latency[0] * 1e9), round(latency[1] * 1e9))
+        self.suite: Suite = KeyedHashSuite(self.seed) if signatures == "stand-in" else CachedEd25519()
+        least_s, mean_s = latency
+        self.network = Network(self.loop, self.seed, self.trace, round(least_s * 1e9), round(mean_s * 1e9))
         self.loop.network = self.network
         self.scheduler = Scheduler(self.loop, self.seed)
         self.source = self.seed.source("world")
         self.nodes: list[SimNode[P]] = []
-        self.forgetful: dict[str, int] = {}  # nodes whose disk was lost or lied: the last life whose records are gone
-        self.lost_lives: dict[str, list[Any]] = {}  # and the programs that had them, for who checks what they knew
-        self.rotted: set[str] = set()  # names of nodes on whose disk a record broke
-        self.scarred_lives: dict[str, list[tuple[int, Any]]] = {}  # ended lives on broken disks: number, program
-        self.is_resealed = False  # whether a node got another secret
-        self.dead: set[str] = set()  # names of those that never come back
-        self.bridged: dict[tuple[str, object], int] = {}  # how far was folded on broken disks, by space and log
-        self.operations: list[str] = []  # the clients' operations that were carried out, by name
+        self._ambient = Ambient(self.loop, self.seed)
+        self.skip_idle = skip_idle
+
+        # What checkers have to allow for.
+        self.forgetful: dict[str, int] = {}  # by node, the last epoch in which its disk was wiped or began to lie
+        self.lost_lives: dict[str, list[Any]] = {}  # by node, the programs of those epochs
+        self.rotted: set[str] = set()  # the nodes on whose disk a record was damaged
+        self.scarred_lives: dict[str, list[tuple[int, Any]]] = {}  # their ended epochs, each with its program
+        self.dead: set[str] = set()  # the nodes that never restart
+        self.bridged: dict[tuple[str, object], int] = {}  # by space and log, how far a damaged node has compacted it
+        self.is_resealed = False  # whether a node was restarted with another secret
+
+        # What is reported with the result.
+        self.operations: list[str] = []  # the names of the clients' operations that were carried out
         self.findings: list[str] = []
-        self.marks: dict[str, bool] = {}
-        self.on_boot: list[Callable[[SimNode[Any]], None]] = []  # who watches is told of each new life before it starts
-        self.on_start: list[Callable[[SimNode[Any]], None]] = []  # and as soon as it has started
+        self.marks: dict[str, bool] = {}  # the conditions of ``sometimes``
+        self._counts: dict[str, int] = {}
+        self._lost_apps = LostApps()
+
+        # Observers, which checkers and recorders add.
+        self.on_boot: list[Callable[[SimNode[Any]], None]] = [self._lost_apps.on_boot]  # before a program starts
+        self.on_start: list[Callable[[SimNode[Any]], None]] = []  # after it has started
         self.on_operation: list[Callable[[str], None]] = []
         self.on_end: list[Callable[[], None]] = []
         self.on_disk_lost: list[Callable[[SimNode[Any], DiskFate], None]] = []
-        self._counts: dict[str, int] = {}
-        self._factory: Factory = program or _mesh_node
-        self._settings = [
-            f"tasks in {order} order; signatures: {signatures}",
-            f"latency {latency[0] * 1e3:g} ms and an exponential draw of {latency[1] * 1e3:g} ms more",
-        ]
-        self._ambient = Ambient(self.loop, self.seed)
-        self.skip_idle = skip_idle
+
         self._closed = False
-        self._collects = False  # garbage, as it was before this world was entered
-        self._lost_apps = LostApps()
-        self.on_boot.append(self._lost_apps.on_boot)
-        REPLACEMENTS.stand_ins = STAND_INS
-        REPLACEMENTS.acquire(self._ambient, self.seed.value, repeats_failure=self.plan.broke is not None)
+        self._gc_was_enabled = False  # before the ``with`` block
+        REPLACEMENTS.acquire(self._ambient, self.seed.value, STAND_INS, repeats_failure=self.plan.broke is not None)
 
     @property
     def skip_idle(self) -> bool | None:
@@ -190,17 +203,17 @@ class World(Course, Trouble, Generic[P]):
         """Add ``count`` machines, each with a disk and a started node. ``options`` are passed to the nodes."""
         first = len(self.nodes) + 1
         chosen = list(names) if names is not None else [f"n{number}" for number in range(first, first + count)]
-        made = []
+        spawned = []
         for name in chosen:
             machine = self._new_machine(name)
-            own = dict(options)
-            if self._is_invited and "invite" not in own:
-                own["invite"] = self.invite(name, own.pop("role", "writer"))
-            node: SimNode[Any] = SimNode(self, machine, program or self._factory, data, own)
+            node_options = dict(options)
+            if self._options.is_invited and "invite" not in node_options:
+                node_options["invite"] = self.invite(name, node_options.pop("role", "writer"))
+            node: SimNode[Any] = SimNode(self, machine, program or self._options.program, data, node_options)
             self.nodes.append(node)
-            made.append(node)
-        self.launch(made)
-        return made
+            spawned.append(node)
+        self.launch(spawned)
+        return spawned
 
     def host(
         self,
@@ -227,8 +240,8 @@ class World(Course, Trouble, Generic[P]):
         entry = entry_point(main, reload, share)
         self._ambient.generators.seed_all()
         machine = self._new_machine(name)
-        if self._project is not None:
-            folder = Folder(self._project, machine.clock.read(0))
+        if self._options.project is not None:
+            folder = Folder(self._options.project, machine.clock.read(0))
             machine.files = FileSystem(self.loop, folder, self.seed.stream(f"files/{name}"))
         host = Host(self, machine, entry, args, environ or {})
         self.nodes.append(cast("SimNode[P]", host))
@@ -238,9 +251,10 @@ class World(Course, Trouble, Generic[P]):
         return host
 
     def _new_machine(self, name: str) -> Machine:
-        if any(each.name == name for each in self.nodes):
+        if any(node.name == name for node in self.nodes):
             raise ValueError(f"there is a node called {name} already")
-        number = self.loop.machines = len(self.nodes) + 1
+        number = len(self.nodes) + 1
+        self.loop.machines = number
         machine = Machine(name, f"10.0.{number >> 8}.{number & 255}", self.loop, self.seed)
         machine.disk.on_commit = lambda directory, text: self.note(f"{directory} {text}", name)
         self.network.machines[machine.address] = machine
@@ -255,10 +269,10 @@ class World(Course, Trouble, Generic[P]):
 
     def named(self, name: str) -> SimNode[P]:
         """Return the node called ``name``. Raises ``ValueError`` if there is none."""
-        for each in self.nodes:
-            if each.name == name:
-                return each
-        raise ValueError(f"there is no node called {name}, but {', '.join(each.name for each in self.nodes)}")
+        for node in self.nodes:
+            if node.name == name:
+                return node
+        raise ValueError(f"there is no node called {name}, but {', '.join(node.name for node in self.nodes)}")
 
     def launch(self, nodes: Sequence[SimNode[Any]]) -> None:
         """Boot the given nodes, and advance time until all have started. Inside a running coroutine, do not wait."""
@@ -283,9 +297,8 @@ class World(Course, Trouble, Generic[P]):
         """The administrator's key of the mesh "default"."""
         return AdminKey.create("default", self._entropy, self.suite)[0]
 
-    @cached_property
-    def _entropy(self) -> Callable[[int], bytes]:
-        return self.seed.stream("admin").randbytes
+    def _entropy(self, count: int) -> bytes:
+        return self.seed.stream("admin").randbytes(count)
 
     @property
     def _now_ms(self) -> int:
@@ -301,19 +314,21 @@ class World(Course, Trouble, Generic[P]):
     def revoke(self, name: str, *, at: SimNode[Any]) -> None:
         """Do what ``gossamer revoke`` does on the machine of the running node ``at``, without letting time pass. So
         writes count as far as ``at`` has them, or the running holders of a space that is not on all members."""
-        trust, spaces = at.inside.trust, at.inside.spaces
+        trust = at.inside.trust
+        spaces = at.inside.spaces
 
-        def limited(each: SimNode[Any], keys: Any) -> list[Any]:
-            held = each.inside.spaces.cuts.positions(keys, each.node.id)
+        def limited_positions(member: SimNode[Any], keys: Any) -> list[Any]:
+            held = member.inside.spaces.cuts.positions(keys, member.node.id)
             return [position for position in held if spaces.holders.audience.is_limited(position[0])]
 
         def cut(keys: Any) -> Any:
-            members = [
-                each for each in self.nodes if each.answers and getattr(each.node, "id", None) in trust.standings
-            ]
-            return spaces.cuts.of_keys(keys, {each.inside.identity.id: limited(each, keys) for each in members})
+            positions = {}
+            for member in self.nodes:
+                if member.answers and getattr(member.node, "id", None) in trust.standings:
+                    positions[member.inside.identity.id] = limited_positions(member, keys)
+            return spaces.cuts.of_keys(keys, positions)
 
-        called = [each.id for each in at.node.members() if each.name == name and each.id in trust.standings]
+        called = [member.id for member in at.node.members() if member.name == name and member.id in trust.standings]
         replicas = [key for key in called if trust.standings[key].is_replica and not trust.keys(name)]
         for member in replicas or [name]:
             self._publish(at, partial(self.admin.revoke, member, trust, self._now_ms, cut))
@@ -364,8 +379,8 @@ class World(Course, Trouble, Generic[P]):
         if not self.plan.wants(name):
             return False
         self.operations.append(name)
-        for told in self.on_operation:
-            told(name)
+        for callback in self.on_operation:
+            callback(name)
         return True
 
     def note(self, text: str, source: str = "world") -> None:
@@ -396,8 +411,8 @@ class World(Course, Trouble, Generic[P]):
                 self.forgetful[node.name] = node.machine.epoch
                 if hasattr(node, "node"):
                     self.lost_lives.setdefault(node.name, []).append(node.node)
-        for each in self.on_disk_lost:
-            each(node, fate)
+        for callback in self.on_disk_lost:
+            callback(node, fate)
 
     def count(self, what: str, by: int = 1) -> None:
         """Increment a named counter of this run."""
@@ -421,7 +436,11 @@ class World(Course, Trouble, Generic[P]):
 
     def settings(self) -> list[str]:
         """The arguments of this world, as text."""
-        return list(self._settings)
+        least_s, mean_s = self._options.latency
+        return [
+            f"tasks in {self._options.order} order; signatures: {self._options.signatures}",
+            f"latency {least_s * 1e3:g} ms and an exponential draw of {mean_s * 1e3:g} ms more",
+        ]
 
     @property
     def stats(self) -> dict[str, Any]:
@@ -433,7 +452,7 @@ class World(Course, Trouble, Generic[P]):
             "frames": dict(self.network.frames),
             "datagrams": dict(self.network.datagrams),
             "faults": {fault.key: fault.fired for fault in self.faults if not fault.muted},
-            "disks": {each.name: each.machine.disk.commits for each in self.nodes},
+            "disks": {node.name: node.machine.disk.commits for node in self.nodes},
             "machines": dict(sorted(self._counts.items())),
         }
 
@@ -443,8 +462,8 @@ class World(Course, Trouble, Generic[P]):
         if asyncio._get_running_loop() is not None:
             self.close()
             raise RuntimeError("a world runs a loop of its own: enter it in a plain `def`, not in an `async def`")
-        self._collects = gc.isenabled()
-        gc.disable()  # a world's garbage goes at fixed steps, and with the world; looking for it costs a twentieth
+        self._gc_was_enabled = gc.isenabled()
+        gc.disable()  # the loop collects at fixed steps instead, which is repeatable and saves about 5 %
         return self
 
     def __exit__(
@@ -458,8 +477,8 @@ class World(Course, Trouble, Generic[P]):
                 for text, cause in self._unhandled():
                     raise NodeFailed(text) from cause
                 self._ambient.warnings.update((line, line) for line in self._demand_fired())
-        except SimError as wrong:
-            wrong.add_note(self._where())
+        except SimError as failure:
+            failure.add_note(self._where())
             raise
         finally:
             if error is not None:
@@ -480,8 +499,8 @@ class World(Course, Trouble, Generic[P]):
         self._closed = True
         self._starting.clear()
         self._ambient.warnings.update((line, line) for line in self._lost_apps.warnings())
-        for each in self.on_end:
-            each()
+        for callback in self.on_end:
+            callback()
         last = []
         for node in self.nodes:
             if node.process is not None and node.process.alive:
@@ -497,16 +516,17 @@ class World(Course, Trouble, Generic[P]):
                 node.machine.files.wipe()
         REPLACEMENTS.release(self._ambient)
         RECENT.extend(map(escape, [*logged_lines(self.logged), *self.warnings]))
-        for line in (*self._ambient.left_out(), *self.warnings):
+        for line in (*self._ambient.suppressed_lines(), *self.warnings):
             log.warning("%s", line)
-        if self._collects:
+        if self._gc_was_enabled:
             gc.enable()
 
     def _unwind(self, last: list[Process]) -> None:
-        """Their ``finally`` blocks run now. They stay inside the world, and what they print or log is not shown."""
+        """Run the ``finally`` blocks of the processes that ran last. They stay simulated, with hidden output."""
         disabled = logging.root.manager.disable
         logging.disable()
-        running, REPLACEMENTS.running = REPLACEMENTS.running, self._ambient
+        running = REPLACEMENTS.running
+        REPLACEMENTS.running = self._ambient
         try:
             with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
                 self.scheduler.close(last)

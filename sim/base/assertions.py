@@ -1,7 +1,8 @@
 """Shows the statement at which a run has failed, with its values.
 
-Nothing is evaluated again. Names and attributes are read from the failed call. The other parts of an ``assert`` are
-known in a file that ``AssertionLoader`` has loaded, where each is stored in a variable that is named by its own text.
+Nothing is evaluated again, since that could have side effects. Names and attributes are read from the failed frame.
+The other parts of an ``assert`` are known only if ``AssertionLoader`` has loaded its file: that rewrites each of them
+to store its value in a variable, whose name is the text of the expression.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class AssertionLoader(SourceFileLoader):
 
 
 class _RememberValues(ast.NodeTransformer):
-    """For the statements of one function."""
+    """Rewrites the assertions of one function. Nested functions get a visit of their own."""
 
     def generic_visit(self, node: ast.AST) -> ast.AST:
         if isinstance(node, ast.Assert):
@@ -55,6 +56,7 @@ class _RememberValues(ast.NodeTransformer):
 
 
 def _remembering(node: Any, *, is_called: bool = False) -> Any:
+    """Return ``node`` with each computed part wrapped in an assignment expression."""
     if isinstance(node, _SCOPES):
         return node
     text = ast.unparse(node)
@@ -78,10 +80,15 @@ def describe_failure(error: BaseException, *, with_values: bool = False) -> str:
     """The error's type and message. An assertion without a message is described by its statement."""
     text = f"{type(error).__name__}: {error}"
     cause = error.__cause__ if isinstance(error, SimError) else error
-    if not isinstance(cause, AssertionError) or str(cause) or (line := failing_line(error)) is None:
+    if not isinstance(cause, AssertionError) or str(cause):
         return text
-    values = ", ".join(f"{expression} = {value}" for expression, value in line.values)
-    return text + " ".join(line.source.split()) + (f", where {values}" if with_values and values else "")
+    line = failing_line(error)
+    if line is None:
+        return text
+    text += " ".join(line.source.split())
+    if with_values and line.values:
+        text += ", where " + ", ".join(f"{expression} = {value}" for expression, value in line.values)
+    return text
 
 
 def failing_line(error: BaseException) -> FailingLine | None:
@@ -93,7 +100,7 @@ def failing_line(error: BaseException) -> FailingLine | None:
     lines = linecache.getlines(file)
     try:
         statement = _statement_at(ast.parse("".join(lines)), line)
-    except SyntaxError:  # it has been edited meanwhile
+    except SyntaxError:  # the file has been edited since it was loaded
         return None
     if statement is None:
         return None
@@ -115,10 +122,10 @@ def _values_in(node: ast.AST, frame: FrameType) -> Iterator[tuple[str, str]]:
     if isinstance(node, ast.stmt):
         return
     value = _value_of(node, {**frame.f_globals, **frame.f_locals}) if isinstance(node, ast.expr) else _UNKNOWN
-    is_of_world = type(value).__module__.startswith("sim.")  # which has ended since
+    is_of_world = type(value).__module__.startswith("sim.")  # closing the world has changed these since the failure
     if value is not _UNKNOWN and not (callable(value) or isinstance(value, ModuleType) or is_of_world):
         text = _repr.repr(value)
-        if " at 0x" not in text:  # which says nothing, and differs in each run
+        if " at 0x" not in text:  # an address is of no use to the reader, and differs in each run
             yield ast.unparse(node), text
     for part in ast.iter_child_nodes(node):
         yield from _values_in(part, frame)
@@ -129,11 +136,15 @@ def _value_of(node: ast.expr, names: Mapping[str, Any]) -> Any:
         return _UNKNOWN
     if isinstance(node, ast.Name):
         return names.get(node.id, _UNKNOWN)
-    if (remembered := f"({ast.unparse(node)})") in names:
+    remembered = f"({ast.unparse(node)})"
+    if remembered in names:
         return names[remembered]
-    if isinstance(node, ast.Attribute) and (owner := _value_of(node.value, names)) is not _UNKNOWN:
-        value = inspect.getattr_static(owner, node.attr, _UNKNOWN)
-        if isinstance(value, MemberDescriptorType):
-            return getattr(owner, node.attr, _UNKNOWN)
-        return _UNKNOWN if hasattr(type(value), "__get__") else value  # a property would run code
-    return _UNKNOWN
+    if not isinstance(node, ast.Attribute):
+        return _UNKNOWN
+    owner = _value_of(node.value, names)
+    if owner is _UNKNOWN:
+        return _UNKNOWN
+    value = inspect.getattr_static(owner, node.attr, _UNKNOWN)
+    if isinstance(value, MemberDescriptorType):
+        return getattr(owner, node.attr, _UNKNOWN)
+    return _UNKNOWN if hasattr(type(value), "__get__") else value  # a property would run code

@@ -1,8 +1,11 @@
-"""Faults of the network: what each does to a packet, and how often it did.
+"""The handle of an injected fault, and the faults of the network.
 
-A network fault is a ``Rule``: shown a packet, it gives a ``Verdict``: pass, deliver after, drop, or hold until the rule
-is gone. Each rule draws from a stream of its own per directed link, so removing one shifts no other's draws. Every
-fault counts when it really bit; the world fails if one that was asked for never did.
+A network fault is a ``Rule``, which returns a ``Verdict`` for each packet: pass it, delay it, drop it, or hold it until
+the rule is removed. Each rule has its own random stream for each directed link, so a replay can leave one rule out
+without changing the random numbers of the others.
+
+A fault *fires* when it has an effect. A run fails if a fault that the test asked for never fired, because the test
+would otherwise pass without testing anything.
 """
 
 from __future__ import annotations
@@ -17,11 +20,11 @@ from sim.base.seed import chance, exponential
 
 
 class Verdict(NamedTuple):
-    """``drop`` and ``hold`` end the judgement; delays add up."""
+    """What a rule does to one packet. After ``drop`` or ``hold`` no further rule is asked. Delays add up."""
 
     drop: bool = False
     hold: bool = False
-    after: int = 0  # ns
+    after: int = 0  # the delay, in ns
 
 
 PASS = Verdict()
@@ -42,16 +45,16 @@ class Fault:
     def __init__(self, text: str) -> None:
         self.key = self.kind  # made unique by the world
         self.text = text
-        self.source_line = ""  # of the app, at which it struck
+        self.source_line = ""  # the line of the app at which the fault struck
         self.active = True
         self.muted = False
         self.began = 0  # ns of the world's time
         self.ended: int | None = None
-        self.asked = True  # whether the world's end demands that it fired
-        self.gauge: Callable[[], int] = lambda: self._fired
+        self.asked = True  # whether the run fails if the fault never fires
+        self.gauge: Callable[[], int] = lambda: self._fired  # replaced if the effects are counted elsewhere
         self._fired = 0
         self._undo: Callable[[], None] = lambda: None
-        self.on_end: Callable[[], None] = lambda: None  # the world's
+        self.on_end: Callable[[], None] = lambda: None  # lets the world set ``ended``
 
     def fire(self) -> None:
         """Record that the fault had an effect."""
@@ -85,27 +88,31 @@ class Fault:
         return f"{self.key}({self.text}; fired {self.fired})"
 
 
-class Latest:
-    """One setting of a machine that several faults want: the latest rules, and when it goes, the one before it."""
+class Overrides:
+    """A setting of a machine that several faults may override at once. The newest active fault decides its value."""
 
-    def __init__(self, put: Callable[[Any], object], usual: Any) -> None:
-        self._put, self._usual = put, usual
-        self._wanted: dict[Fault, Any] = {}
+    def __init__(self, apply: Callable[[Any], object], default: Any) -> None:
+        self._apply = apply
+        self._default = default
+        self._values: dict[Fault, Any] = {}  # oldest first
 
     def begin(self, fault: Fault, value: Any) -> None:
-        """``fault`` wants ``value`` until it is removed."""
-        self._wanted[fault] = value
-        self._put(value)
+        """Override the setting with ``value`` until ``fault`` is removed."""
+        self._values[fault] = value
+        self._apply(value)
         fault.undo_with(lambda: self._end(fault))
 
     def change(self, fault: Fault, value: Any) -> None:
-        """``fault``, which began, wants ``value`` from now on."""
-        self._wanted[fault] = value
-        self._put(next(reversed(self._wanted.values())))
+        """Change the value of an active fault. A newer fault keeps its precedence."""
+        self._values[fault] = value
+        self._apply_newest()
 
     def _end(self, fault: Fault) -> None:
-        del self._wanted[fault]
-        self._put(next(reversed(self._wanted.values()), self._usual))
+        del self._values[fault]
+        self._apply_newest()
+
+    def _apply_newest(self) -> None:
+        self._apply(next(reversed(self._values.values()), self._default))
 
 
 class Rule(Fault):
@@ -119,16 +126,16 @@ class Rule(Fault):
         return self._pairs is None or (sender, receiver) in self._pairs
 
     def severs(self, sender: str, receiver: str) -> bool:
-        """Whether nothing at all gets through, also what is under way."""
+        """Whether the link is cut now, so that even packets in flight are lost."""
         return False
 
     def judge(self, size: int, rng: Random) -> Verdict:
-        """What happens to a packet of ``size`` bytes on a link it covers."""
+        """Decide what happens to a packet of ``size`` bytes on a link that this rule covers."""
         return PASS
 
 
 class Cut(Rule):
-    """Silence: everything between these vanishes, what is under way too."""
+    """A partition: drops all packets, including those in flight."""
 
     kind = "partition"
 
@@ -140,13 +147,13 @@ class Cut(Rule):
 
 
 class OneWay(Cut):
-    """Nothing from the one reaches the other; the way back is open, but its acknowledgements are lost."""
+    """Cuts one direction. Data still arrives in the other, but its acknowledgements are lost."""
 
     kind = "one_way"
 
 
 class Flapping(Cut):
-    """Silence that comes and goes, from its beginning on: ``down`` ns of it, ``up`` ns without, again and again."""
+    """A partition that repeats: the links are cut for ``down`` ns, and then work for ``up`` ns."""
 
     kind = "flapping"
 
@@ -156,7 +163,9 @@ class Flapping(Cut):
         if down < 1 or up < 1:
             raise ValueError(f"a link flaps between times that last, got {down} and {up} ns")
         super().__init__(f"{text} {down / 1e9:g} s of {(down + up) / 1e9:g} s", pairs)
-        self._down, self._period, self._clock = down, down + up, clock
+        self._down = down
+        self._period = down + up
+        self._clock = clock
 
     def severs(self, sender: str, receiver: str) -> bool:
         return self.covers(sender, receiver) and (self._clock() - self.began) % self._period < self._down
@@ -166,7 +175,7 @@ class Flapping(Cut):
 
 
 class Firewall(Rule):
-    """The firewall of a desktop on some machines. It judges by the kind of a packet: see ``Network.is_firewalled``."""
+    """A desktop firewall on some machines. ``Network.is_firewalled`` applies it, as only some packets are dropped."""
 
     kind = "firewall"
 
@@ -179,7 +188,7 @@ class Firewall(Rule):
 
 
 class Clog(Rule):
-    """Everything queues up, and arrives in a burst once the clog is gone."""
+    """Holds back all packets. They arrive in a burst when the rule is removed."""
 
     kind = "clog"
 
@@ -188,7 +197,7 @@ class Clog(Rule):
 
 
 class Loss(Rule):
-    """Each packet is lost with this probability: a datagram is gone, a stream sends it again, later."""
+    """Drops each packet with the given probability. A connection retransmits it, and a datagram stays lost."""
 
     kind = "loss"
 
@@ -199,11 +208,12 @@ class Loss(Rule):
             raise ValueError(f"after a loss the next has a probability of at least 0 and below 1, got {burst}")
         super().__init__(f"{probability:.1%}" + (f" in bursts of {burst:.0%}" if burst else ""), pairs)
         self.probability = probability
-        self._after = max(burst, probability)
-        self._losing: dict[Random, None] = {}  # the links, by their streams, whose last packet was lost
+        self._probability_after_loss = max(burst, probability)
+        self._losing: dict[Random, None] = {}  # the random streams of the links whose last packet was lost
 
     def judge(self, size: int, rng: Random) -> Verdict:
-        if not chance(rng, self._after if rng in self._losing else self.probability):
+        probability = self._probability_after_loss if rng in self._losing else self.probability
+        if not chance(rng, probability):
             self._losing.pop(rng, None)
             return PASS
         self._losing[rng] = None
@@ -211,7 +221,7 @@ class Loss(Rule):
 
 
 class Duplicates(Rule):
-    """Each datagram arrives twice with this probability. Streams feel nothing: a kernel drops what it has."""
+    """Delivers each datagram twice with the given probability. Connections are unaffected: TCP drops duplicates."""
 
     kind = "duplicates"
 
@@ -223,7 +233,7 @@ class Duplicates(Rule):
 
 
 class Latency(Rule):
-    """At least ``least`` ns, plus an exponential draw of this mean, plus now and then a long one."""
+    """Delays packets by ``least`` ns plus an exponential time with ``mean``, and some by another with mean ``tail``."""
 
     kind = "latency"
 
@@ -233,7 +243,10 @@ class Latency(Rule):
         if least < 0 or mean < 0 or tail < 0 or not 0.0 <= tail_chance <= 1.0:
             raise ValueError("delays are not negative, and the chance of a long one is between 0 and 1")
         super().__init__(f"{least / 1e6:g} ms + {mean / 1e6:g} ms, tail {tail / 1e6:g} ms", pairs)
-        self._least, self._mean, self._tail, self._tail_chance = least, mean, tail, tail_chance
+        self._least = least
+        self._mean = mean
+        self._tail = tail
+        self._tail_chance = tail_chance
 
     def judge(self, size: int, rng: Random) -> Verdict:
         delay = self._least + (exponential(rng, self._mean) if self._mean else 0)
@@ -243,7 +256,7 @@ class Latency(Rule):
 
 
 class Bandwidth(Rule):
-    """So many bytes a second on each directed link it covers; what is more waits, in a queue of its own length."""
+    """Limits each directed link to ``bytes_per_s``. Further data waits in a queue of at most ``queue_bytes``."""
 
     kind = "bandwidth"
 
@@ -253,8 +266,9 @@ class Bandwidth(Rule):
         if bytes_per_s < 1 or (queue_bytes is not None and queue_bytes < 1):
             raise ValueError(f"a link carries and queues at least a byte, got {bytes_per_s} a second, {queue_bytes}")
         super().__init__(f"{bytes_per_s} B/s" + ("" if queue_bytes is None else f", {queue_bytes} B wait"), pairs)
-        self.bytes_per_s, self.queue_bytes = bytes_per_s, queue_bytes
+        self.bytes_per_s = bytes_per_s
+        self.queue_bytes = queue_bytes
 
     def is_full(self, wait: int) -> bool:
-        """Whether a packet that would wait for ``wait`` ns finds no room in front of the link."""
+        """Whether the queue is over its limit, given that it needs ``wait`` ns to drain."""
         return self.queue_bytes is not None and wait * self.bytes_per_s > self.queue_bytes * SECOND

@@ -1,4 +1,8 @@
-"""One event in a simulated world, and the nodes it concerns."""
+"""A scheduled event of the simulation, and the process that owns it.
+
+All machines share one event loop. To pause or crash one process, the loop must know which callbacks belong to it.
+``OWNER`` records that in a context variable, which asyncio passes on to the tasks and callbacks that a process creates.
+"""
 
 from __future__ import annotations
 
@@ -10,20 +14,20 @@ import msgspec
 
 
 class Owner(Protocol):
-    """Whose code it is that something happens to: dead ones are never stepped again, paused ones are kept for later."""
+    """A process, as the loop sees it. Its callbacks are held while it is paused, and never run once it is dead."""
 
     alive: bool
-    running: bool  # alive and not paused
-    held: list[Any] | None  # a list while paused
+    running: bool  # whether its callbacks may run now
+    held: list[Any] | None  # the callbacks that became due while it was not running
 
 
 OWNER: contextvars.ContextVar[Owner | None] = contextvars.ContextVar("gossamer_sim_owner", default=None)
 
 
-class Occurrence(msgspec.Struct, eq=False):  # made in C: there are hundreds in each second of the world
-    """One thing that will happen, unless cancelled. It runs in ``context`` when it has one."""
+class Occurrence(msgspec.Struct, eq=False):  # a Struct is quick to create, and each simulated second has hundreds
+    """A scheduled callback, such as the arrival of a packet or a node's timer. It runs in ``context`` if it has one."""
 
-    callback: Callable[[], object] | None
+    callback: Callable[[], object] | None  # None once it has run or was cancelled
     owner: Owner | None
     context: contextvars.Context | None
 

@@ -1,8 +1,8 @@
-"""A run as data: its seed, and what of it is kept. A replay file is a plan as JSON.
+"""Describes a run as data, so that it can be shrunk and replayed. A replay file is a ``Plan`` as JSON.
 
-The seed alone tells a whole run. A ``Plan`` says which part to tell again: which nodes, which faults, which of the
-clients' operations, and how long each wait lasts. All of them have names of their own and draw from streams of their
-own, so leaving one out leaves all before it exactly as it was.
+The seed alone determines a whole run. A plan selects a part of it: the nodes, the faults, the clients' operations, and
+the length of each wait. Each of these has its own name and random stream, so leaving one out changes nothing that
+happened before it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ FILE_BYTES_MAX = 16 << 20
 
 
 class BadReplay(ValueError):
-    """A file is no replay: nothing was run."""
+    """The file is not a valid replay. Nothing was run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,13 +55,13 @@ class Planned:
 
 @dataclass(slots=True)
 class Demand:
-    """Something that had to come true: within how many seconds it had to, and how many it took. ``None``: not yet."""
+    """A condition that a run waited for, as the report shows it."""
 
     name: str
     began: int  # ns
-    within: float
-    held: bool | None = None
-    took: float = 0.0
+    within: float  # the seconds that it was allowed to take
+    held: bool | None = None  # None until the wait ends
+    took: float = 0.0  # seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class Broke:
     text: str
     at: float = 0.0  # seconds into the world
     trace_hash: str = ""
-    unseed: str = ""  # what the streams would have drawn next
+    unseed: str = ""  # a fingerprint of the random streams, from ``Seed.unseed``
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,12 +85,12 @@ class Plan:
     scenario: str = ""
     seed: int = 0
     nodes: tuple[str, ...] | None = None
-    faults: tuple[Planned, ...] | None = None  # in place of those drawn from the seed; begin counts from the load's
-    left_out: frozenset[str] = frozenset()  # names of faults of the story's own that do not happen
+    faults: tuple[Planned, ...] | None = None  # replace those drawn from the seed; times count from the load's start
+    left_out: frozenset[str] = frozenset()  # the keys of the scenario's own faults that are muted
     operations: frozenset[str] | None = None
-    waits: Mapping[int, int] = field(default_factory=lambda: MappingProxyType({}))  # the story's n-th wait: ns
+    waits: Mapping[int, int] = field(default_factory=lambda: MappingProxyType({}))  # ns, by the number of the wait
     broke: Broke | None = None
-    is_shrunk: bool = False  # so the failure needs each of its faults
+    is_shrunk: bool = False  # if so, the failure needs each of the remaining faults
 
     def wants(self, operation: str) -> bool:
         """Whether the plan includes the client operation of this name."""
@@ -98,62 +98,50 @@ class Plan:
 
     def encode(self) -> str:
         """Return the text of a replay file."""
-        told: dict[str, Any] = {"format": FORMAT, "scenario": self.scenario, "seed": self.seed}
+        fields: dict[str, Any] = {"format": FORMAT, "scenario": self.scenario, "seed": self.seed}
         if self.broke is not None:
-            broke = self.broke
-            told["broke"] = {
-                "where": broke.where, "text": broke.text, "at_s": broke.at,
-                "trace_hash": broke.trace_hash, "unseed": broke.unseed,
-            }  # fmt: skip
+            fields["broke"] = _encode_failure(self.broke)
         if self.is_shrunk:
-            told["shrunk"] = True
+            fields["shrunk"] = True
         if self.nodes is not None:
-            told["nodes"] = list(self.nodes)
+            fields["nodes"] = list(self.nodes)
         if self.faults is not None:
-            told["faults"] = [
-                {
-                    "name": each.name, "kind": each.kind, "begin_s": each.begin / 1e9, "length_s": each.length / 1e9,
-                    "parameters": list(each.parameters),
-                }
-                for each in self.faults
-            ]  # fmt: skip
+            fields["faults"] = [_encode_fault(fault) for fault in self.faults]
         if self.left_out:
-            told["left_out"] = sorted(self.left_out, key=_natural)
+            fields["left_out"] = sorted(self.left_out, key=_natural_order)
         if self.operations is not None:
-            told["operations"] = sorted(self.operations, key=_natural)
+            fields["operations"] = sorted(self.operations, key=_natural_order)
         if self.waits:
-            told["waits_s"] = {str(number): ns / 1e9 for number, ns in sorted(self.waits.items())}
-        return "{\n" + ",\n".join(f"  {json.dumps(key)}: {_shown(value)}" for key, value in told.items()) + "\n}\n"
+            fields["waits_s"] = {str(number): ns / 1e9 for number, ns in sorted(self.waits.items())}
+        lines = [f"  {json.dumps(key)}: {_format_json(value)}" for key, value in fields.items()]
+        return "{\n" + ",\n".join(lines) + "\n}\n"
 
     @classmethod
     def decode(cls, text: str | bytes) -> Plan:
         """Parse a replay file. The encoding of bytes is detected. Raises ``BadReplay`` if it is invalid."""
         try:
-            told = json.loads(text)
-            if not isinstance(told, dict) or told.get("format") != FORMAT:
+            fields = json.loads(text)
+            if not isinstance(fields, dict) or fields.get("format") != FORMAT:
                 raise BadReplay(f"it does not say that it is a {FORMAT!r}")
-            broke = told.get("broke")
-            faults = told.get("faults")
+            broke = fields.get("broke")
+            faults = fields.get("faults")
             return cls(
-                scenario=str(told["scenario"]),
-                seed=Seed(int(told["seed"])).value,
-                nodes=_names(told["nodes"]) if "nodes" in told else None,
-                faults=None if faults is None else tuple(map(_fault, faults)),
-                left_out=frozenset(map(str, told.get("left_out", ()))),
-                operations=frozenset(map(str, told["operations"])) if "operations" in told else None,
-                waits={int(number): _ns(seconds) for number, seconds in told.get("waits_s", {}).items()},
-                is_shrunk=bool(told.get("shrunk")),
-                broke=None if broke is None else Broke(
-                    str(broke["where"]), str(broke["text"]), float(broke["at_s"]),
-                    str(broke["trace_hash"]), str(broke["unseed"]),
-                ),
-            )  # fmt: skip
+                scenario=str(fields["scenario"]),
+                seed=Seed(int(fields["seed"])).value,
+                nodes=_decode_names(fields["nodes"]) if "nodes" in fields else None,
+                faults=None if faults is None else tuple(map(_decode_fault, faults)),
+                left_out=frozenset(map(str, fields.get("left_out", ()))),
+                operations=frozenset(map(str, fields["operations"])) if "operations" in fields else None,
+                waits={int(number): _ns(seconds) for number, seconds in fields.get("waits_s", {}).items()},
+                is_shrunk=bool(fields.get("shrunk")),
+                broke=None if broke is None else _decode_failure(broke),
+            )
         except BadReplay:
             raise
-        except UnicodeDecodeError as wrong:
-            raise BadReplay("it is neither UTF-8 nor UTF-16: save it as UTF-8") from wrong
-        except (ValueError, KeyError, TypeError, AttributeError, OverflowError) as wrong:
-            raise BadReplay(f"it cannot be read: {type(wrong).__name__}: {wrong}") from wrong
+        except UnicodeDecodeError as error:
+            raise BadReplay("it is neither UTF-8 nor UTF-16: save it as UTF-8") from error
+        except (ValueError, KeyError, TypeError, AttributeError, OverflowError) as error:
+            raise BadReplay(f"it cannot be read: {type(error).__name__}: {error}") from error
 
 
 def load(file: Path) -> Plan:
@@ -162,14 +150,14 @@ def load(file: Path) -> Plan:
         if file.stat().st_size > FILE_BYTES_MAX:
             raise BadReplay(f"it has more than {FILE_BYTES_MAX >> 20} MiB")
         return Plan.decode(file.read_bytes())
-    except (OSError, BadReplay) as wrong:
-        raise BadReplay(f"{file} is no replay: {wrong}") from wrong
+    except (OSError, BadReplay) as error:
+        raise BadReplay(f"{file} is no replay: {error}") from error
 
 
-def _names(told: Any) -> tuple[str, ...]:
-    if not isinstance(told, list):
-        raise ValueError(f"nodes are a list of names, not {told!r}")
-    return tuple(map(str, told))
+def _decode_names(names: Any) -> tuple[str, ...]:
+    if not isinstance(names, list):
+        raise ValueError(f"nodes are a list of names, not {names!r}")
+    return tuple(map(str, names))
 
 
 def _ns(seconds: float) -> int:
@@ -179,21 +167,55 @@ def _ns(seconds: float) -> int:
     return ns
 
 
-def _fault(told: dict[str, Any]) -> Planned:
-    parameters = tuple(list(map(str, each)) if isinstance(each, list) else each for each in told["parameters"])
-    return Planned(
-        _ns(told["begin_s"]), _ns(told["length_s"]), str(told["kind"]), parameters, str(told.get("name", ""))
+def _encode_failure(broke: Broke) -> dict[str, Any]:
+    return {
+        "where": broke.where,
+        "text": broke.text,
+        "at_s": broke.at,
+        "trace_hash": broke.trace_hash,
+        "unseed": broke.unseed,
+    }
+
+
+def _decode_failure(fields: dict[str, Any]) -> Broke:
+    return Broke(
+        where=str(fields["where"]),
+        text=str(fields["text"]),
+        at=float(fields["at_s"]),
+        trace_hash=str(fields["trace_hash"]),
+        unseed=str(fields["unseed"]),
     )
 
 
-def _natural(name: str) -> tuple[str, int]:
-    """n1-2 before n1-10."""
+def _encode_fault(fault: Planned) -> dict[str, Any]:
+    return {
+        "name": fault.name,
+        "kind": fault.kind,
+        "begin_s": fault.begin / 1e9,
+        "length_s": fault.length / 1e9,
+        "parameters": list(fault.parameters),
+    }
+
+
+def _decode_fault(fields: dict[str, Any]) -> Planned:
+    parameters = tuple(list(map(str, value)) if isinstance(value, list) else value for value in fields["parameters"])
+    return Planned(
+        begin=_ns(fields["begin_s"]),
+        length=_ns(fields["length_s"]),
+        kind=str(fields["kind"]),
+        parameters=parameters,
+        name=str(fields.get("name", "")),
+    )
+
+
+def _natural_order(name: str) -> tuple[str, int]:
+    """Return a sort key that puts "n1-2" before "n1-10"."""
     front = name.rstrip("0123456789")
     return front, int(name[len(front) :] or 0)
 
 
-def _shown(value: Any) -> str:
-    """One line a fault, so that a reader sees the story."""
+def _format_json(value: Any) -> str:
+    """Return ``value`` as JSON. A list of faults gets one line for each, so that a person can read the file."""
     if isinstance(value, Sequence) and not isinstance(value, str) and value and isinstance(value[0], dict):
-        return "[\n" + ",\n".join(f"    {json.dumps(each)}" for each in value) + "\n  ]"
+        return "[\n" + ",\n".join(f"    {json.dumps(fault)}" for fault in value) + "\n  ]"
     return json.dumps(value)

@@ -1,8 +1,8 @@
 """Derives all random streams of a run from one seed, by name.
 
-Streams are independent: ``Random(blake2b(name, key=seed))``. Removing one fault takes away the draws of its own
-stream only, so all before it stays as it was; that is what makes a run shrinkable. Nothing here depends on
-``PYTHONHASHSEED``, on identity, or on the order in which streams are first asked for.
+With a single generator, leaving out one fault would shift all later random numbers, and a failing run could not be
+shrunk. So each user has an independent stream: ``Random(blake2b(name, key=seed))``. Nothing here depends on
+``PYTHONHASHSEED``, on the addresses of objects, or on the order in which streams are first used.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Seed:
         self.value = value
         self._key = value.to_bytes(8, "big")
         self._streams: dict[str, Random] = {}
-        self._brief = Random(0)
+        self._brief = Random(0)  # reseeded by each call of ``briefly``
 
     def digest(self, name: str, size: int = 32) -> bytes:
         """Return ``size`` bytes (at most 64) that depend only on the seed and ``name``."""
@@ -82,33 +82,40 @@ class Source:
 
     def pick(self, values: Sequence[int]) -> int:
         """Choose one of 1,024 values by the next ``tie``."""
-        return values[self.tie() >> 54]
+        return values[self.tie() >> 54]  # the top 10 bits, since the low ones of such a generator have short periods
 
 
 def _exponential_table() -> tuple[tuple[int, int], ...]:
-    """-ln(1-u) at u = i/1024, times 2**20; rounded, so that libm's last bit does not matter; and the rises."""
+    """Tabulate the inverse distribution function -ln(1 - u) at u = i / 1024, scaled by 2**20.
+
+    Each row has the value and its rise to the next row. Rounding hides the last bit, in which platforms may differ.
+    """
     import math
 
-    at = [*(round(-math.log(1 - i / 1024) * (1 << 20)) for i in range(1024)), round(math.log(4096) * (1 << 20))]
-    return tuple((low, high - low) for low, high in pairwise(at))
+    values = [round(-math.log(1 - row / 1024) * (1 << 20)) for row in range(1024)]
+    values.append(round(math.log(4096) * (1 << 20)))  # instead of infinity at u = 1
+    return tuple((low, high - low) for low, high in pairwise(values))
 
 
 _EXPONENTIAL = _exponential_table()
 
 
 def exponential(rng: Random, mean: int) -> int:
-    """A draw of mean about ``mean``, cut off at 8.3 times that; integers throughout, so equal on every platform."""
-    bits = rng.getrandbits(20)
+    """Draw an exponentially distributed number with about this mean, and at most 8.3 times as large.
+
+    It uses only integers, so the result is the same on every platform.
+    """
+    bits = rng.getrandbits(20)  # 10 choose the row, and 10 interpolate
     low, rise = _EXPONENTIAL[bits >> 10]
     return (mean * (low + (rise * (bits & 1023) >> 10))) >> 20
 
 
 @lru_cache(16)
 def exponentials(least: int, mean: int) -> Sequence[int]:
-    """1,024 equally likely values of ``least`` plus such a draw. ``Source.pick`` takes one."""
+    """Return 1,024 equally likely values of ``least + exponential(mean)``, from which ``Source.pick`` chooses."""
     return array("q", [least + (mean * (low + rise // 2) >> 20) for low, rise in _EXPONENTIAL])
 
 
 def chance(rng: Random, probability: float) -> bool:
-    """True with this probability. Always one draw, so a changed probability shifts nothing else."""
+    """Return true with this probability. It always draws once, so the probability does not shift later draws."""
     return rng.random() < probability

@@ -1,6 +1,7 @@
-"""The shapes of a network partition: which nodes cannot hear which.
+"""The shapes of a network partition: which nodes cannot reach which.
 
-Source  Jepsen's nemeses (Kingsbury): bridge, majorities ring; VOPR, FoundationDB: islands of any size.
+Source: the bridge and the ring of majorities are from Jepsen (Kingsbury). Islands of any size are from TigerBeetle's
+VOPR and from FoundationDB.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from itertools import combinations
 from random import Random
 from typing import Any
 
-RING_MIN = 4  # fewer in a ring, each hearing a majority, all hear each other
+RING_MIN = 4  # in a smaller ring all nodes are neighbours, so nothing is cut
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,9 +24,10 @@ class Shape:
 
 
 def islands(*sides: Iterable[str]) -> Shape:
-    """Each side hears only itself; who is on no side hears everybody."""
-    held = [list(side) for side in sides]
-    return Shape("|".join(",".join(side) for side in held), _between(held))
+    """A partition in which no side reaches another. A node that is on no side reaches all nodes."""
+    groups = [list(side) for side in sides]
+    text = "|".join(",".join(group) for group in groups)
+    return Shape(text, _between(groups))
 
 
 def bridge(middle: Iterable[str], one: Iterable[str], other: Iterable[str]) -> Shape:
@@ -42,7 +44,8 @@ def ring(order: Sequence[str]) -> Shape:
     count = len(order)
     if count < RING_MIN:
         raise ValueError(f"a ring of majorities has {RING_MIN} nodes or more, got {count}")
-    reach = -(-(count // 2) // 2)
+    others_needed = count // 2  # with the node itself, that is a majority
+    reach = (others_needed + 1) // 2  # neighbours in each direction
     apart = {(a, b) for a in range(count) for b in range(count) if reach < (a - b) % count < count - reach}
     return Shape(f"ring {'~'.join(order)}", frozenset((order[a], order[b]) for a, b in apart))
 
@@ -53,38 +56,40 @@ def _between(sides: Sequence[Sequence[str]]) -> frozenset[tuple[str, str]]:
     )
 
 
-# -- as plain values, for a plan -------------------------------------------------------------------------------------
+# -- shapes as the parameters of a planned fault -----------------------------------------------------------------------
 
 SHAPES = ("halves", "isolate", "uneven", "bridge", "ring")
+_NODES_MIN = {"bridge": 3, "uneven": 4, "ring": RING_MIN}  # the other shapes need two
 
 
 def draw(rng: Random, names: Sequence[str]) -> tuple[Any, ...]:
-    """A shape of these nodes (two or more) as the parameters of a planned fault: its kind, and lists of names."""
-    mixed, count = rng.sample(names, len(names)), len(names)
-    kind = rng.choice([each for each in SHAPES if count >= {"bridge": 3, "uneven": 4, "ring": RING_MIN}.get(each, 2)])
+    """Draw a partition of two or more nodes. Returns the kind of its shape, followed by lists of names."""
+    count = len(names)
+    shuffled = rng.sample(names, count)
+    kind = rng.choice([shape for shape in SHAPES if count >= _NODES_MIN.get(shape, 2)])
     match kind:
         case "isolate":
-            return (kind, mixed[:1], mixed[1:])
+            return (kind, shuffled[:1], shuffled[1:])
         case "uneven":  # two or three islands
             cuts = sorted(rng.sample(range(1, count), rng.randrange(1, 3)))
-            return (kind, *(mixed[a:b] for a, b in zip([0, *cuts], [*cuts, count], strict=True)))
+            return (kind, *(shuffled[a:b] for a, b in zip([0, *cuts], [*cuts, count], strict=True)))
         case "bridge":
-            return (kind, mixed[:1], mixed[1 : 1 + count // 2], mixed[1 + count // 2 :])
+            return (kind, shuffled[:1], shuffled[1 : 1 + count // 2], shuffled[1 + count // 2 :])
         case "ring":
-            return (kind, mixed)
+            return (kind, shuffled)
         case _:
-            return (kind, mixed[: count // 2], mixed[count // 2 :])
+            return (kind, shuffled[: count // 2], shuffled[count // 2 :])
 
 
 def planned(parameters: Sequence[Any]) -> Shape:
-    """The shape that such parameters stand for. Raises ``ValueError`` when they stand for none."""
+    """Return the shape for a result of ``draw``. Raises ``ValueError`` if the parameters are invalid."""
     kind, *sides = parameters
     match kind:
         case "bridge" if len(sides) == 3:
             return bridge(*sides)
         case "ring" if len(sides) == 1:
             return ring(sides[0])
-        case "halves" | "isolate" | "uneven" | "bridge":  # a bridge of two sides: everybody else is in the middle
+        case "halves" | "isolate" | "uneven" | "bridge":  # in a bridge with two sides, all other nodes are the middle
             return islands(*sides)
         case _:
             raise ValueError(f"there is no partition {kind} of {len(sides)} sides")

@@ -1,6 +1,6 @@
 """Asyncio tasks and futures whose hash is the same in each run, so that sets of them are in the same order.
 
-With the stock hash, one program gave 12 traces in 12 processes.
+The default hash is the object's address. With it, one program gave 12 different traces in 12 processes.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 class SimTask(asyncio.Task[T]):
-    """A stock task that hashes by its number in this world, and knows whose it is."""
+    """A task that hashes by its number in this world, and knows the process that owns it."""
 
     def __init__(self, coro: Any, *, number: int, owner: Owner | None, **options: Any) -> None:
         self.number = number
@@ -26,7 +26,7 @@ class SimTask(asyncio.Task[T]):
 
 
 class SimFuture(asyncio.Future[T]):
-    """A stock future that hashes by its number in this world."""
+    """A future that hashes by its number in this world."""
 
     def __init__(self, *, number: int, loop: asyncio.AbstractEventLoop) -> None:
         self.number = number

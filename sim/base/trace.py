@@ -1,11 +1,11 @@
-"""The trace of a run: all events in order, and one hash of them.
+"""The trace of a run: all events in order, and a hash of them that shows whether two runs were the same.
 
-A line is ``time source kind details``. Within one instant, lines are sorted by source (each source's own lines keep
-their order): in which order asyncio stepped the tasks of different nodes within one instant is no part of the trace,
-so the hash is the same on every Python version.
+A line is ``time source kind details``. Within one instant, lines are sorted by source, and the lines of one source
+keep their order. This hides the order in which asyncio ran the tasks of different nodes, so the hash is the same on
+every Python version.
 
-Nine events of ten are packets of a stream. Their lines are only made when lines are kept. In the hash they are one
-sum: of the time of each, multiplied by the checksum of its stream up to there.
+Nine in ten events are packets of connections, so their lines are formatted only if the trace is kept. They enter the
+hash as one sum, to which each packet adds its time multiplied by the running checksum of its connection.
 """
 
 from __future__ import annotations
@@ -24,31 +24,33 @@ from zlib import crc32
 from sim.base.place import is_shipped_scenario
 
 ORIGIN_FRAMES = 4
-HASHED_LINES = 512  # hashed together, and up to the end of their last instant
-_PLACE = itemgetter(0, 1)
+HASHED_LINES = 512  # the least number of lines that are hashed in one batch
+_TIME_AND_SOURCE = itemgetter(0, 1)
 _HERE = str(Path(__file__).parents[1])  # the simulator
-_NOT_THEIRS = (_HERE, sysconfig.get_path("stdlib"), "<frozen", "<string>")
-KEPT_MAX = 2_000_000  # lines kept when asked to keep them; older ones go first
+_HIDDEN_FILES = (_HERE, sysconfig.get_path("stdlib"), "<frozen", "<string>")
+KEPT_MAX = 2_000_000  # lines; beyond this the oldest are dropped
 
 
 class Trace:
-    """Core events as they happen. ``keep`` also holds the lines, for a report or to find the first difference."""
+    """Hashes the events of a run. With ``keep`` it also stores their lines, for a report or to compare two runs."""
 
     def __init__(self, keep: bool = False) -> None:
         self.is_kept = keep
-        self.packets = 0  # their sum
+        self.packets = 0  # the sum of time * checksum over all packets
         self._hash = hashlib.blake2b(digest_size=16)
-        self._events: list[tuple[int, str, str]] = []  # when, source, text: not yet sorted, nor in the hash
-        self._kept: deque[tuple[int, str, str, str]] = deque(maxlen=KEPT_MAX)  # the same, and where each came from
+        self._events: list[tuple[int, str, str]] = []  # time, source and text of those that are not hashed yet
+        self._kept: deque[tuple[int, str, str, str]] = deque(maxlen=KEPT_MAX)  # time, source, text and origin
         self._has_origins = False
 
     def keep_lines(self, *, origins: bool = False) -> None:
-        """Keep what happens, and where in the source it came from. To be asked before the first event."""
-        self.is_kept, self._has_origins = True, origins
+        """Store all lines, and with ``origins`` the code that caused each. Call this before the first event."""
+        self.is_kept = True
+        self._has_origins = origins
 
     def record(self, when: int, source: str, text: str) -> None:
-        """``source`` did ``text`` (one line) at ``when``; times never go back."""
+        """Add an event. ``text`` is one line, and ``when`` must not be earlier than in the previous call."""
         events = self._events
+        # A batch ends only between two instants, because the lines of one instant have to be sorted together.
         if len(events) >= HASHED_LINES and events[-1][0] != when:
             self._hash.update(_hashed(events))
             events.clear()
@@ -61,31 +63,33 @@ class Trace:
         self._kept.append((when, source, text, _origin() if self._has_origins else ""))
 
     def digest(self) -> str:
-        """The hash so far: 32 hex digits. Reading it changes nothing that follows."""
+        """Return the hash so far, as 32 hex digits. This does not affect later hashes."""
         copy = self._hash.copy()
         copy.update(_hashed(self._events) + b"%x" % self.packets)
         return copy.hexdigest()
 
     def lines(self) -> Sequence[str]:
         """The kept lines, oldest first; empty unless asked to keep them."""
-        return [f"{when} {source} {text}" for when, source, text, _ in sorted(self._kept, key=_PLACE)]
+        return [f"{when} {source} {text}" for when, source, text, _ in sorted(self._kept, key=_TIME_AND_SOURCE)]
 
     def origins(self) -> list[str]:
         """Where in the source each of the ``lines`` came from, if that was asked for."""
-        return [origin for *_, origin in sorted(self._kept, key=_PLACE)]
+        return [origin for *_, origin in sorted(self._kept, key=_TIME_AND_SOURCE)]
 
 
 def _hashed(events: list[tuple[int, str, str]]) -> bytes:
-    return "".join([f"{when} {source} {text}\n" for when, source, text in sorted(events, key=_PLACE)]).encode()
+    return "".join(
+        [f"{when} {source} {text}\n" for when, source, text in sorted(events, key=_TIME_AND_SOURCE)]
+    ).encode()
 
 
 def _origin() -> str:
-    """Who made it happen: frames of the program and the story, nearest first; not the simulator's, not asyncio's."""
+    """Return the innermost calls that caused this event, without those of the simulator and the standard library."""
     frames: list[str] = []
     frame: FrameType | None = sys._getframe(2)
     while frame is not None and len(frames) < ORIGIN_FRAMES:
         code = frame.f_code
-        if not code.co_filename.startswith(_NOT_THEIRS) or is_shipped_scenario(code.co_filename):
+        if not code.co_filename.startswith(_HIDDEN_FILES) or is_shipped_scenario(code.co_filename):
             frames.append(f"{Path(code.co_filename).name}:{frame.f_lineno} in {code.co_name}")
         frame = frame.f_back
     return " < ".join(frames) or "the world itself"
@@ -99,5 +103,5 @@ def json_of(line: str) -> str:
 
 
 def mark(raw: bytes) -> str:
-    """Eight digits that stand for ``raw`` in a line: to tell runs apart, not to resist anybody."""
+    """Return a checksum of eight hex digits, which stands for ``raw`` in a line. It is not cryptographic."""
     return crc32(raw).to_bytes(4).hex()

@@ -1,7 +1,7 @@
-"""What a checker raises when a law does not hold."""
+"""The error that checkers raise."""
 
 from __future__ import annotations
 
 
 class Violated(AssertionError):
-    """A law does not hold. The message names who broke it, and what would have been right."""
+    """An invariant does not hold. The message names the node that broke it, and what was expected."""

@@ -1,4 +1,8 @@
-"""Sorts the calendar into upkeep and what matters, by the marks of ``transport/upkeep.py``, and postpones upkeep."""
+"""Finds out how far an idle world may jump in time, and moves its timers for the jump.
+
+An idle node still has timers, for heartbeats and polls. It marks these as *upkeep* (``transport/upkeep.py``), which may
+be postponed. Any other timer is a deadline that a jump must not pass. ``sim/idle.py`` decides when to jump.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ from typing import Any, NamedTuple
 from mesh.transport.base import SECOND
 from mesh.transport.upkeep import CURRENT, Upkeep, UpkeepCall
 from sim.base.occurrence import OWNER, Occurrence
-from sim.loop.calendar import Entry, is_live
+from sim.loop.calendar import CalendarEntry, is_live
 from sim.loop.loop import FOR_EVER, SimLoop
 
 SHORT_NS = 5 * SECOND  # covers Raft's timers, a dial and a long poll
@@ -17,14 +21,14 @@ Mark = Upkeep | UpkeepCall
 
 
 class Agenda(NamedTuple):
-    """The marks of all upkeep, and the time of the first thing that matters."""
+    """The marks of all upkeep timers, and the time of the first deadline."""
 
     marks: list[Mark]
     deadline: int
 
 
 def read_agenda(loop: SimLoop, free_until: int) -> Agenda | None:
-    """Return the agenda, or None if something that matters is due before ``free_until``."""
+    """Return the agenda, or None if there is a deadline before ``free_until``."""
     marks: list[Mark] = []
     time_limits: list[tuple[int, asyncio.Task[Any]]] = []
     deadline = FOR_EVER
@@ -37,6 +41,7 @@ def read_agenda(loop: SimLoop, free_until: int) -> Agenda | None:
             return None
         else:
             deadline = min(deadline, when)
+    # The timeout of a handler that is itself upkeep is postponed with it. Other timeouts are deadlines.
     handlers = {mark.handler for mark in marks if isinstance(mark, Upkeep)}
     deadline = min([deadline, *(when for when, task in time_limits if task not in handlers)])
     for mark in marks:
@@ -61,8 +66,9 @@ def jump(loop: SimLoop, landing: int) -> None:
     loop.now = landing
 
 
-def _will_run(entry: Entry) -> bool:
-    timer: Any = entry[3]
+def _will_run(entry: CalendarEntry) -> bool:
+    timer: Any
+    _, _, _, timer = entry
     owner = timer.owner if isinstance(timer, Occurrence) else timer._context.get(OWNER)
     return is_live(entry) and (owner is None or owner.alive)
 

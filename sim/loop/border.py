@@ -1,4 +1,7 @@
-"""Raises an error when code in a simulated world uses subprocesses or pipes."""
+"""Lists the calls that would leave the simulation, such as subprocesses and pipes. They raise ``NotSimulated``.
+
+Their timing and results would not follow the seed, so a run that used them could not be replayed.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,8 @@ from sim.base.errors import NotSimulated
 _INSTEAD = "replace the code that needs it in the test"
 
 
-class Border(asyncio.BaseEventLoop):
-    """An event loop without its ways out. The run loop is its heir's."""
+class IsolatedLoop(asyncio.BaseEventLoop):
+    """An event loop that refuses all real I/O. A subclass supplies the code that runs callbacks."""
 
 
 _LEAVES_THE_WORLD = {
@@ -29,7 +32,7 @@ _NEEDS_A_MACHINE = (
 
 
 def _refusal(method: str, why: str) -> Callable[..., NoReturn]:
-    def refuse(self: Border, *args: object, **options: object) -> NoReturn:
+    def refuse(self: IsolatedLoop, *args: object, **options: object) -> NoReturn:
         raise NotSimulated(f"loop.{method} {why}")
 
     refuse.__name__ = method
@@ -37,15 +40,16 @@ def _refusal(method: str, why: str) -> Callable[..., NoReturn]:
 
 
 for _method, _what in _LEAVES_THE_WORLD.items():
-    setattr(Border, _method, _refusal(_method, f"needs {_what}, and a world has none: {_INSTEAD}"))
+    setattr(IsolatedLoop, _method, _refusal(_method, f"needs {_what}, and a world has none: {_INSTEAD}"))
 for _method in dir(asyncio.AbstractEventLoop):
     if _method.startswith(_NEEDS_A_MACHINE):
-        setattr(Border, _method, _refusal(_method, "needs a simulated machine: run the code in a World"))
+        setattr(IsolatedLoop, _method, _refusal(_method, "needs a simulated machine: run the code in a World"))
 
 
 _OUT_OF_IT = f"leads out of the world: {_INSTEAD}"
 
-WAYS_OUT: Final[tuple[tuple[Any, str, str], ...]] = (  # whose, which attribute, what to say; closed while a world runs
+# The owner, name and error message of each function that is refused while a world runs.
+REFUSED_CALLS: Final[tuple[tuple[Any, str, str], ...]] = (
     (subprocess.Popen, "__init__", f"a subprocess {_OUT_OF_IT}"),
     (os, "system", f"a subprocess {_OUT_OF_IT}"),
     (os, "fork", f"a subprocess {_OUT_OF_IT}"),

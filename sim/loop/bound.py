@@ -1,8 +1,8 @@
-"""Replaces clocks that modules imported before the world began, such as ``from time import time``.
+"""Replaces functions that the app has bound before the world began, as with ``from random import choice``.
 
-The attributes of ``time`` and ``random`` are replaced while a world is open (see ``ambient``); whoever bound one
-earlier would go on asking the real one. So modules of the program under test get the answer in its place, once and for
-good: while no world runs it asks the real one. Built-in functions need none of this: see ``redirect``.
+``sim/machine/ambient.py`` replaces attributes of modules while a world is open, but a reference that was taken earlier
+would still lead to the original. So the app's modules are searched for such references. This is never undone, which is
+safe because a replacement calls its original outside of a world. Built-in functions are handled by ``redirect.py``.
 """
 
 from __future__ import annotations
@@ -19,56 +19,63 @@ from sim.base.place import is_of_library
 
 _IMMUTABLE = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
 
-Answers = Mapping[int, Any]  # by the id of what it stands in for
+ReplacementsById = Mapping[int, Any]  # replacements, by the id of their original
 
 
-def rebind(answers: Answers) -> None:
-    """Put ``answers`` where modules of the program under test hold what they answer for."""
+def rebind(replacements: ReplacementsById) -> None:
+    """Replace the references to the originals in all modules of the program under test."""
     for module in list(sys.modules.values()):
         file = getattr(module, "__file__", None)
         if isinstance(module, ModuleType) and isinstance(file, str) and not is_of_library(file):
             for name, value in list(vars(module).items()):
-                if id(value) in answers:
-                    setattr(module, name, answers[id(value)])
+                if id(value) in replacements:
+                    setattr(module, name, replacements[id(value)])
                 elif getattr(value, "__module__", None) == module.__name__:
-                    for function in _functions(value, answers):
-                        _rebind_function(function, answers)
+                    for function in _functions(value, replacements):
+                        _rebind_function(function, replacements)
 
 
-def _functions(value: Any, answers: Answers) -> Iterator[FunctionType]:
-    """A function, or those of a class; a class's own attributes are dealt with on the way."""
+def _functions(value: Any, replacements: ReplacementsById) -> Iterator[FunctionType]:
+    """Yield ``value`` if it is a function. If it is a class, rebind its attributes and yield its methods."""
     if isinstance(value, FunctionType):
         yield value
     elif isinstance(value, type):
-        for name, each in list(vars(value).items()):
-            if id(each) in answers:
-                setattr(value, name, staticmethod(answers[id(each)]))  # what C made never was a method
-            elif isinstance(function := getattr(each, "__func__", each), FunctionType):
+        for name, attribute in list(vars(value).items()):
+            if id(attribute) in replacements:
+                # Unlike a built-in or a bound method, the replacement would receive ``self``.
+                setattr(value, name, staticmethod(replacements[id(attribute)]))
+                continue
+            function = getattr(attribute, "__func__", attribute)
+            if isinstance(function, FunctionType):
                 yield function
 
 
-def _rebind_function(function: FunctionType, answers: Answers) -> None:
-    """Its default arguments, and what it closes over, as a dataclass' ``default_factory``."""
-    if any(id(each) in answers for each in function.__defaults__ or ()):
-        function.__defaults__ = tuple(answers.get(id(each), each) for each in function.__defaults__ or ())
-    if function.__kwdefaults__ and any(id(value) in answers for value in function.__kwdefaults__.values()):
-        function.__kwdefaults__ = {name: answers.get(id(each), each) for name, each in function.__kwdefaults__.items()}
+def _rebind_function(function: FunctionType, replacements: ReplacementsById) -> None:
+    """Rebind the default arguments and the closure, which is where a dataclass keeps a ``default_factory``."""
+    defaults = function.__defaults__ or ()
+    if any(id(value) in replacements for value in defaults):
+        function.__defaults__ = tuple(replacements.get(id(value), value) for value in defaults)
+    keywords = function.__kwdefaults__ or {}
+    if any(id(value) in replacements for value in keywords.values()):
+        function.__kwdefaults__ = {name: replacements.get(id(value), value) for name, value in keywords.items()}
     for cell in function.__closure__ or ():
-        with suppress(ValueError):  # still empty
-            if id(cell.cell_contents) in answers:
-                cell.cell_contents = answers[id(cell.cell_contents)]
+        with suppress(ValueError):  # the cell is empty
+            if id(cell.cell_contents) in replacements:
+                cell.cell_contents = replacements[id(cell.cell_contents)]
 
 
 def put(kind: type, name: str, value: Any) -> Any:
-    """Replace an attribute of a type that was made in C, wherever that type is held; what it was."""
-    (attributes,) = (each for each in gc.get_referents(kind.__dict__) if isinstance(each, dict))
-    before, attributes[name] = attributes[name], value
-    ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))  # what was looked up is forgotten
+    """Replace an attribute of a built-in type, which ``setattr`` refuses to do. Returns the previous value."""
+    # ``__dict__`` is a read-only proxy. The garbage collector reveals the real dictionary behind it.
+    (attributes,) = (referent for referent in gc.get_referents(kind.__dict__) if isinstance(referent, dict))
+    before = attributes[name]
+    attributes[name] = value
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))  # invalidates Python's cache of attribute look-ups
     return before
 
 
 def assign(owner: object, name: str, value: object) -> None:
-    """``setattr``, also for a type that was made in C."""
+    """Like ``setattr``, but this also works for a built-in type."""
     if isinstance(owner, type) and owner.__flags__ & _IMMUTABLE:
         put(owner, name, value)
     else:

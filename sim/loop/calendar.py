@@ -1,4 +1,4 @@
-"""What is due in a simulated world, in the order of time.
+"""The priority queue of all timers and events in a simulated world.
 
 One heap of all the timers of a thousand nodes is slow: each step down misses the processor's cache. So only what is
 due soon is in the heap. The rest waits unsorted on pages, each for a stretch of time (a calendar queue, Brown 1988).
@@ -14,33 +14,36 @@ from typing import TypeAlias
 
 from sim.base.occurrence import Occurrence
 
-PAGE_BITS = 20  # of nanoseconds: 1 ms
+PAGE_BITS = 20  # a page covers 2**20 ns, about 1 ms
 
-Entry: TypeAlias = tuple[int, int, int, Occurrence | asyncio.TimerHandle]  # when, tie, number
+# Time, tie-breaker, sequence number and timer. The number is unique, so timers are never compared.
+CalendarEntry: TypeAlias = tuple[int, int, int, Occurrence | asyncio.TimerHandle]
 
 
 class Calendar:
-    """Law: popping ``near``, with ``turn`` whenever that is empty, gives the order that one heap would."""
+    """The caller pops the heap ``near``, and calls ``turn`` when that is empty. The order is that of a single heap."""
 
     __slots__ = ("_open", "_order", "_pages", "added", "near")
 
     def __init__(self) -> None:
-        self.near: list[Entry] = []  # a heap of all that is due up to the end of the open page
-        self._open = self.added = 0
-        self._pages: dict[int, list[Entry]] = {}
-        self._order: list[int] = []  # a heap of their numbers
+        self.near: list[CalendarEntry] = []  # a heap of all that is due up to the end of the open page
+        self.added = 0  # the number of entries that were ever added
+        self._open = 0  # the number of the last page that was moved to ``near``
+        self._pages: dict[int, list[CalendarEntry]] = {}  # the later pages, by number
+        self._order: list[int] = []  # a heap of the keys of ``_pages``
 
     def __len__(self) -> int:
         return len(self.near) + sum(map(len, self._pages.values()))
 
-    def __iter__(self) -> Iterator[Entry]:
-        """In no particular order."""
+    def __iter__(self) -> Iterator[CalendarEntry]:
+        """Iterate over all entries, in no particular order."""
         return chain(self.near, *self._pages.values())
 
     def add(self, when: int, tie: int, what: Occurrence | asyncio.TimerHandle) -> None:
-        """Of equal times the smaller ``tie`` is first, then what was added first."""
+        """Add an entry. Entries with equal times are ordered by ``tie``, and then by the order of these calls."""
         self.added += 1
-        entry, page = (when, tie, self.added, what), when >> PAGE_BITS
+        entry = (when, tie, self.added, what)
+        page = when >> PAGE_BITS
         if page <= self._open:
             heappush(self.near, entry)
         elif page in self._pages:
@@ -50,7 +53,7 @@ class Calendar:
             heappush(self._order, page)
 
     def turn(self, until: int) -> bool:
-        """``near`` is empty: fill it from the next page. False: none begins by ``until``."""
+        """Refill the empty ``near`` from the next page. Returns false if no page begins by ``until``."""
         if not self._order or self._order[0] > until >> PAGE_BITS:
             return False
         self._open = heappop(self._order)
@@ -61,20 +64,29 @@ class Calendar:
     def earliest(self) -> int | None:
         """Return a time before which nothing is due, or None if it is empty."""
         if self.near:
-            return self.near[0][0]
-        return min(self._pages[self._order[0]])[0] if self._order else None
+            when, *_ = self.near[0]
+        elif self._order:
+            when, *_ = min(self._pages[self._order[0]])
+        else:
+            return None
+        return when
 
     def sweep(self) -> None:
-        """Remove what was cancelled."""
+        """Remove the cancelled entries."""
+        # In place, because the running loop holds this list. A sorted list is a valid heap.
         self.near[:] = sorted(filter(is_live, self.near))
-        self._pages = {page: live for page, entries in self._pages.items() if (live := [*filter(is_live, entries)])}
+        swept = {page: [*filter(is_live, entries)] for page, entries in self._pages.items()}
+        self._pages = {page: entries for page, entries in swept.items() if entries}
         self._order = sorted(self._pages)
 
     def clear(self) -> None:
-        for each in (self.near, self._pages, self._order):
-            each.clear()
+        self.near.clear()
+        self._pages.clear()
+        self._order.clear()
 
 
-def is_live(entry: Entry) -> bool:
-    what = entry[3]
-    return what.callback is not None if isinstance(what, Occurrence) else not what.cancelled()
+def is_live(entry: CalendarEntry) -> bool:
+    _, _, _, timer = entry
+    if isinstance(timer, Occurrence):
+        return timer.callback is not None
+    return not timer.cancelled()

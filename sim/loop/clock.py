@@ -1,4 +1,4 @@
-"""The wall clocks of simulated machines: right, wrong, drifting or jumping."""
+"""The clocks of a simulated machine, which faults can shift or make drift from the world's time."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ class WallClock:
     def __init__(self) -> None:
         self.offset = 0  # ns
         self.drift_ppm = 0
-        self._drift_from = 0
-        self.reads_wrong = 0  # how often somebody was told a wrong time
+        self._drift_from = 0  # the world's time at which ``drift_ppm`` was set
+        self.reads_wrong = 0  # reads that returned a wrong time; a clock fault counts these as its effects
 
     def read(self, mono: int) -> int:
         """Wall time in ns since 1970, at the world's time ``mono``. Never negative."""
@@ -25,13 +25,14 @@ class WallClock:
         return max(0, EPOCH + mono + self.offset + (mono - self._drift_from) * self.drift_ppm // 1_000_000)
 
     def error(self, mono: int) -> int:
-        """By how many ns it is wrong at the world's time ``mono``; asking so counts as nobody's reading."""
+        """Return the clock's error in ns at the world's time ``mono``. This does not count as a read."""
         return self.offset + (mono - self._drift_from) * self.drift_ppm // 1_000_000
 
     def drift(self, ppm: int, mono: int) -> None:
-        """From ``mono`` on run fast (or slow) by ``ppm``; what drifted so far stays as an offset."""
+        """Run fast or slow by ``ppm`` from ``mono`` on. The drift so far becomes part of the offset."""
         self.offset += (mono - self._drift_from) * self.drift_ppm // 1_000_000
-        self.drift_ppm, self._drift_from = ppm, mono
+        self.drift_ppm = ppm
+        self._drift_from = mono
 
 
 class Readings:

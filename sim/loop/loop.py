@@ -1,13 +1,17 @@
 """The event loop of a simulated world: virtual time, and an order of callbacks that follows the seed.
 
-Stock ``Task``, ``Future``, ``Queue``, ``TaskGroup`` and ``timeout`` run on it unchanged. Two kinds of things happen:
+asyncio's own ``Task``, ``Future``, ``Queue``, ``TaskGroup`` and ``timeout`` run on it unchanged. It runs two kinds of
+callbacks:
 
-*occurrences* (message arrivals, node timers, disk completions) are ordered by (time, tie of their cause) and run one at
-a time, those for *now* before all others and in the order in which they were asked for; *asyncio handles* run in
-between, all that are ready before the next occurrence: plain callbacks in the order they were registered, which asyncio
-documents, and steps of tasks picked at random, which it never promised. A task that yields with ``sleep(0)`` continues
-after all that was ready by then. So the order of occurrences does not depend on how many steps a Python version
-needs for ``wait_for``.
+- *Occurrences* are the events of the simulation: a packet arrives, a node's timer fires, a disk write completes. They
+  run one at a time, ordered by time and then by a tie-breaker from their ``Source``. Those scheduled with ``soon`` come
+  first, in the order of the calls.
+- *Handles* are asyncio's callbacks. Plain ones run in the order of registration, which asyncio documents. Steps of
+  tasks are picked at random, since asyncio promises no order for them. A task that yields with ``sleep(0)`` continues
+  after everything that was ready by then.
+
+All ready handles run before the next occurrence. So the order of occurrences does not depend on how many steps a
+Python version needs for something like ``wait_for``.
 """
 
 from __future__ import annotations
@@ -30,31 +34,38 @@ from sim.base.errors import Deadlock, Livelock, NotSimulated
 from sim.base.occurrence import OWNER, Occurrence, Owner
 from sim.base.seed import Source
 from sim.base.task import SimFuture, SimTask
-from sim.loop.border import Border
+from sim.loop.border import IsolatedLoop
 from sim.loop.calendar import Calendar
 from sim.loop.task_list import TaskList
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-STEPS_PER_INSTANT_MAX = 200_000  # handles run without time moving on, before it is called a livelock
-STEPS_PER_COLLECTION = 500_000  # garbage goes at fixed steps, so finalizers run at the same ones in every process
-STEPS_PER_MACHINE = 30_000  # at least: a collection looks at all that all of them hold, 6 s for a thousand
-STEPS_PER_UPKEEP = 50_000  # a few seconds
+STEPS_PER_INSTANT_MAX = 200_000  # more steps at one virtual time count as a livelock
+# Garbage is collected at fixed steps, so that finalizers run at the same points in every run.
+STEPS_PER_COLLECTION = 500_000
+STEPS_PER_MACHINE = 30_000  # a large world collects less often: with 1,000 machines, one collection takes 6 s
+STEPS_PER_GC_CHECK = 50_000  # between two checks whether a collection is due
 FOR_EVER = 1 << 100  # ns
-NEVER_S = 1e22  # later than that: a timer for this time never rings
-THREAD_S = 0.001
-COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and as many as the last sweep left
+NEVER_S = 1e22  # later than ``FOR_EVER``, so a timer for this time never fires
+THREAD_S = 0.001  # the delay of ``run_in_executor``
+COMPACT_MIN = 256  # a sweep of the calendar needs this many cancellations, and as many as the last one left entries
 
 
-class SimLoop(Border):
+class SimLoop(IsolatedLoop):
     """The event loop of a world, in virtual time. ``picks`` chooses among ready tasks; ``None`` runs them in order.
 
     Internal: ``calendar``, ``timers``, ``tasks``, ``machines``, ``graveyard``, ``skipped``, ``has_ready``, ``thread``,
     ``add_timer``, ``on_wait``, ``on_send``, ``on_call``, ``next_number``, ``outside``.
     """
 
-    __slots__ = ("_instant_began", "_upkeep_at", "calendar", "now", "steps")  # faster than a dict of over 30 entries
+    __slots__ = (
+        "_instant_began",
+        "_next_gc_check",
+        "calendar",
+        "now",
+        "steps",
+    )  # faster than a dict of over 30 entries
 
     _ready: deque[asyncio.Handle]
     _thread_id: int | None
@@ -66,23 +77,23 @@ class SimLoop(Border):
         self.set_debug(False)
         self.now = 0  # ns
         self.skipped = 0  # ns of ``now`` that were skipped as idle
-        self.steps = 0
-        self.failures: list[tuple[Owner | None, str, BaseException | None]] = []
+        self.steps = 0  # callbacks run so far
+        self.failures: list[tuple[Owner | None, str, BaseException | None]] = []  # the first one ends the run
         self._picks = picks
-        self._steppable: list[asyncio.Handle] = []
+        self._steppable: list[asyncio.Handle] = []  # ready steps of tasks, in no order; ``_ready`` is ordered
         self.calendar = Calendar()
         self._soon: deque[Occurrence] = deque()
-        self._until_sweep = COMPACT_MIN  # timers that may still be cancelled
-        self._numbers = 0
+        self._until_sweep = COMPACT_MIN  # cancellations until the next sweep of the calendar
+        self._numbers = 0  # the last number given to a task or future
         self._instant_began = 0  # ``steps`` when time last moved on
         self.tasks = TaskList()
         self.machines = 0
         self._collected = 0  # ``steps`` at the last garbage collection
-        self._upkeep_at = STEPS_PER_UPKEEP
-        self.graveyard: list[object] = []  # what belonged to the dead: kept, so that no ``finally`` runs
-        self._handlers: dict[Owner | None, Callable[[Any, dict[str, Any]], object] | None] = {}
-        self.thread = threading.get_ident()  # the one that has the turn; all others live in the real world
-        self._drives = 0
+        self._next_gc_check = STEPS_PER_GC_CHECK
+        self.graveyard: list[object] = []  # objects of dead processes; freeing them would run ``finally`` blocks
+        self._handlers: dict[Owner | None, Callable[[Any, dict[str, Any]], object] | None] = {}  # for exceptions
+        self.thread = threading.get_ident()  # the one thread that is simulated now; others see the real world
+        self._drives = 0  # calls of ``drive`` so far
         # Called with True before a handle runs and with False after it; without a handle where a thread waits.
         self.on_wait: Callable[[Owner | None, asyncio.Handle | None, bool], None] | None = None
         self.on_send: Callable[[Any], None] | None = None  # called with the flow before a program writes to a socket
@@ -102,7 +113,7 @@ class SimLoop(Border):
         owner: Owner | None = None,
         context: contextvars.Context | None = None,
     ) -> Occurrence:
-        """Let ``callback`` happen at ``when`` (never before now), as the next thing ``source`` causes."""
+        """Schedule ``callback`` for ``when``, or for now if that has passed. ``source`` breaks ties."""
         occurrence = Occurrence(callback, owner, context)
         self.calendar.add(when if when > self.now else self.now, source.tie(), occurrence)
         return occurrence
@@ -110,7 +121,7 @@ class SimLoop(Border):
     def soon(
         self, callback: Callable[[], object], owner: Owner | None = None, context: contextvars.Context | None = None
     ) -> Occurrence:
-        """Let ``callback`` happen now: after what is going on and what was asked for before, before all else."""
+        """Schedule ``callback`` for now: after ready handles and earlier calls of this, and before any timer."""
         occurrence = Occurrence(callback, owner, context)
         self._soon.append(occurrence)
         return occurrence
@@ -126,7 +137,7 @@ class SimLoop(Border):
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> asyncio.TimerHandle:
         exact = round(min(max(when, 0.0), NEVER_S) * 1e9)
-        if exact / 1e9 < when:  # a timer that rings a hair early would be armed again
+        if exact / 1e9 < when:  # if rounding made the timer fire early, its caller would set it again
             exact += 1
         return self._call_at_ns(max(exact, self.now), callback, args, context)
 
@@ -140,8 +151,8 @@ class SimLoop(Border):
 
     def add_timer(self, when: int, timer: asyncio.TimerHandle) -> None:
         """Hand ``timer`` to its loop at the world's time ``when``."""
-        timer._scheduled = True  # type: ignore[attr-defined]  # so that cancelling it is told to us
-        # After every occurrence of the same instant: ties of occurrences have 64 bits.
+        timer._scheduled = True  # type: ignore[attr-defined]  # as asyncio's own ``call_at`` does
+        # The ties of occurrences have 64 bits, so this comes after all occurrences of the same instant.
         tie = 1 << 64 if self._picks is None else (1 << 64) + self._picks.getrandbits(32)
         self.calendar.add(max(when, self.now), tie, timer)
 
@@ -152,7 +163,7 @@ class SimLoop(Border):
 
     def timers(self) -> list[asyncio.TimerHandle]:
         """The timers that are not due yet, and some that were cancelled."""
-        return [what for *_, what in self.calendar if isinstance(what, asyncio.TimerHandle)]
+        return [timer for *_, timer in self.calendar if isinstance(timer, asyncio.TimerHandle)]
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         self._until_sweep -= 1
@@ -182,8 +193,9 @@ class SimLoop(Border):
         if self._picks is None or not isinstance(task, asyncio.Task):
             self._ready.append(handle)
         elif handle._args or not getattr(task.get_coro(), "cr_suspended", False):
-            self._steppable.append(handle)  # a future wakes it, or it begins
-        else:  # it has yielded, so that the others get their turn
+            self._steppable.append(handle)  # the task starts, or a future has woken it
+        else:
+            # The task has called ``sleep(0)``. Programs rely on all other ready tasks running before it continues.
             self._picks.shuffle(self._steppable)
             self._ready.extend(self._steppable)
             self._steppable.clear()
@@ -199,7 +211,7 @@ class SimLoop(Border):
         return self.create_task(later())
 
     def next_number(self) -> int:
-        """For a task or future of another loop of this world."""
+        """Return the number for a task or future that another loop of this world creates."""
         self._numbers += 1
         return self._numbers
 
@@ -215,9 +227,9 @@ class SimLoop(Border):
         context: contextvars.Context | None = None,
         **options: Any,
     ) -> asyncio.Task[T]:
-        """As asyncio's; without a name it is called by its number in this world, not in the process."""
+        """Create a task. Its default name has its number in this world, so that it is the same in each run."""
         if self.is_closed():
-            coro.close()  # a program whose world is gone begins something while it ends
+            coro.close()  # clean-up code may start a task, and Python would warn that it was never awaited
         self._check_closed()
         if context is not None and OWNER not in context and (owner := OWNER.get()) is not None:
             context.run(OWNER.set, owner)  # else a task with a new context would outlive its process
@@ -242,7 +254,8 @@ class SimLoop(Border):
             choices = len(steppable) + (1 if ready else 0)
             index = int(self._picks.random() * choices) if choices > 1 else 0
             if index < len(steppable):
-                handle, steppable[index] = steppable[index], steppable[-1]
+                handle = steppable[index]
+                steppable[index] = steppable[-1]
                 steppable.pop()
                 self._run_handle(handle)
                 return
@@ -258,29 +271,30 @@ class SimLoop(Border):
         if owner is None or owner.running:
             try:
                 handle._run()
-            except SystemExit as wrong:
+            except SystemExit as error:
                 if owner is None:
                     raise
-                self.failures.append((owner, "by sys.exit", wrong))
+                self.failures.append((owner, "by sys.exit", error))
             if self.on_wait is not None:
                 self.on_wait(owner, handle, False)
         else:
             self._withhold(owner, handle)
 
     def _withhold(self, owner: Owner, what: Occurrence | asyncio.Handle) -> None:
-        """Its owner is paused: keep it for later; or dead: bury it."""
+        """Keep a callback that may not run now: until its owner resumes, or for good if the owner is dead."""
         if owner.alive:
             assert owner.held is not None
             owner.held.append(what)
         else:
             self.graveyard.append(what)
 
-    def _ring(self, when: int, timer: asyncio.TimerHandle) -> None:
-        """A timer of asyncio's is due: its handle becomes ready."""
+    def _fire_timer(self, when: int, timer: asyncio.TimerHandle) -> None:
+        """Advance to the time of an asyncio timer, and make it ready on the loop that has set it."""
         if timer.cancelled():
             return
         if when > self.now:
-            self.now, self._instant_began = when, self.steps
+            self.now = when
+            self._instant_began = self.steps
         timer._scheduled = False  # type: ignore[attr-defined]
         timer._loop._timer_due(timer)  # type: ignore[attr-defined]
 
@@ -293,7 +307,7 @@ class SimLoop(Border):
         callback: Callable[..., object],
         args: tuple[Any, ...] = (),
     ) -> None:
-        """It happens before this returns: kept if its owner is paused, buried if dead. What it raises ends the run."""
+        """Call ``callback`` at once, later if its owner is paused, or never if that is dead. An error ends the run."""
         self.steps += 1
         if owner is not None and not owner.running:
             self._withhold(owner, Occurrence(partial(callback, *args), owner, context))
@@ -305,26 +319,26 @@ class SimLoop(Border):
                 context.run(callback, *args)
         except KeyboardInterrupt:
             raise
-        except BaseException as wrong:  # noqa: BLE001 - a node's bug ends the run, with whose it was
-            self._failed(owner, callback, wrong)
+        except BaseException as error:  # noqa: BLE001 - recorded with its owner, and raised to the test
+            self._record_failure(owner, callback, error)
 
-    def _failed(self, owner: Owner | None, callback: Callable[..., object], wrong: BaseException) -> None:
-        self.failures.append((owner, f"in {getattr(callback, '__qualname__', callback)}", wrong))
+    def _record_failure(self, owner: Owner | None, callback: Callable[..., object], error: BaseException) -> None:
+        self.failures.append((owner, f"in {getattr(callback, '__qualname__', callback)}", error))
 
     def keep_errors(self, owner: Owner, loop: Any) -> None:
-        """``owner``, whose tasks run on ``loop``, ends. The errors that it has ignored still fail the run."""
+        """Record the errors that ``owner`` has ignored on ``loop``, so that they fail the run although it ends now."""
         self.tasks.keep_errors(owner, [*(owner.held or ()), *loop._ready, *self._steppable])
 
     def resume(self, held: list[Any]) -> None:
-        """Let what a paused owner missed happen now, in the order in which it was due."""
-        for each in held:
-            if isinstance(each, Occurrence):
-                self.calendar.add(self.now, 0, each)
+        """Schedule the callbacks that were held during a pause, in the order in which they became due."""
+        for callback in held:
+            if isinstance(callback, Occurrence):
+                self.calendar.add(self.now, 0, callback)
             else:
-                self._enqueue(each)
+                self._enqueue(callback)
 
     def let(self, kept: Occurrence | asyncio.Handle) -> None:
-        """What was kept for its owner happens before this returns."""
+        """Run one held callback at once."""
         if not isinstance(kept, Occurrence):
             self._run_handle(kept)
         elif (callback := kept.callback) is not None:
@@ -335,14 +349,15 @@ class SimLoop(Border):
 
     @contextmanager
     def entered(self) -> Iterator[None]:
-        """This loop is the running one, asynchronous generators are its own, and garbage waits."""
+        """Make this the running loop for the block, and disable automatic garbage collection meanwhile."""
         self._check_closed()
         if events._get_running_loop() is not None:
             raise RuntimeError(
                 "time passes in a plain `def` only: inside `async def` write `await asyncio.sleep(seconds)` for "
                 "world.run_for(seconds), and await what world.run was to run"
             )
-        collecting, hooks = gc.isenabled(), sys.get_asyncgen_hooks()
+        collecting = gc.isenabled()
+        hooks = sys.get_asyncgen_hooks()
         gc.disable()
         self._thread_id = threading.get_ident()
         sys.set_asyncgen_hooks(firstiter=self._asyncgen_firstiter_hook, finalizer=self._asyncgen_finalizer_hook)  # type: ignore[attr-defined]
@@ -359,7 +374,8 @@ class SimLoop(Border):
     @contextmanager
     def outside(self) -> Iterator[None]:
         """Run the block in the real world."""
-        thread, self.thread = self.thread, 0
+        thread = self.thread
+        self.thread = 0  # no thread has this id, so the replaced functions call their originals
         try:
             yield
         finally:
@@ -368,18 +384,26 @@ class SimLoop(Border):
     def drive(self, until: int | None, done: Callable[[], bool] | None = None) -> bool:
         """Run up to and including ``until``, or until ``done()`` (asked after every step) or the first failure.
 
-        True when ``done`` said so. Without it time ends at ``until`` exactly. Call it inside ``entered``.
+        Returns true if ``done()`` became true. Otherwise the time is exactly ``until`` afterwards, unless there was a
+        failure. Call it inside ``entered``.
         """
         horizon = FOR_EVER if until is None else until
-        failures, ready, steppable, soon = self.failures, self._ready, self._steppable, self._soon
-        heap, turn = self.calendar.near, self.calendar.turn
-        self._drives = this = self._drives + 1  # another call takes over if a callback blocks (``Scheduler.drive``)
-        while not failures and self._drives == this:
+        failures = self.failures
+        ready = self._ready
+        steppable = self._steppable
+        soon = self._soon
+        heap = self.calendar.near
+        turn = self.calendar.turn
+        # If a callback blocks, ``Scheduler.drive`` makes a new call. This one must then end when the callback returns.
+        self._drives += 1
+        this_drive = self._drives
+        while not failures and self._drives == this_drive:
             if done is not None and done():
                 return True
             if ready or steppable:
                 self._step()
-            else:  # the next occurrence; written out here, since this is done ten thousand times a second
+            else:
+                # Run the next occurrence. This is inlined, since it is the simulator's hottest path.
                 if soon:
                     occurrence = soon.popleft()
                     callback = occurrence.callback
@@ -388,22 +412,25 @@ class SimLoop(Border):
                 elif (heap or turn(horizon)) and heap[0][0] <= horizon:
                     when, _, _, entry = heappop(heap)
                     if entry.__class__ is not Occurrence:
-                        self._ring(when, entry)  # type: ignore[arg-type]
+                        self._fire_timer(when, entry)  # type: ignore[arg-type]
                         continue
                     occurrence = entry
                     callback = occurrence.callback
                     if callback is None:
                         continue
                     if when > self.now:
-                        self.now, self._instant_began = when, self.steps
+                        self.now = when
+                        self._instant_began = self.steps
                 else:
                     if until is None:
                         raise Deadlock("nothing is left that could happen, and what was waited for has not")
                     if until > self.now:
-                        self.now, self._instant_began = until, self.steps
+                        self.now = until
+                        self._instant_began = self.steps
                     return False
                 self.steps += 1
-                owner, context = occurrence.owner, occurrence.context
+                owner = occurrence.owner
+                context = occurrence.context
                 if owner is not None and not owner.running:
                     self._withhold(owner, occurrence)
                     continue
@@ -415,23 +442,22 @@ class SimLoop(Border):
                         context.run(callback)
                 except KeyboardInterrupt:
                     raise
-                except BaseException as wrong:  # noqa: BLE001 - as in ``happen``
-                    self._failed(owner, callback, wrong)
+                except BaseException as error:  # noqa: BLE001 - as in ``happen``
+                    self._record_failure(owner, callback, error)
             if self.steps - self._instant_began > STEPS_PER_INSTANT_MAX:
                 raise Livelock(f"{STEPS_PER_INSTANT_MAX} steps at {self.time():.9f} s without time moving on")
-            if self.steps >= self._upkeep_at:
-                self._keep_up()
+            if self.steps >= self._next_gc_check:
+                self._collect_garbage_if_due()
         return False
 
-    def _keep_up(self) -> None:
-        """Look after the memory of this process."""
-        self._upkeep_at = self.steps + STEPS_PER_UPKEEP
+    def _collect_garbage_if_due(self) -> None:
+        self._next_gc_check = self.steps + STEPS_PER_GC_CHECK
         if self.steps - self._collected >= max(STEPS_PER_COLLECTION, STEPS_PER_MACHINE * self.machines):
             gc.collect()
             self._collected = self.steps
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """What nobody else dealt with: it fails the run, unless its node is dead or has a handler for it."""
+        """Fail the run for an unhandled error, unless its process is dead or has set an exception handler."""
         task = context.get("task") or context.get("future")
         handle = context.get("handle")
         owner = getattr(task, "owner", None)
@@ -446,17 +472,17 @@ class SimLoop(Border):
                 handler(self, context)
             except (KeyboardInterrupt, SystemExit):
                 raise
-            except BaseException as wrong:  # noqa: BLE001 - nobody is left who could handle that
-                self.failures.append((owner, "in its exception handler", wrong))
+            except BaseException as error:  # noqa: BLE001 - recorded with its owner, and raised to the test
+                self.failures.append((owner, "in its exception handler", error))
             return
         self.failures.append((owner, str(context.get("message", "")), context.get("exception")))
 
     def set_exception_handler(self, handler: Callable[[Any, dict[str, Any]], object] | None) -> None:
-        """For the program that asks: the others on this loop are other machines."""
+        """Set the handler for the calling process only, since other machines share this loop."""
         self._handlers[OWNER.get()] = handler
 
     def close(self) -> None:
-        """End the world: whatever still waits is closed without a word. Safe to call twice."""
+        """Discard all pending callbacks and tasks, without warnings. Further calls do nothing."""
         if self.is_closed():
             return
         super().close()

@@ -20,6 +20,8 @@ from sim.loop.bound import put
 
 _VARARGS_AND_KEYWORDS = 3  # METH_VARARGS | METH_KEYWORDS
 _Fields = ctypes.c_void_p * 5  # of PyCFunctionObject: m_ml, m_self, m_module, m_weakreflist, vectorcall
+_SELF = 1  # indexes into these fields
+_WEAK_REFERENCES = 3
 _new_function = ctypes.PYFUNCTYPE(ctypes.py_object, *[ctypes.c_void_p] * 3)(("PyCFunction_NewEx", ctypes.pythonapi))
 
 
@@ -45,17 +47,18 @@ def _fields(function: Any) -> Any:
 
 
 def can_redirect(function: object) -> bool:
-    """Whether it is a built-in function with the layout that this module expects."""
+    """Whether ``function`` is a built-in with the memory layout that this module expects."""
     return (
         type(function) is BuiltinFunctionType
         and BuiltinFunctionType.__basicsize__ == object.__basicsize__ + ctypes.sizeof(_Fields)
-        and _fields(function)[1] == id(function.__self__)
+        and _fields(function)[_SELF] == id(function.__self__)
     )
 
 
 def copy_of(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return a built-in that keeps doing what ``function`` does now."""
-    copy: Callable[..., Any] = _new_function(*_fields(function)[:3])
+    definition, owner, module, _, _ = _fields(function)
+    copy: Callable[..., Any] = _new_function(definition, owner, module)
     return copy
 
 
@@ -64,11 +67,12 @@ def redirect(function: Callable[..., Any], replacement: Callable[..., Any]) -> C
     fields = _fields(function)
     definition, owner, module, _, vectorcall = fields
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(replacement))
+    forwarding = ctypes.addressof(_forwarding(function.__name__))
     # One assignment, so that no other thread sees half of the change.
-    fields[:] = ctypes.addressof(_forwarding(function.__name__)), id(replacement), module, fields[3], None
+    fields[:] = forwarding, id(replacement), module, fields[_WEAK_REFERENCES], None
 
     def undo() -> None:
-        _fields(function)[:] = definition, owner, module, fields[3], vectorcall
+        _fields(function)[:] = definition, owner, module, fields[_WEAK_REFERENCES], vectorcall
         ctypes.pythonapi.Py_DecRef(ctypes.py_object(replacement))
 
     return undo

@@ -1,7 +1,7 @@
 """Signatures in a simulated world: a fast keyed hash instead of Ed25519, or the real ones.
 
-Real Ed25519 costs 94 us a signed hop, ten times everything else in a simulated message. The stand-in costs about 1 us
-and keeps what protocols rely on: only who has the secret can sign, and a changed byte does not verify.
+Ed25519 costs 94 us for each signed hop, ten times as much as the rest of a simulated message. The keyed hash costs
+about 1 us, and keeps what protocols rely on: signing needs the secret key, and a changed message does not verify.
 """
 
 from __future__ import annotations
@@ -11,20 +11,20 @@ import hashlib
 from mesh.transport.identity import ED25519, KEY_BYTES, SIGNATURE_BYTES
 from sim.base.seed import Seed
 
-MEMO_MAX = 200_000  # signatures remembered; then it starts afresh
+MEMO_MAX = 200_000  # cached signatures; a full cache is cleared
 
 
-class StandIn:
-    """The world knows every key made in it, so it can check a keyed hash. A key made elsewhere signs nothing here."""
+class KeyedHashSuite:
+    """Signs with a keyed hash. It verifies by looking up the secret key, so only keys from this world are valid."""
 
     def __init__(self, seed: Seed) -> None:
-        self._world = seed.digest("suite", 32)
-        self._secrets: dict[bytes, bytes] = {}
-        self._publics: dict[bytes, bytes] = {}
+        self._world_key = seed.digest("suite", 32)
+        self._secrets: dict[bytes, bytes] = {}  # by public key
+        self._publics: dict[bytes, bytes] = {}  # by secret key
 
     def keypair(self, seed: bytes) -> tuple[bytes, bytes]:
-        public = hashlib.blake2b(seed, key=self._world, person=b"public", digest_size=KEY_BYTES).digest()
-        secret = hashlib.blake2b(seed, key=self._world, person=b"secret", digest_size=KEY_BYTES).digest()
+        public = hashlib.blake2b(seed, key=self._world_key, person=b"public", digest_size=KEY_BYTES).digest()
+        secret = hashlib.blake2b(seed, key=self._world_key, person=b"secret", digest_size=KEY_BYTES).digest()
         self._secrets[public] = secret
         self._publics[secret] = public
         return public, secret
@@ -33,7 +33,7 @@ class StandIn:
         if secret not in self._publics or public not in self._secrets:
             return None
         ends = b"".join(sorted((self._publics[secret], public)))
-        return hashlib.blake2b(ends, key=self._world, person=b"agree", digest_size=KEY_BYTES).digest()
+        return hashlib.blake2b(ends, key=self._world_key, person=b"agree", digest_size=KEY_BYTES).digest()
 
     def sign(self, secret: bytes, message: bytes) -> bytes:
         return hashlib.blake2b(message, key=secret, digest_size=SIGNATURE_BYTES).digest()
@@ -43,10 +43,10 @@ class StandIn:
         return secret is not None and self.sign(secret, message) == signature
 
 
-class Memory:
-    """Real Ed25519; a signature made or verified once in this world is a look-up the next time.
+class CachedEd25519:
+    """Real Ed25519, with a cache of the valid signatures that all nodes of a world share.
 
-    A forgery is in no memory, so it is verified truly, and fails.
+    The cache covers the key, the message and the signature. So a forgery misses it, and fails the real check.
     """
 
     def __init__(self) -> None:

@@ -1,4 +1,8 @@
-"""Keeps account of the asyncio tasks of a simulated world, of all its programs."""
+"""Tracks the asyncio tasks of all processes in a world.
+
+asyncio reports a task's ignored error only when the task is freed, which may be after the test has passed. This list
+finds such errors at the end of a run. A task's ``_log_traceback`` is true while its error has not been retrieved.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +19,11 @@ from sim.base.occurrence import Owner
 from sim.base.task import SimTask
 from sim.loop.unhandled import Unhandled, could_be_handled
 
-SWEEP_MIN = 1024  # those that ended are forgotten once there are so many, and twice as many as were left last time
+SWEEP_MIN = 1024  # the list is swept when it has this many tasks, and twice as many as the last sweep left
 
 
 class TaskList:
-    """All that have not ended, and those that failed while nobody looked."""
+    """The unfinished tasks, and the failed ones whose error has not been retrieved."""
 
     def __init__(self) -> None:
         self._tasks: list[SimTask[Any]] = []
@@ -27,19 +31,18 @@ class TaskList:
         self.unhandled = Unhandled()
 
     def add(self, task: SimTask[Any]) -> None:
-        """One begins."""
         if len(self._tasks) >= self._sweep_at:
             self.sweep()
         self._tasks.append(task)
 
     def sweep(self) -> None:
-        """Forget those that have ended, unless their error was ignored."""
+        """Drop the finished tasks, except those with an ignored error."""
         self._tasks = [task for task in self._tasks if not task.done() or task._log_traceback]
         self._sweep_at = max(SWEEP_MIN, 2 * len(self._tasks))
 
     def of(self, owner: Owner | None) -> list[SimTask[Any]]:
         """The unfinished tasks of ``owner``, oldest first."""
-        return [each for each in self._tasks if each.owner is owner and not each.done()]
+        return [task for task in self._tasks if task.owner is owner and not task.done()]
 
     def keep_errors(self, owner: Owner, due: Sequence[object]) -> None:
         """``owner`` ends before the callbacks ``due`` have run. Keep the errors of its tasks that it has ignored."""
@@ -50,13 +53,13 @@ class TaskList:
                     self.unhandled.add(owner, f"{task.get_name()} failed, and nobody looked", error)
 
     def unretrieved(self) -> list[tuple[SimTask[Any], BaseException]]:
-        """Tasks that failed and whose failure nobody looked at."""
+        """Return the failed tasks of the test and of live processes whose error has not been retrieved."""
         found = []
         for task in self._tasks:
             if task.done() and task._log_traceback and (task.owner is None or task.owner.alive):
-                wrong = task.exception()
-                assert wrong is not None
-                found.append((task, wrong))
+                error = task.exception()
+                assert error is not None
+                found.append((task, error))
         return found
 
     def waiting_in_apps(self) -> list[SimTask[Any]]:
@@ -65,7 +68,7 @@ class TaskList:
         return [task for task in unfinished if _is_suspended(task.get_coro()) and not _may_close(task.get_coro())]
 
     def close(self) -> None:
-        """The world ends. No task of an app runs again, and those of gossamer are closed without a word."""
+        """Close gossamer's own tasks silently. Those of an app stay suspended (``sim/base/dead_code.py``)."""
         disabled = logging.root.manager.disable
         logging.disable()  # a node may log the errors that closing it causes
         try:
@@ -95,7 +98,7 @@ def _is_suspended(coroutine: Any) -> bool:
 
 
 def _may_close(awaitable: Any) -> bool:
-    """Whether closing it runs no code of an app."""
+    """Whether closing ``awaitable`` would run no code of an app."""
     if isinstance(awaitable, CoroutineType) and inspect.getcoroutinestate(awaitable) == inspect.CORO_CREATED:
         return True
     while isinstance(awaitable, CoroutineType):

@@ -1,13 +1,15 @@
 """Replaces the clocks, random numbers and threads that unmodified code uses in a simulated world.
 
-``time.time`` shows the wall clock of the node whose code asks, skew and drift included; ``random``, ``Random()``
-without a seed, ``uuid4``, ``secrets``, ``os.urandom`` and PyNaCl's key generation draw from a stream of that node;
-``sim.process`` supplies threads, and subprocesses are refused; ``asyncio.as_completed`` yields in an order that no
-address decides. What is logged with a traceback is kept, with whose it was.
+- ``time`` and ``datetime`` show the clock of the calling machine, with its skew and drift.
+- ``random``, ``Random()`` without a seed, ``uuid4``, ``secrets``, ``os.urandom`` and PyNaCl's key generation draw from
+  a stream of the calling process.
+- ``sim.process`` supplies threads, files and sockets. Subprocesses are refused.
+- The order of ``asyncio.as_completed`` does not depend on memory addresses.
+- An error that is logged with a traceback is recorded with its machine.
 
-Clocks and random numbers are replaced from a world's creation to its end, also where they were bound before
-(``sim.loop.bound``, ``sim.loop.redirect``). The ways out are closed only while time passes, so the test's own lines
-may use them. The order of sets of strings is not controlled; ``gossamer sim check-determinism`` finds that.
+Clocks and random numbers are replaced from a world's creation to its end, even where they were imported earlier
+(``sim.loop.bound``, ``sim.loop.redirect``). Subprocesses are refused only while time passes, so the test itself may
+start them. The order of sets of strings is not controlled; ``gossamer sim check-determinism`` finds a dependence on it.
 """
 
 from __future__ import annotations
@@ -32,19 +34,19 @@ from sim.base.errors import NotSimulated
 from sim.base.occurrence import OWNER
 from sim.base.place import line_of
 from sim.base.seed import Seed
-from sim.loop.border import WAYS_OUT
+from sim.loop.border import REFUSED_CALLS
 from sim.loop.bound import assign, put, rebind
 from sim.loop.clock import EPOCH
 from sim.loop.loop import SimLoop
 from sim.loop.redirect import bound_date_methods, can_redirect, copy_of, redirect
-from sim.loop.step_timeout import Patience
+from sim.loop.step_timeout import StepTimeout
 from sim.machine import unsimulated
 from sim.machine.generators import LibraryGenerators
 from sim.machine.machine import Process
 
-REPEATS_MAX = 20  # lines of one text that nodes log in one world; what follows is counted
-TEXTS_MAX = 10_000  # different ones that are counted; others are all shown
-LOGGED_MAX = 1000  # errors kept: the first ones
+REPEATS_MAX = 20  # times that one log message is shown in a world; further repeats are only counted
+TEXTS_MAX = 10_000  # different log messages that are counted; further ones are always shown
+LOGGED_MAX = 1000  # logged errors that are recorded; later ones are dropped
 WRITTEN_MAX = 5  # real files that get a warning each
 # Clocks that time the test itself, or its real waits. They are simulated only while the world's time passes.
 STOPWATCHES = (
@@ -59,6 +61,8 @@ STOPWATCHES = (
 REDIRECTED = frozenset({"time", "random", "os", "io", "select", "sqlite3"})
 _REAL_NOW = vars(datetime)["now"]
 
+StandIn = tuple[Any, str, Callable[..., Any]]  # owner, attribute, and what makes the replacement from the original
+
 
 class Logged(NamedTuple):
     """An error that a node handled and logged with a traceback."""
@@ -70,7 +74,7 @@ class Logged(NamedTuple):
 
 
 class Ambient:
-    """One world's answers, and what it heard."""
+    """Supplies the time and the random numbers of one world, and collects its logged errors and warnings."""
 
     def __init__(self, loop: SimLoop, seed: Seed) -> None:
         self._loop = loop
@@ -79,24 +83,26 @@ class Ambient:
         self.is_logging = False  # whether a record of ``logging`` is being made
         self.logged: list[Logged] = []
         self.warnings: dict[str, str] = {}  # by subject
-        self._written: set[str] = set()
-        self._said: dict[tuple[str, str], int] = {}  # what nodes logged, by logger and text, and how often
+        self._written: set[str] = set()  # the real files that have a warning
+        self._log_counts: dict[tuple[str, str], int] = {}  # by logger and message
 
     def wall(self, clock: str = "") -> int:
-        """Wall time in ns, as the asking node's machine shows it. ``clock`` names the function that the app calls."""
+        """Return the calling machine's wall time in ns. ``clock`` names the function that the app has called."""
         owner = OWNER.get()
         if isinstance(owner, Process):
             return owner.machine.clock.read(self._reading(owner, clock))
         return EPOCH + self._loop.now
 
     def mono(self, clock: str) -> int:
-        """Monotonic time in ns, as the asking machine shows it."""
+        """Return the calling machine's monotonic time in ns."""
         owner = OWNER.get()
         return self._reading(owner, clock) - owner.booted if isinstance(owner, Process) else self._loop.now
 
     def _reading(self, owner: Process, clock: str) -> int:
-        readings, now = owner.machine.readings, self._loop.now
-        return readings.take(clock, now) if clock and owner.is_hosted and not self.is_logging else readings.peek(now)
+        readings = owner.machine.readings
+        if clock and owner.is_hosted and not self.is_logging:
+            return readings.take(clock, self._loop.now)
+        return readings.peek(self._loop.now)
 
     @property
     def thread(self) -> int:
@@ -106,8 +112,8 @@ class Ambient:
     def read(self, clock: int) -> int:
         return self.wall("time") if clock == time.CLOCK_REALTIME else self.mono("monotonic")
 
-    def chance(self) -> Random:
-        """The stream of the asking node; of the test itself, outside any."""
+    def generator(self) -> Random:
+        """Return the generator behind the module ``random``: that of the calling process, or else of the test."""
         owner = OWNER.get()
         if isinstance(owner, Process):
             return owner.ambient
@@ -120,7 +126,7 @@ class Ambient:
         return streams.stream("urandom").randbytes(count)
 
     def hardware_address(self) -> int:
-        """The 48 bits that ``uuid1`` takes from the asking machine."""
+        """Return the 48 bits that ``uuid1`` takes from the calling machine."""
         return int.from_bytes(self._seed.digest(f"hardware/{_machine_name()}", 6), "big")
 
     def on_refusal(self, error: NotSimulated) -> None:
@@ -131,13 +137,15 @@ class Ambient:
         self._loop.tasks.unhandled.add(owner, "the program needs what is not simulated", error, if_it_ends=task)
 
     def on_unsimulated(self, what: str, path: str = "") -> None:
-        """List a machine's first use of real files, or of a C driver."""
-        if (machine := _machine_name()) and what not in self.warnings:
+        """Add a warning for the first use of real files, or of a C driver."""
+        machine = _machine_name()
+        if machine and what not in self.warnings:
             self.warnings[what] = unsimulated.describe(what, machine, path)
 
     def on_shared_write(self, path: str) -> None:
-        """List the first write to each real file, for the first few of them."""
-        if (machine := _machine_name()) and path not in self._written and len(self._written) < WRITTEN_MAX:
+        """Add a warning for the first write to a real file, for at most ``WRITTEN_MAX`` files."""
+        machine = _machine_name()
+        if machine and path not in self._written and len(self._written) < WRITTEN_MAX:
             subject = f"write {path}" if self._written else unsimulated.FILES  # the first replaces the general warning
             self.warnings[subject] = unsimulated.describe_write(machine, path)
             self._written.add(path)
@@ -147,35 +155,35 @@ class Ambient:
         return self._loop.steps
 
     def is_repeated(self, record: logging.LogRecord) -> bool:
-        """Whether nodes logged the same so often in this world that one more line says nothing new."""
+        """Count a log message of gossamer, and return whether to suppress it as a repeat. Errors are always shown."""
         if record.levelno >= logging.ERROR or not record.name.startswith("gossamer"):
             return False
-        what = record.name, record.getMessage()
-        if what not in self._said and len(self._said) >= TEXTS_MAX:
+        key = (record.name, record.getMessage())
+        if key not in self._log_counts and len(self._log_counts) >= TEXTS_MAX:
             return False
-        times = self._said[what] = self._said.get(what, 0) + 1
-        return times > REPEATS_MAX
+        self._log_counts[key] = self._log_counts.get(key, 0) + 1
+        return self._log_counts[key] > REPEATS_MAX
 
-    def left_out(self) -> list[str]:
-        """What was logged more often than shown, a line each."""
+    def suppressed_lines(self) -> list[str]:
+        """Return one line for each log message whose repeats were suppressed."""
         return [
             f"{times - REPEATS_MAX} more times: {text}"
-            for (_, text), times in self._said.items()
+            for (_, text), times in self._log_counts.items()
             if times > REPEATS_MAX
         ]
 
-    def hear(self, record: logging.LogRecord) -> None:
-        """A node logs: errors with a traceback are kept."""
-        wrong = record.exc_info[1] if record.exc_info else None
-        if wrong is None or record.levelno < logging.ERROR or len(self.logged) >= LOGGED_MAX:
+    def on_log(self, record: logging.LogRecord) -> None:
+        """Add the record to ``logged``, if it is an error with a traceback."""
+        exception = record.exc_info[1] if record.exc_info else None
+        if exception is None or record.levelno < logging.ERROR or len(self.logged) >= LOGGED_MAX:
             return
         name = _machine_name() or "the test"
-        error = f"{type(wrong).__name__}: {wrong} ({line_of(wrong)})"
+        error = f"{type(exception).__name__}: {exception} ({line_of(exception)})"
         self.logged.append(Logged(self._loop.now, name, record.getMessage(), error))
         owner = OWNER.get()
         # A web framework logs what a handler raises. That may be the effect of a fault, but an assertion never is.
-        if isinstance(wrong, AssertionError) and isinstance(owner, Process) and owner.is_hosted:
-            self._loop.failures.append((owner, "in a handler", wrong))
+        if isinstance(exception, AssertionError) and isinstance(owner, Process) and owner.is_hosted:
+            self._loop.failures.append((owner, "in a handler", exception))
 
 
 def _machine_name() -> str:
@@ -184,47 +192,47 @@ def _machine_name() -> str:
     return owner.machine.name if isinstance(owner, Process) else ""
 
 
-FRAMES_MAX = 4096  # remembered as they were read, for the next node that reads them
-FRAME_BYTES_MAX = 16 << 10  # larger ones are read anew: so that is 64 MB at most, while a world lasts
+FRAMES_MAX = 4096  # in the cache of parsed frames
+FRAME_BYTES_MAX = 16 << 10  # larger frames are not cached, which limits the cache to 64 MB
 
 
 class _Replacements:
-    """The replaced attributes: installed while any world is open, each asking which world runs now."""
+    """Patches Python while any world is open. Each replacement looks up the current world when it is called."""
 
     def __init__(self) -> None:
-        self._open: list[Ambient] = []
-        self._redirects: list[Callable[[], None]] = []  # each undoes one
+        self._open: list[Ambient] = []  # of the open worlds, oldest first
+        self._redirects: list[Callable[[], None]] = []  # the functions that undo the redirects
         self._real: dict[int, Callable[..., Any]] = {}  # copies of the redirected built-ins, by the id of the original
-        self._originals: list[tuple[Any, str, Any]] = []
-        self._answers: dict[int, Any] = {}  # by the id of the original
+        self._originals: list[tuple[Any, str, Any]] = []  # owner, name and value of each replaced attribute
+        self._replacements: dict[int, Any] = {}  # by the id of the original
         self._dates: dict[str, Any] = {}  # the real methods of ``datetime``
-        self._modules = 0  # how many there were at the last look for who had bound one
-        self._chances: list[tuple[Callable[[Any], object], Any]] = []  # how to set a generator back, and to what
-        self._patience = Patience(lambda: self.running.steps if self.running and self.running.thread else None)
-        self.running: Ambient | None = None
-        self.stand_ins: Iterable[tuple[Any, str, Callable[..., Any]]] = ()  # of ``sim.process``, which lies above
+        self._modules = 0  # the size of ``sys.modules`` at the last ``rebind``
+        self._random_states: list[tuple[Callable[[Any], object], Any]] = []  # setter and state of global generators
+        self._step_timeout = StepTimeout(lambda: self.running.steps if self.running and self.running.thread else None)
+        self.running: Ambient | None = None  # of the world in which time passes now
 
     @property
     def _users(self) -> int:
         return len(self._open)
 
-    def acquire(self, world: Ambient, seed: int, *, repeats_failure: bool) -> None:
-        """A world of ``seed`` begins."""
+    def acquire(self, world: Ambient, seed: int, stand_ins: Iterable[StandIn], *, repeats_failure: bool) -> None:
+        """Open a world. The first one installs the replacements, with the ``stand_ins`` of ``sim.process``."""
         self._open.append(world)
         if self._users == 1:
             # These draw once in a process, which would make its first run differ from later ones.
             tempfile.gettempdir()
             next(tempfile._get_candidate_names())  # type: ignore[attr-defined]
-            self._patience.begin(repeats_failure=repeats_failure)
-            self._chances = [(random.setstate, random.getstate())]
+            self._step_timeout.begin(repeats_failure=repeats_failure)
+            self._random_states = [(random.setstate, random.getstate())]
             if numpy := sys.modules.get("numpy"):
-                self._chances.append((numpy.random.set_state, numpy.random.get_state()))
-            self._install()
+                self._random_states.append((numpy.random.set_state, numpy.random.get_state()))
+            self._install(stand_ins)
         random._inst.seed(seed)  # for the test's own lines, and for libraries that have bound its methods
         if numpy := sys.modules.get("numpy"):
-            numpy.random.seed(seed % (1 << 32))  # its own generator, in C: all nodes draw from it in turn
+            numpy.random.seed(seed % (1 << 32))  # this generator is in C, so all nodes share it
 
     def release(self, world: Ambient) -> None:
+        """Close a world. The last one restores the originals."""
         self._open.remove(world)
         world.generators.restore()
         if self._users == 0:
@@ -235,18 +243,18 @@ class _Replacements:
             self._originals.clear()
             for name, original in self._dates.items():
                 put(datetime, name, original)
-            for restore, state in self._chances:
+            for restore, state in self._random_states:
                 restore(state)
-            self._patience.end()
+            self._step_timeout.end()
 
-    def _here(self) -> Ambient | None:
+    def _running_world(self) -> Ambient | None:
         """The world that runs in this thread."""
         world = self.running
         return world if world is not None and world.thread == threading.get_ident() else None
 
-    def _around(self) -> Ambient | None:
+    def _open_world(self) -> Ambient | None:
         """The world that runs in this thread, or else the last one that this thread has opened."""
-        if (running := self._here()) is not None:
+        if (running := self._running_world()) is not None:
             return running
         return next((world for world in reversed(self._open) if world.thread == threading.get_ident()), None)
 
@@ -255,18 +263,19 @@ class _Replacements:
         assign(module, name, value)
 
     def _replace(self, module: Any, name: str, make: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
+        """Replace a function with ``make(original)``."""
         original = getattr(module, name, None)
         if original is None:
             return  # not every system has it
         if getattr(module, "__name__", "") in REDIRECTED and can_redirect(original):
             real = self._real[id(original)] = copy_of(original)
-            answer = make(real)
-            self._redirects.append(redirect(original, answer))
+            self._redirects.append(redirect(original, make(real)))
         else:
-            answer = self._answers[id(original)] = make(original)
-            self._set(module, name, answer)
+            replacement = make(original)
+            self._replacements[id(original)] = replacement
+            self._set(module, name, replacement)
 
-    def _install(self) -> None:
+    def _install(self, stand_ins: Iterable[StandIn]) -> None:
         clocks: dict[str, Callable[..., float]] = {
             "time": lambda world: world.wall("time") / 1e9,
             "time_ns": lambda world: world.wall("time"),
@@ -277,24 +286,25 @@ class _Replacements:
             "clock_gettime": lambda world, clock: world.read(clock) / 1e9,
             "clock_gettime_ns": Ambient.read,
         }
-        for name, answer in clocks.items():
-            self._replace(time, name, self._asking(answer))
+        for name, clock in clocks.items():
+            self._replace(time, name, self._from_world(clock))
         self._spare_stopwatches()
-        for name, last in {"localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1}.items():
-            self._replace(time, name, self._dating(last))
-        for owner, name, why in WAYS_OUT:
+        for name, position in {"localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1}.items():
+            self._replace(time, name, self._with_default_time(position))
+        for owner, name, why in REFUSED_CALLS:
             self._replace(owner, name, self._refusing(why))
-        for owner, name, make in self.stand_ins:
+        for owner, name, make in stand_ins:
             self._replace(owner, name, make)
-        self._replace(os, "urandom", self._asking(Ambient.entropy))
+        self._replace(os, "urandom", self._from_world(Ambient.entropy))
         for name in ("supports_dir_fd", "supports_effective_ids", "supports_fd", "supports_follow_symlinks"):
             self._set(os, name, set(list(getattr(os, name))))  # noqa: C414 - a redirected function has another hash
-        self._replace(uuid, "getnode", self._asking(Ambient.hardware_address))
+        self._replace(uuid, "getnode", self._from_world(Ambient.hardware_address))
+        # Time-based ids must come from Python code, which sees the simulated clock, and not depend on earlier ids.
         for name in ("_generate_time_safe", "_last_timestamp", "_last_timestamp_v6", "_last_timestamp_v7"):
-            if hasattr(uuid, name):  # ids from the clock are made in Python, and do not follow those made before
+            if hasattr(uuid, name):
                 self._set(uuid, name, None)
         for driver in unsimulated.drivers():
-            self._replace(driver, "connect", partial(self._listing, driver.__name__))
+            self._replace(driver, "connect", partial(self._warning_on_use, driver.__name__))
         self._set(NotSimulated, "_observer", self._on_refusal)
         for name in random.__all__:
             if isinstance(getattr(getattr(random, name), "__self__", None), Random):
@@ -302,22 +312,22 @@ class _Replacements:
         self._replace(random.Random, "seed", self._seeding)
         for module in ("nacl.utils", "nacl.signing", "nacl.public"):
             if module in sys.modules and hasattr(sys.modules[module], "random"):
-                self._replace(sys.modules[module], "random", self._asking(_salted))
+                self._replace(sys.modules[module], "random", self._from_world(_nacl_random))
         self._replace(asyncio, "as_completed", self._in_order)
-        self._replace(asyncio.Runner, "run", self._elsewhere)
-        self._replace(asyncio.BaseEventLoop, "run_until_complete", self._elsewhere)
-        if len(sys.modules) != self._modules:  # each looks once: it takes a millisecond
+        self._replace(asyncio.Runner, "run", self._refusing_second_loop)
+        self._replace(asyncio.BaseEventLoop, "run_until_complete", self._refusing_second_loop)
+        if len(sys.modules) != self._modules:  # the search takes a millisecond, so repeat it only after imports
             self._modules = len(sys.modules)
-            rebind(self._answers)
+            rebind(self._replacements)
         self._replace(logging.LogRecord, "__init__", self._without_tick)
-        self._replace(logging.Logger, "handle", self._hearing)
+        self._replace(logging.Logger, "handle", self._recording_logs)
         self._replace(logging.Handler, "format", _naming_machine)
-        self._replace(frame, "_parse", _remembering)
+        self._replace(frame, "_parse", _caching_frames)
         self._replace_dates()
 
     def _spare_stopwatches(self) -> None:
         def read(simulated: Callable[[], float], real: Callable[[], float]) -> float:
-            return real() if self._here() is None else simulated()
+            return real() if self._running_world() is None else simulated()
 
         for module, name in STOPWATCHES:
             clock: Any = getattr(sys.modules.get(module), name, None)
@@ -325,38 +335,40 @@ class _Replacements:
                 self._set(sys.modules[module], name, partial(read, clock, self._real[id(clock)]))
 
     def _on_refusal(self, error: NotSimulated) -> None:
-        if (world := self._here()) is not None:
+        if (world := self._running_world()) is not None:
             world.on_refusal(error)
 
-    def _listing(self, what: str, original: Callable[..., Any]) -> Callable[..., Any]:
+    def _warning_on_use(self, what: str, original: Callable[..., Any]) -> Callable[..., Any]:
         def use(*args: Any, **options: Any) -> Any:
-            if (world := self._around()) is not None:
+            if (world := self._open_world()) is not None:
                 world.on_unsimulated(what)
             return original(*args, **options)
 
         return use
 
-    def _asking(self, answer: Callable[..., Any]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    def _from_world(self, answer: Callable[..., Any]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+        """Replace a function with ``answer(world, ...)`` while this thread has an open world."""
+
         def make(original: Callable[..., Any]) -> Callable[..., Any]:
             def ask(*args: Any, **options: Any) -> Any:
-                world = self._around()
+                world = self._open_world()
                 return original(*args, **options) if world is None else answer(world, *args, **options)
 
             return ask
 
         return make
 
-    def _dating(self, last: int) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-        """For functions that ask C for the time where their argument number ``last`` is left out."""
+    def _with_default_time(self, position: int) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+        """Supply the time argument at ``position``, without which the function would read the real clock in C."""
 
         def make(original: Callable[..., Any]) -> Callable[..., Any]:
-            is_broken_down = original.__name__ in ("asctime", "strftime")  # takes years, days and hours
+            is_broken_down = original.__name__ in ("asctime", "strftime")  # these take a ``struct_time``
 
             def show(*args: Any) -> Any:
-                world = self._around()
-                if world is not None and args[last:] in ((), (None,)):
+                world = self._open_world()
+                if world is not None and args[position:] in ((), (None,)):
                     now = world.wall() / 1e9
-                    args = (*args[:last], time.localtime(now) if is_broken_down else now)
+                    args = (*args[:position], time.localtime(now) if is_broken_down else now)
                 return original(*args)
 
             return show
@@ -364,11 +376,11 @@ class _Replacements:
         return make
 
     def _drawing(self, name: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-        return self._asking(lambda world, *args, **options: getattr(world.chance(), name)(*args, **options))
+        return self._from_world(lambda world, *args, **options: getattr(world.generator(), name)(*args, **options))
 
     def _seeding(self, original: Callable[..., Any]) -> Callable[..., Any]:
         def seed(generator: Random, a: Any = None, version: int = 2) -> None:
-            if a is None and (world := self._around()) is not None:
+            if a is None and (world := self._open_world()) is not None:
                 a = int.from_bytes(world.entropy(32), "big")
             original(generator, a, version)
 
@@ -377,7 +389,7 @@ class _Replacements:
     def _refusing(self, why: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
         def make(original: Callable[..., Any]) -> Callable[..., Any]:
             def refuse(*args: Any, **options: Any) -> Any:
-                if self._here() is None:
+                if self._running_world() is None:
                     return original(*args, **options)
                 raise NotSimulated(why)
 
@@ -386,11 +398,11 @@ class _Replacements:
         return make
 
     def _replace_dates(self) -> None:
-        """``datetime.now`` and ``utcnow`` ask C for the time."""
+        """Replace ``datetime.now`` and ``utcnow``, which read the real clock in C."""
         bound = bound_date_methods()
 
         def now(kind: type[datetime], tz: tzinfo | None = None) -> datetime:
-            world = self._around()
+            world = self._open_world()
             if world is None:
                 return _REAL_NOW.__get__(None, kind)(tz)  # type: ignore[no-any-return]
             seconds, ns = divmod(world.wall("datetime"), 1_000_000_000)
@@ -399,14 +411,16 @@ class _Replacements:
         def utcnow(kind: type[datetime]) -> datetime:
             return now(kind, UTC).replace(tzinfo=None)
 
-        self._dates = {each.__name__: put(datetime, each.__name__, classmethod(each)) for each in (now, utcnow)}
+        for function in (now, utcnow):
+            self._dates[function.__name__] = put(datetime, function.__name__, classmethod(function))
         self._redirects += [redirect(method, getattr(datetime, method.__name__)) for method in bound]
 
-    def _elsewhere(self, original: Callable[..., Any]) -> Callable[..., Any]:
+    def _refusing_second_loop(self, original: Callable[..., Any]) -> Callable[..., Any]:
+        """Keep the test from running an event loop beside the world's. Machines and other threads may run one."""
         thread = threading.get_ident()
 
         def run(loop: Any, awaited: Any, **options: Any) -> Any:
-            if threading.get_ident() != thread or (self._here() is not None and _machine_name()):
+            if threading.get_ident() != thread or (self._running_world() is not None and _machine_name()):
                 return original(loop, awaited, **options)
             if asyncio.iscoroutine(awaited):
                 awaited.close()
@@ -419,17 +433,18 @@ class _Replacements:
 
     def _in_order(self, original: Callable[..., Any]) -> Callable[..., Any]:
         def as_completed(fs: Iterable[Any], **options: Any) -> Any:
-            if self._here() is not None:
-                fs = [asyncio.ensure_future(each) for each in fs]  # tasks hash by number, bare coroutines by address
+            if self._running_world() is not None:
+                # asyncio puts them in a set. Tasks hash by their number, but coroutines by their address.
+                fs = [asyncio.ensure_future(awaitable) for awaitable in fs]
             return original(fs, **options)
 
         return as_completed
 
     def _without_tick(self, original: Callable[..., Any]) -> Callable[..., Any]:
-        """A record reads the clock. If that moved it, the level of logging would change the run."""
+        """Keep log records from advancing a host's clock. Otherwise the log level would change the run."""
 
         def make_record(*args: Any, **options: Any) -> None:
-            if (world := self._here()) is None:
+            if (world := self._running_world()) is None:
                 original(*args, **options)
                 return
             world.is_logging = True
@@ -440,12 +455,12 @@ class _Replacements:
 
         return make_record
 
-    def _hearing(self, original: Callable[..., Any]) -> Callable[..., Any]:
+    def _recording_logs(self, original: Callable[..., Any]) -> Callable[..., Any]:
         def handle(logger: logging.Logger, record: logging.LogRecord) -> None:
             if machine := _machine_name():
                 record.sim_machine = machine
-            if (world := self._here()) is not None:
-                world.hear(record)
+            if (world := self._running_world()) is not None:
+                world.on_log(record)
                 if world.is_repeated(record):
                     return
             original(logger, record)
@@ -455,7 +470,7 @@ class _Replacements:
 
 def _naming_machine(original: Callable[..., str]) -> Callable[..., str]:
     def format_line(handler: logging.Handler, record: logging.LogRecord) -> str:
-        # Only where all machines write together. A log file or a queue is the app's own.
+        # Add the machine's name only to output that all machines share. A log file or a queue is the app's own.
         is_console = getattr(handler, "stream", None) in (sys.stdout, sys.stderr)
         machine = getattr(record, "sim_machine", "")
         line = original(handler, record)
@@ -470,23 +485,25 @@ def _is_of_pytest(handler: logging.Handler) -> bool:
     return type(handler).__module__.startswith("_pytest")
 
 
-def _remembering(read: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
-    frames: dict[bytes, Any] = {}  # by their last bytes: to hash a whole frame takes longer than to compare it
+def _caching_frames(parse: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
+    """Parse each frame only once, although many nodes of a world receive it."""
+    frames: dict[bytes, Any] = {}  # by their last bytes: hashing a whole frame takes longer than comparing it
 
-    def remembered(raw: bytes) -> Any:
-        made = frames.get(raw[-16:])
-        if made is None or made.raw != raw:
-            made = read(raw)
+    def parse_cached(raw: bytes) -> Any:
+        parsed = frames.get(raw[-16:])
+        if parsed is None or parsed.raw != raw:
+            parsed = parse(raw)
             if len(raw) <= FRAME_BYTES_MAX:
                 if len(frames) >= FRAMES_MAX:
                     frames.clear()
-                frames[raw[-16:]], made.is_shared = made, True
-        return made
+                frames[raw[-16:]] = parsed
+                parsed.is_shared = True
+        return parsed
 
-    return remembered
+    return parse_cached
 
 
-def _salted(world: Ambient, size: int = 32) -> bytes:
+def _nacl_random(world: Ambient, size: int = 32) -> bytes:
     return world.entropy(size)
 
 

@@ -1,4 +1,7 @@
-"""The simulated ``Env``: clock, network and disk of one process on a simulated machine."""
+"""The simulated ``Env``: clock, network and disk of one process on a simulated machine.
+
+A node reaches the outside only through ``Env`` (``transport/base.py``), which is why it runs here unchanged.
+"""
 
 from __future__ import annotations
 
@@ -25,16 +28,17 @@ T = TypeVar("T")
 
 OFFLOAD_LEAST_NS = 100_000  # a thread's hand-over and a small commit on an SSD
 OFFLOAD_MEAN_NS = MILLISECOND
-CLOSE_LOOK_S = 0.001
+CLOSE_POLL_S = 0.001
 
 
-class TaskTimer:
-    """``spawn``'s handle: cancelling it cancels the task."""
+class SpawnedTask:
+    """The handle that ``spawn`` returns. Cancelling it cancels the task, unless that was released."""
 
     __slots__ = ("_released", "_task")
 
     def __init__(self, task: asyncio.Task[None], released: Container[asyncio.Task[Any]] = ()) -> None:
-        self._task, self._released = task, released
+        self._task = task
+        self._released = released
 
     def cancel(self) -> None:
         if self._task not in self._released:
@@ -42,7 +46,7 @@ class TaskTimer:
 
 
 class SimEnv:
-    """``transport.base.Env`` for one process. After its end every method still answers and nothing happens."""
+    """``transport.base.Env`` for one process. After the process has ended, nothing that it schedules runs."""
 
     __slots__ = (
         "_booted", "_clock", "_delays", "_entropy", "_loop", "_network", "_released", "_streams", "_thread",
@@ -53,9 +57,9 @@ class SimEnv:
         self.process = process
         self.suite = suite
         self.default_secret: str | None = None  # for a ``Node`` that is given this as ``env=``
-        self._thread = process.loop.thread
+        self._thread = process.loop.thread  # the thread that has created this
         self._booted = process.booted
-        self._released: set[asyncio.Task[Any]] = set()  # few: handlers that ended their own node
+        self._released: set[asyncio.Task[Any]] = set()  # tasks that stop their own node, and so are not cancelled
         self.transport = SimTransport(network, process)
         self._network = network
         self._loop = process.loop
@@ -65,15 +69,15 @@ class SimEnv:
         self._delays = process.stream("offload")
 
     def elsewhere(self) -> Elsewhere:
-        """As on a real machine. Only the test may use a node from anywhere."""
+        """Detect a call from another thread of the same process. The test itself may use a node from any thread."""
         if self._loop.thread == self._thread:
             return ""
         caller = OWNER.get()
         return "thread" if isinstance(caller, Process) and caller.leader is self.process.leader else ""
 
     def now(self) -> int:
-        """Whoever writes reads the clock: so a test that writes to a program that is gone is told."""
         if not self.process.alive:
+            # Every write reads the clock. So a test that writes to a crashed node gets an error here.
             raise Gone(self.process.machine.name)
         return self._clock.read(self._loop.now)
 
@@ -82,19 +86,20 @@ class SimEnv:
 
     @property
     def skipped_ns(self) -> int:
-        """See ``transport.upkeep``."""
+        """The idle time that was skipped, which the ages of heartbeats and leases leave out."""
         return self._loop.skipped
 
     def busy(self) -> int:
-        """Programs here are paused, and never at work for long."""
+        """Return zero, since a simulated callback takes no time."""
         return 0
 
     def usage(self) -> Usage:
-        """Nothing: the figures of the real process would differ in a replay."""
+        """Return zeros, since the figures of the real process would differ in a replay."""
         return Usage(0.0, 0)
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> Occurrence:
-        process, loop = self.process, self._loop
+        process = self.process
+        loop = self._loop
         when_ns += self._booted
         if when_ns <= loop.now:
             return loop.soon(callback, process, process.context)
@@ -116,7 +121,7 @@ class SimEnv:
         return [self.process.machine.name]
 
     def load_seed(self, data: str | None) -> bytes:
-        """The key file of directory ``data`` on this machine's disk; ``None``: a fresh seed."""
+        """Return the key seed in the directory ``data``, which is created on first use. ``None`` gives a new one."""
         if data is None:
             return self.entropy(32)
         keys = self.process.machine.disk.keys
@@ -130,7 +135,7 @@ class SimEnv:
     def offload(
         self, work: Callable[[], T], done: Callable[[T | BaseException], None], thread: Thread = Thread.SHORT
     ) -> None:
-        """``work`` is done at the end of its delay: a power cut before that decides whether the disk had it."""
+        """Run ``work`` after a random delay. If the process dies before that, ``settle_disk`` decides its fate."""
         process = self.process
         if not process.alive:
             return
@@ -141,8 +146,8 @@ class SimEnv:
             result: T | BaseException
             try:
                 result = work()
-            except Exception as wrong:  # noqa: BLE001 - the contract: what was raised is handed to ``done``
-                result = wrong
+            except Exception as error:  # noqa: BLE001 - the contract: what was raised is handed to ``done``
+                result = error
             done(result)
 
         pending = process.at(process.loop.now + delay, finish)
@@ -155,31 +160,32 @@ class SimEnv:
     def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
         return function(*arguments)
 
-    def spawn(self, task: Coroutine[Any, Any, None], name: str) -> TaskTimer:
+    def spawn(self, task: Coroutine[Any, Any, None], name: str) -> SpawnedTask:
         process = self.process
-        made = process.event_loop.create_task(task, name=f"{process.name}/{name}", context=process.context.copy())
-        made.add_done_callback(partial(self._ended, name), context=process.context)
-        return TaskTimer(made, self._released)
+        spawned = process.event_loop.create_task(task, name=f"{process.name}/{name}", context=process.context.copy())
+        spawned.add_done_callback(partial(self._on_task_done, name), context=process.context)
+        return SpawnedTask(spawned, self._released)
 
     def release(self, task: asyncio.Task[Any]) -> None:
         self._released.add(task)
 
-    def _ended(self, name: str, task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (wrong := task.exception()) is not None and self.process.alive:
-            self._loop.failures.append((self.process, f"in the task {name}", wrong))
+    def _on_task_done(self, name: str, task: asyncio.Task[None]) -> None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None and self.process.alive:
+            self._loop.failures.append((self.process, f"in the task {name}", error))
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
     async def close(self) -> None:
-        """Let what was sent leave and its conduits close, as a process does that ends well; a second at most."""
+        """Wait for at most a second until the connections of the process have closed."""
         deadline = self._loop.now + SECOND
-        while self.process.conduits and self._loop.now < deadline:  # noqa: ASYNC110 - nothing tells when the last one goes
-            await asyncio.sleep(CLOSE_LOOK_S)
+        while self.process.conduits and self._loop.now < deadline:  # noqa: ASYNC110 - there is no event for this
+            await asyncio.sleep(CLOSE_POLL_S)
 
 
 class OwnEnv(SimEnv):
-    """The ``Env`` that a node or client has made for itself. Its process goes on after ``close``."""
+    """The ``Env`` that a node or client creates for itself. Its process outlives it, so ``close`` ends its tasks."""
 
     __slots__ = ("_tasks",)
 
@@ -187,7 +193,7 @@ class OwnEnv(SimEnv):
         super().__init__(process, network, suite)
         self._tasks: dict[asyncio.Task[None], None] = {}
 
-    def spawn(self, task: Coroutine[Any, Any, None], name: str) -> TaskTimer:
+    def spawn(self, task: Coroutine[Any, Any, None], name: str) -> SpawnedTask:
         timer = super().spawn(task, name)
         self._tasks[timer._task] = None
         timer._task.add_done_callback(self._tasks.pop, context=self.process.context)
@@ -202,9 +208,9 @@ class OwnEnv(SimEnv):
 
 
 def settle_disk(process: Process, rng: Random, fates: Sequence[Fate]) -> dict[Fate, int]:
-    """Its process died: decide over each piece of offloaded work in flight, oldest first; how many had which fate.
+    """Draw one of ``fates`` for each piece of work that a dead process had offloaded. Returns the count of each fate.
 
-    One of ``fates`` is drawn for each. Kept work is run now, and nobody is told.
+    Work that is kept or torn runs now, oldest first, but its ``done`` callback is not called.
     """
     counts = dict.fromkeys(Fate, 0)
     disk = process.machine.disk
@@ -216,7 +222,7 @@ def settle_disk(process: Process, rng: Random, fates: Sequence[Fate]) -> dict[Fa
         else:
             try:
                 work()
-            except Exception:  # noqa: BLE001 - it would have failed unheard: its process is dead
+            except Exception:  # noqa: BLE001 - the process that would receive the error is dead
                 pass
             counts[disk.fate] += disk.commits > before
         disk.fate = None

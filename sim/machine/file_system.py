@@ -15,14 +15,14 @@ from sim.machine.storage import Fate
 
 
 class FileSystem:
-    """``folder`` has the files, and ``cache`` knows what of them is not synced."""
+    """Combines ``folder``, which has the files, and ``cache``, which knows the changes that are not synced."""
 
     def __init__(self, loop: SimLoop, folder: Folder, rng: Random) -> None:
         self._loop = loop
         self.folder = folder
         self.cache = PageCache(self.folder, rng)
-        self._used: set[str] = set()  # real paths, with the machine's time at which that was
-        self._used_ns = 0
+        self._used: set[str] = set()  # the real paths that were used since the last ``restamp``
+        self._used_ns = 0  # the machine's time of that use
 
     def real_path(self, path: str) -> Path:
         """Where code that is not simulated finds the file that the host knows by this absolute path."""
@@ -33,7 +33,7 @@ class FileSystem:
         return Path(real)
 
     def note_use(self, now_ns: int, *reals: str) -> None:
-        """These files and their folders may change now, also by C code, and so get the time of the real clock."""
+        """Note files for ``restamp``. They and their folders may change now, and would then show the real time."""
         if now_ns != self._used_ns:
             self.restamp()
         self._used_ns = now_ns
@@ -46,19 +46,20 @@ class FileSystem:
         """
         with self._loop.outside():
             for real in filter(self.folder.owns, self._used):
-                if (status := status_of(real)) is not None and status.st_mtime_ns == status.st_ctime_ns:
+                status = status_of(real)
+                if status is not None and status.st_mtime_ns == status.st_ctime_ns:
                     with suppress(OSError, NotImplementedError):
                         os.utime(real, ns=(self._used_ns, self._used_ns), follow_symlinks=False)
         self._used.clear()
 
     def cut_power(self, fate: Fate | None) -> list[str]:
-        """Lose what was not synced, in that way or as the seed decides. Returns a line for each loss."""
+        """Apply ``fate`` to all unsynced changes, or else draws from the seed. Returns a line for each loss."""
         fates: Sequence[Fate] = FATES if fate is None else (fate,)
         with self._loop.outside():
             return self.cache.cut_power(fates)
 
     def wipe(self) -> None:
-        """Leave only the project's files."""
+        """Discard all that the host has written, so that it sees the project's files again."""
         with self._loop.outside():
             self.cache.clear()
             self.folder.remove()

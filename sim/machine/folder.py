@@ -30,7 +30,7 @@ class Folder:
         self.project = project
         self._began_ns = began_ns  # by the host's clock; no file of the project seems to be newer
         self._temporary: TemporaryDirectory[str] | None = None
-        self._sources: dict[int, str] = {}  # in the project, by the inode of a placeholder or of an unvisited folder
+        self._sources: dict[int, str] = {}  # paths in the project, by the inode of a placeholder or unvisited folder
 
     @property
     def _base(self) -> str:
@@ -88,7 +88,9 @@ class Folder:
                 break
         if not is_translated:
             return path
-        return os.path.join(real, *names, *[""] * path.endswith(os.sep))
+        if path.endswith(os.sep):
+            names.append("")  # keeps the trailing separator
+        return os.path.join(real, *names)
 
     def _translate(self, path: str) -> str:
         if self.owns(path) or not is_below(path, self.project):
@@ -97,7 +99,10 @@ class Folder:
 
     def _visit(self, real: str, status: os.stat_result) -> None:
         """Give a folder its entries, if this is its first use."""
-        if not self.owns(real) or (source := self._sources.pop(status.st_ino, None)) is None:
+        if not self.owns(real):
+            return
+        source = self._sources.pop(status.st_ino, None)
+        if source is None:
             return
         with suppress(PermissionError, FileNotFoundError), os.scandir(source) as entries:
             for entry in entries:
@@ -132,7 +137,7 @@ class Folder:
             os.utime(real, ns=(status.st_atime_ns, status.st_mtime_ns))
 
     def fill_all(self, real: str) -> None:
-        """For code that reads a real path by itself: fill all below it, and its companions, such as ``app.db-wal``."""
+        """Fill all files below ``real``, and companions such as ``app.db-wal``, for code that opens them directly."""
         parent, name = os.path.split(real.rstrip(os.sep))
         with suppress(FileNotFoundError, NotADirectoryError):
             for other in os.listdir(parent):
@@ -159,7 +164,7 @@ class Folder:
         return real
 
     def files(self) -> Iterator[str]:
-        """The real paths of all that the host has seen of its files."""
+        """Yield the real path of each file and placeholder in the copy."""
         if self._temporary is not None:
             for folder, _, names in os.walk(self._base):
                 yield from (os.path.join(folder, name) for name in names)
@@ -174,7 +179,8 @@ class Folder:
 
 def is_below(path: str, folder: str) -> bool:
     """Whether ``path`` is that folder, or inside it."""
-    path, folder = os.path.normcase(path), os.path.normcase(folder)
+    path = os.path.normcase(path)
+    folder = os.path.normcase(folder)
     return path == folder or path.startswith(folder.rstrip(os.sep) + os.sep)
 
 

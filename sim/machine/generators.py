@@ -25,7 +25,7 @@ class LibraryGenerators:
 
     def __init__(self, seed: Seed) -> None:
         self._seed = seed
-        self._states: dict[Random, Any] = {}  # as they were before
+        self._states: dict[Random, Any] = {}  # the state of each generator before it was seeded
 
     def seed(self, *modules: str) -> None:
         """Search these modules, and seed all known generators that this world has not seeded yet."""

@@ -1,4 +1,8 @@
-"""A simulated computer: its address, clock, disk, power, and the process that runs on it."""
+"""A simulated computer, and the process that runs on it.
+
+A ``Machine`` has what survives a crash: the address, the clock and the disk. Each start creates a new ``Process``,
+which owns the callbacks of that run. A pause holds these callbacks back, and after a crash they never run.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +11,11 @@ import contextvars
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from random import Random
-from typing import TYPE_CHECKING, Any, TypeVarTuple
+from typing import Any, Protocol, TypeVarTuple
 from weakref import WeakKeyDictionary
 
 from mesh.base.simulated_process import SIMULATED
+from mesh.transport.base import Conduit
 from sim.base.occurrence import OWNER, Occurrence
 from sim.base.seed import Seed, Source
 from sim.loop.clock import Readings, WallClock
@@ -18,21 +23,56 @@ from sim.loop.loop import SimLoop
 from sim.machine.file_system import FileSystem
 from sim.machine.storage import Disk
 
-if TYPE_CHECKING:
-    from sim.machine.dial import Door
-    from sim.machine.stream import SimConduit
-
 Ts = TypeVarTuple("Ts")
 
 FIRST_FREE_PORT = 49_152
 
 
+class OpenConnection(Protocol):
+    """One end of a connection, which has to be closed when its process ends."""
+
+    def abandon(self, power: bool) -> None: ...
+
+
+class ListeningPort:
+    """``transport.base.Listener``: a port on which a process accepts connections."""
+
+    def __init__(self, process: Process, port: int, loopback_only: bool, on_conduit: Callable[[Conduit], None]) -> None:
+        self.process = process
+        self.port = port
+        self.loopback_only = loopback_only
+        self.on_conduit = on_conduit
+        process.machine.listeners[port] = self
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        host = "127.0.0.1" if self.loopback_only else self.process.machine.address
+        return (f"{host}:{self.port}",)
+
+    async def close(self) -> None:
+        if self.process.machine.listeners.get(self.port) is self:
+            del self.process.machine.listeners[self.port]
+
+
 class Machine:
-    """What stays when its process dies. ``address`` is its only interface beside loopback."""
+    """A computer that runs one process at a time. ``address`` is its only interface besides loopback."""
 
     __slots__ = (
-        "_next_port", "address", "clock", "disk", "doors", "epoch", "files", "loop", "name", "powered",
-        "process", "readings", "seed", "slowness", "step",
+        "_next_port",
+        "address",
+        "clock",
+        "disk",
+        "epoch",
+        "files",
+        "listeners",
+        "loop",
+        "name",
+        "powered",
+        "process",
+        "readings",
+        "seed",
+        "slowness",
+        "step",
     )  # fmt: skip
 
     def __init__(self, name: str, address: str, loop: SimLoop, seed: Seed) -> None:
@@ -46,14 +86,14 @@ class Machine:
         self.files: FileSystem | None = None  # of a host in a world with disks
         self.powered = True
         self.epoch = 0  # processes started so far
-        self.process: Process | None = None
-        self.doors: dict[int, Door] = {}
-        self.slowness: Callable[[Random], int] = lambda rng: 0  # ns that each offloaded work takes longer
-        self.step: Callable[[], int] | None = None  # while busy: ns that the next step of its program takes
+        self.process: Process | None = None  # the current one, or the last
+        self.listeners: dict[int, ListeningPort] = {}  # by port
+        self.slowness: Callable[[Random], int] = lambda rng: 0  # draws the ns that ``slow_disk`` adds to an operation
+        self.step: Callable[[], int] | None = None  # draws the ns that a step takes under the fault ``busy``
         self._next_port = FIRST_FREE_PORT
 
     def boot(self) -> Process:
-        """Start a process (the one before must be dead)."""
+        """Start a new process. Raises ``ValueError`` if the previous one is still alive."""
         if self.process is not None and self.process.alive:
             raise ValueError(f"{self.name} already runs")
         self.powered = True
@@ -64,7 +104,7 @@ class Machine:
         return self.process
 
     def work_at(self, step: Callable[[], int] | None) -> None:
-        """Let each step of its program take so many ns, from now on; ``None``: none again."""
+        """Make each step of this and later processes take ``step()`` ns. With ``None``, steps take no time."""
         self.step = step
         if self.process is not None and self.process.alive:
             self.process.work_at(step)
@@ -78,16 +118,16 @@ class Machine:
         return f"Machine({self.name} {self.address})"
 
 
-class Waiting(list[Any]):
-    """What is due to a program that does not run; ``told`` of each."""
+class HeldCallbacks(list[Any]):
+    """The callbacks that became due while their process could not run. Calls ``on_append`` for each new one."""
 
-    def __init__(self, told: Callable[[], None]) -> None:
+    def __init__(self, on_append: Callable[[], None]) -> None:
         super().__init__()
-        self._told = told
+        self._on_append = on_append
 
-    def append(self, what: Any) -> None:
-        super().append(what)
-        self._told()
+    def append(self, callback: Any) -> None:
+        super().append(callback)
+        self._on_append()
 
 
 class Process:
@@ -101,28 +141,29 @@ class Process:
     """
 
     __slots__ = (
-        "__weakref__", "_is_blocked", "_paused_threads", "_takes", "_turn", "_turns", "alive", "ambient", "booted",
-        "conduits", "context", "event_loop", "globals", "held", "leader", "locals", "loop", "machine", "missed", "name",
-        "offloaded", "on_end", "running", "siblings", "source", "stops",
+        "__weakref__", "_is_blocked", "_next_step", "_paused_threads", "_step_ns", "_step_source", "alive", "ambient",
+        "booted", "conduits", "context", "event_loop", "globals", "held", "leader", "locals", "loop", "machine",
+        "missed", "name", "offloaded", "on_end", "running", "siblings", "source", "stops",
     )  # fmt: skip
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
         self.name = f"{machine.name}/{machine.epoch}"
         self.loop = machine.loop
-        self.alive = self.running = True
-        self.held: list[Any] | None = None  # while paused or busy: what is due and has not happened
-        self.missed = 0  # how much was held in all
-        self.stops = 0  # pauses that overlap: it goes on when the last one ends
-        self._takes: Callable[[], int] | None = None  # while busy: ns that its next step takes
-        self._turn: Occurrence | None = None  # when it makes that
-        self._turns: Source
+        self.alive = True
+        self.running = True  # whether its callbacks may run now
+        self.held: list[Any] | None = None  # the due callbacks, while it is paused, blocked or busy
+        self.missed = 0  # callbacks that were held; a pause counts these as its effects
+        self.stops = 0  # the number of active pauses, which may overlap
+        self._step_ns: Callable[[], int] | None = None  # while it is busy, draws the duration of a step
+        self._next_step: Occurrence | None = None  # the timer for the next such step
+        self._step_source: Source
         self.source: Source = machine.seed.source(self.name)
-        self.ambient = self.stream("ambient")  # what ``random`` and its kin draw from in this process
+        self.ambient = self.stream("ambient")  # the generator behind the module ``random`` in this process
         self.context = contextvars.copy_context()
         self.context.run(OWNER.set, self)
-        self.conduits: dict[SimConduit, None] = {}
-        self.offloaded: dict[Occurrence, Callable[[], object]] = {}  # work in flight: the power may go meanwhile
+        self.conduits: dict[OpenConnection, None] = {}
+        self.offloaded: dict[Occurrence, Callable[[], object]] = {}  # unfinished work, by the timer that finishes it
         self.leader = self
         self.siblings: WeakKeyDictionary[Process, None] = WeakKeyDictionary()  # a loop that is dropped is freed
         self.event_loop: asyncio.AbstractEventLoop = self.loop
@@ -139,8 +180,11 @@ class Process:
         sibling.leader = self
         sibling.booted = self.booted
         sibling.source = self.source
-        sibling.conduits, sibling.offloaded = self.conduits, self.offloaded
-        sibling.held, sibling.running = Waiting(on_due), False
+        sibling.conduits = self.conduits
+        sibling.offloaded = self.offloaded
+        # A sibling never counts as running, so the world's loop hands over each event instead of calling it.
+        sibling.held = HeldCallbacks(on_due)
+        sibling.running = False
         sibling.context = self.context.copy()
         sibling.context.run(OWNER.set, sibling)
         self.siblings[sibling] = None
@@ -157,93 +201,98 @@ class Process:
         SIMULATED.set(self.context.get(SIMULATED))
 
     def stream(self, name: str) -> Random:
-        """A stream of this life: another one draws anew, so that it never repeats its predecessor's entropy."""
+        """Return a random stream of this process. It differs after a restart, so entropy is never repeated."""
         return self.machine.seed.stream(f"node/{self.name}/{name}")
 
     def at(self, when: int, callback: Callable[[], object]) -> Occurrence:
-        """Let ``callback`` happen to this process at ``when``: late if paused, never once it is dead."""
+        """Schedule ``callback`` for ``when``. It runs later if the process is paused, and never if it is dead."""
         return self.loop.at(when, callback, self.source, self, self.context)
 
     def soon(self, callback: Callable[[], object]) -> Occurrence:
-        """Let ``callback`` happen to this process now, after what is going on."""
+        """Schedule ``callback`` for now, after the current step."""
         return self.loop.soon(callback, self, self.context)
 
     def call(self, callback: Callable[[*Ts], object], *args: *Ts) -> None:
-        """It happens to this process, before this returns: late if paused, never once it is dead."""
+        """Call ``callback`` at once, later if the process is paused, or never if it is dead."""
         self.loop.happen(self, self.context, callback, args)
 
     def pause(self) -> None:
-        """Stop in mid-step (a garbage collection, SIGSTOP): its machine's kernel goes on."""
+        """Freeze the process, as SIGSTOP or a long garbage collection does. The machine's kernel keeps working."""
         self.stops += 1
         self._hold()
 
     def resume(self) -> None:
-        """One pause is over: after the last one what was due happens now, in a burst (if busy, one by one)."""
+        """End one pause. After the last one, the held callbacks run in a burst, or one by one in a busy process."""
         self.stops -= 1
-        self._let_go()
+        self._release_held()
         if not self.stops:
             for take_turn in self._paused_threads:
                 self.loop.at(self.loop.now, take_turn, self.source)
             self._paused_threads.clear()
 
     def after_pause(self, take_turn: Callable[[], None]) -> None:
-        """One of its threads could run, but for the pause."""
+        """Postpone the turn of a thread until the process resumes."""
         self.missed += 1
         self._paused_threads.append(take_turn)
 
     def block(self) -> None:
-        """A callback on the world's loop blocks. The others wait for ``unblock``, and threads go on."""
-        self._is_blocked, self.running = True, False
+        """Hold all callbacks until ``unblock``, because one of them blocks on the world's loop. Threads continue."""
+        self._is_blocked = True
+        self.running = False
         self._hold()
 
     def unblock(self) -> None:
         self._is_blocked = False
-        self._let_go()
+        self._release_held()
 
     def work_at(self, step: Callable[[], int] | None) -> None:
-        """Let each of its steps take so many ns, as those of a real program do; ``None``: none again.
+        """Make each step take ``step()`` ns, as in a real program. With ``None``, steps take no time.
 
-        A program is one thread: what is due while it makes a step waits for its turn. So a message can arrive between
-        two steps of a task, which never happens to one whose steps take no time.
+        Callbacks that become due during a step wait for their turn. So a message can arrive between two steps of a
+        task, which never happens if steps take no time.
         """
-        self._takes = step
+        self._step_ns = step
         if step is None:
-            self._let_go()
+            self._release_held()
         else:
-            self._turns = self.machine.seed.source(f"{self.name}/turns")
+            self._step_source = self.machine.seed.source(f"{self.name}/turns")
             self._hold()
 
     def _hold(self) -> None:
         if self.held is None and self.alive:
-            self.held, self.running = Waiting(self._next_turn), False
+            self.held = HeldCallbacks(self._schedule_step)
+            self.running = False
 
-    def _let_go(self) -> None:
+    def _release_held(self) -> None:
         if self.held is None or self.stops or self._is_blocked:
             return
         self.missed += len(self.held)
-        if self._takes is not None:
-            self._next_turn()
+        if self._step_ns is not None:
+            self._schedule_step()
             return
-        held, self.held, self.running = self.held, None, True
+        held = self.held
+        self.held = None
+        self.running = True
         self.loop.resume(held)
 
-    def _next_turn(self) -> None:
-        """Something waits: its turn comes when the step before is done."""
-        if self.held and self._takes is not None and self._turn is None and not self.stops:
-            self._turn = self.loop.at(self.loop.now + self._takes(), self._step, self._turns)
+    def _schedule_step(self) -> None:
+        """In a busy process, set the timer that runs the oldest held callback."""
+        if self.held and self._step_ns is not None and self._next_step is None and not self.stops:
+            self._next_step = self.loop.at(self.loop.now + self._step_ns(), self._step, self._step_source)
 
     def _step(self) -> None:
-        self._turn = None
-        if not self.held or self.stops or self._is_blocked or self._takes is None:
+        self._next_step = None
+        if not self.held or self.stops or self._is_blocked or self._step_ns is None:
             return
         self.running = True
         self.loop.let(self.held.pop(0))
-        self.running = self.alive and self.held is None
-        self._next_turn()
+        self.running = self.alive and self.held is None  # the callback may have ended the process, or the fault
+        self._schedule_step()
 
     def end(self) -> None:
-        """Never step it again. Its tasks, timers and objects stay referenced until the world ends."""
-        self.alive = self.running = False
+        """End the process. Its tasks and timers stay referenced, since freeing them would run ``finally`` blocks."""
+        self.alive = False
+        self.running = False
         self.loop.keep_errors(self, self.event_loop)
         self.loop.graveyard += [self.held, dict(self.offloaded), *self.loop.tasks.of(self)]
         self.held = None

@@ -1,14 +1,14 @@
 """Simulated mDNS discovery.
 
-When a node asks and announces is the real one's (``transport.discovery.mdns_core``); here are its sockets, and a
-stand-in for its DNS messages.
+The real protocol (``transport.discovery.mdns_core``) decides when a node queries and announces. This module replaces
+only its sockets and the encoding of its DNS messages.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -19,9 +19,7 @@ from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
 from sim.base.occurrence import Occurrence
 from sim.machine.machine import Process
-
-if TYPE_CHECKING:
-    from sim.machine.network import Network
+from sim.machine.network import Network
 
 
 class Question(msgspec.Struct, frozen=True, array_like=True, tag=0):
@@ -32,7 +30,7 @@ class Question(msgspec.Struct, frozen=True, array_like=True, tag=0):
 
 
 class Service(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """What the records of one node say."""
+    """The content of one node's DNS records."""
 
     mesh_tag: bytes
     node: bytes
@@ -44,15 +42,15 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class SimMdns:
-    """``transport.base.Discovery`` on the one segment all machines of a world share. Unsigned: each is a hint."""
+    """``transport.base.Discovery`` by mDNS, on the one network segment that all machines of a world share."""
 
     name = "mdns"
 
     def __init__(self, network: Network, process: Process) -> None:
         self._network = network
         self.process = process
-        self._own: Service | None = None
-        self._core: MdnsCore | None = None
+        self._own: Service | None = None  # None unless it is started
+        self._core: MdnsCore | None = None  # None unless it takes part in the multicast group
         self._on_hint: Callable[[Hint], None] = lambda hint: None
         self._timer: Occurrence | None = None
         self._counts = dict.fromkeys(("asked", "answered", "services_heard", "hints"), 0)
@@ -64,36 +62,37 @@ class SimMdns:
         instance = rng.randbytes(16).hex()  # new at each start, so that no cache hides it
         self._own = Service(announcement.mesh_tag, bytes(announcement.node), announcement.port, instance)
         self._on_hint = on_hint
-        if not announcement.loopback_only:  # nobody but this machine could reach it
+        if not announcement.loopback_only:  # otherwise no other machine could connect to the announced port
             self._core = MdnsCore(announcement, rng, self.process.loop.now)
             self._network.responders[self] = None
-            self._arm()
+            self._set_timer()
 
     def round_left_s(self) -> float:
         return 0.0 if self._core is None else self._core.round_left_ns(self.process.loop.now) / SECOND
 
     def rescan(self) -> None:
-        """Ask as after a start."""
+        """Repeat the queries that follow a start."""
         if self._core is not None:
             self._core.restart(self.process.loop.now)
-            self._arm()
+            self._set_timer()
 
     def explain(self) -> Mapping[str, Any]:
         return {"state": "stopped" if self._core is None else "announced", **self._counts}
 
     async def stop(self) -> None:
-        self._own = self._core = None
+        self._own = None
+        self._core = None
         self._network.responders.pop(self, None)
         if self._timer is not None:
             self._timer.cancel()
 
-    def _arm(self) -> None:
+    def _set_timer(self) -> None:
         assert self._core is not None
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self.process.at(max(self.process.loop.now, self._core.next_ns), UpkeepCall(self._act))
+        self._timer = self.process.at(max(self.process.loop.now, self._core.next_ns), UpkeepCall(self._on_timer))
 
-    def _act(self) -> None:
+    def _on_timer(self) -> None:
         if self._core is None or self._own is None:
             return
         for send in self._core.due(self.process.loop.now):
@@ -102,26 +101,27 @@ class SimMdns:
             else:
                 self._counts["asked"] += 1
                 self._multicast(Question(tuple(self._core.known), send is Send.PROBE))
-        self._arm()
+        self._set_timer()
 
     def _multicast(self, message: Question | Service) -> None:
         here = self.process.machine
-        listeners = [
-            (other.process.machine, partial(other.process.call, other._heard, here.address, message))
+        recipients = [
+            (other.process.machine, partial(other.process.call, other.on_datagram, here.address, message))
             for other in self._network.responders
             if other is not self
         ]
-        self._network.multicast(self.name, here, listeners, _encode(message))
+        self._network.multicast(self.name, here, recipients, _encode(message))
 
-    def _heard(self, host: str, message: Question | Service) -> None:
-        core, own = self._core, self._own
+    def on_datagram(self, host: str, message: Question | Service) -> None:
+        core = self._core
+        own = self._own
         if core is None or own is None:
             return
         if isinstance(message, Question):
             if core.is_announced and own.instance not in message.known:
                 self._counts["answered"] += 1
                 core.on_question(self.process.loop.now, is_probe=message.is_probe)
-                self._arm()
+                self._set_timer()
             return
         self._counts["services_heard"] += 1
         core.on_service(message.instance)

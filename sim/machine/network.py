@@ -1,8 +1,10 @@
 """The simulated network: which machines reach each other, with which delay, and what happened to each packet.
 
-Each directed pair of machines that have a connection is a ``Path`` with streams of chance and ties of its own. Streams
-that behave as TCP does are in ``stream``; datagrams are just lost. Those draw from a stream of their sender: a question
-to everybody would else make a path to everybody, and a thousand nodes have a million.
+Each direction between two machines is a ``Path`` with its own random numbers, so traffic on one path does not change
+the delays on another. ``stream.py`` builds TCP connections on paths.
+
+Datagrams draw their delays from their sender instead. Otherwise each multicast would create a path to every machine,
+which makes a million paths for a thousand nodes.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from sim.base.faults import Bandwidth, Cut, Duplicates, Fault, Firewall, Rule
 from sim.base.seed import Seed, Source, chance, exponentials
@@ -19,26 +21,35 @@ from sim.base.trace import Trace, mark
 from sim.loop.loop import SimLoop
 from sim.machine.machine import Machine, Process
 
-if TYPE_CHECKING:
-    from sim.machine.mdns import SimMdns
-    from sim.machine.scout import SimScout
-    from sim.machine.stream import Flow
-
 LOOPBACK_NS: Final = 50_000
-DROPPED: Final = -1
+DROPPED: Final = -1  # this and ``HELD`` are returned by ``Path.judge`` instead of a delay
 HELD: Final = -2
-WAVES: Final = 16  # moments at which a multicast to at least twice as many arrives
-WAVE_NS: Final = 250_000  # these are multiples of it, so that a machine reads many datagrams at a time
-Tally = dict[str, int]
-Listener: TypeAlias = tuple[Machine, Callable[[], None]]  # and what delivers a datagram there
+WAVES: Final = 16  # a multicast to at least twice as many machines arrives in this many batches
+WAVE_NS: Final = 250_000  # batches arrive at multiples of this, so that a machine reads many datagrams at a time
+Tally = dict[str, int]  # counts of packets, by outcome
+Recipient: TypeAlias = tuple[Machine, Callable[[], None]]  # a machine, and the function that delivers a datagram there
+
+
+class GroupMember(Protocol):
+    """A discovery that has joined a multicast group. Each group has its own types of sender and message."""
+
+    process: Process
+
+    def on_datagram(self, sender: Any, message: Any, /) -> None: ...
+
+
+class HeldFlow(Protocol):
+    """One direction of a connection, which waits for a rule to be removed."""
+
+    def wake(self) -> None: ...
 
 
 class Path:
-    """The way from one machine to another: its own streams of chance, its own ties."""
+    """One direction between two machines. It applies the network's rules to each packet."""
 
     __slots__ = (
         "_cuts",
-        "_judges",
+        "_rules",
         "_scope",
         "_streams",
         "_version",
@@ -52,30 +63,32 @@ class Path:
         "receiver",
         "sender",
         "source",
-    )  # fmt: skip
+    )
 
     def __init__(self, network: Network, sender: Machine, receiver: Machine, scope: str = "net") -> None:
         self._scope = scope  # paths of different scopes draw different numbers
         self.network = network
-        self.sender, self.receiver = sender, receiver
+        self.sender = sender
+        self.receiver = receiver
         self.name = f"{sender.name}>{receiver.name}"
         self.delays = exponentials(LOOPBACK_NS, 0) if sender is receiver else network.delays
         self.source = network.seed.source(f"{scope}/{self.name}")
-        self.dials = 0
-        self.frames = self.bytes = 0  # sent on connections
-        self._version = -1
-        self._judges: list[Rule] = []
-        self._cuts: list[Rule] = []  # those that may sever it
-        self._streams: dict[Rule, Random] = {}  # what each draws from here
-        self.limit: Bandwidth | None = None  # the tightest one, as of the last packet that was judged
+        self.dials = 0  # connections opened so far, which numbers them in the trace
+        self.frames = 0  # sent on connections
+        self.bytes = 0  # of those frames
+        self._version = -1  # of the network's rules, when the following were last selected from them
+        self._rules: list[Rule] = []  # the rules that cover this path
+        self._cuts: list[Rule] = []  # those among them that may sever it
+        self.limit: Bandwidth | None = None  # the lowest bandwidth among them
+        self._streams: dict[Rule, Random] = {}  # each rule's random numbers for this path
 
-    def _look(self) -> None:
-        """Rules came or went: which cover this path now, and which limit it."""
+    def _select_rules(self) -> None:
         self._version = self.network.version
-        sender, receiver = self.sender.name, self.receiver.name
-        self._judges = [rule for rule in self.network.rules if rule.covers(sender, receiver)]
-        self._cuts = [rule for rule in self._judges if type(rule).severs is not Rule.severs]
-        limits = [rule for rule in self._judges if isinstance(rule, Bandwidth)]
+        sender = self.sender.name
+        receiver = self.receiver.name
+        self._rules = [rule for rule in self.network.rules if rule.covers(sender, receiver)]
+        self._cuts = [rule for rule in self._rules if type(rule).severs is not Rule.severs]
+        limits = [rule for rule in self._rules if isinstance(rule, Bandwidth)]
         self.limit = min(limits, key=lambda rule: rule.bytes_per_s, default=None)
 
     def _stream(self, rule: Rule) -> Random:
@@ -91,7 +104,7 @@ class Path:
         if self.sender is self.receiver:
             return False
         if self._version != self.network.version:
-            self._look()
+            self._select_rules()
         for rule in self._cuts:
             if rule.severs(self.sender.name, self.receiver.name):
                 rule.fire()
@@ -99,7 +112,10 @@ class Path:
         return False
 
     def judge(self, size: int, tally: Tally, source: Source | None = None) -> int:
-        """Delay in ns of a packet that leaves now, or ``DROPPED``, or ``HELD``. ``source``: instead of the path's."""
+        """Return the delay in ns of a packet that leaves now, or ``DROPPED``, or ``HELD``.
+
+        The base delay is drawn from ``source``, by default the path's own.
+        """
         delay = (source or self.source).pick(self.delays)
         if self.sender is self.receiver:
             return delay
@@ -107,8 +123,8 @@ class Path:
             tally["cut"] += 1
             return DROPPED
         if self._version != self.network.version:
-            self._look()
-        for rule in self._judges:
+            self._select_rules()
+        for rule in self._rules:
             verdict = rule.judge(size, self._stream(rule))
             if verdict.drop:
                 rule.fire()
@@ -125,9 +141,9 @@ class Path:
         return delay
 
     def repeats(self) -> bool:
-        """Whether a datagram that leaves now arrives once more."""
+        """Draw whether the datagram that was just judged is duplicated."""
         found = False
-        for rule in self._judges:
+        for rule in self._rules:
             if isinstance(rule, Duplicates) and chance(self._stream(rule), rule.probability):
                 rule.fire()
                 found = True
@@ -145,23 +161,25 @@ class Network:
     def __init__(self, loop: SimLoop, seed: Seed, trace: Trace, least_ns: int, mean_ns: int) -> None:
         if min(least_ns, mean_ns) < 0:
             raise ValueError("delays are not negative")
-        self.loop, self.seed, self.trace = loop, seed, trace
+        self.loop = loop
+        self.seed = seed
+        self.trace = trace
         self.delays = exponentials(least_ns, mean_ns)  # of a packet that meets no rule
-        self.machines: dict[str, Machine] = {}
+        self.machines: dict[str, Machine] = {}  # by address
         self.rules: list[Rule] = []
-        self.version = 0
+        self.version = 0  # rises with each change of ``rules``
         self.frames: Tally = dict.fromkeys(("sent", "delivered", "delayed", "lost", "cut", "held", "bytes"), 0)
         self.datagrams: Tally = dict.fromkeys(("sent", "delivered", "delayed", "lost", "cut", "held"), 0)
-        self.holding: dict[Flow, None] = {}
-        self.segment: dict[SimScout, None] = {}  # who listens to the scout's multicast group
-        self.responders: dict[SimMdns, None] = {}  # who listens to that of mDNS
-        self.blocked: dict[str, Fault] = {}  # kinds of discovery that no switch lets through, by name
-        self.overhear: Callable[[str, bytes], None] | None = None  # each message's name in the trace, and its bytes
-        self.on_process_end: list[Callable[[Machine, bool], None]] = []  # and whether the power was cut
-        self._waves: dict[int, list[tuple[Machine, Sequence[Listener], str]]] = {}  # by when they arrive
-        self._held: list[Callable[[], None]] = []
+        self.holding: dict[HeldFlow, None] = {}
+        self.segment: dict[GroupMember, None] = {}  # the scout's multicast group
+        self.responders: dict[GroupMember, None] = {}  # the multicast group of mDNS
+        self.blocked: dict[str, Fault] = {}  # by the name of the discovery method that is filtered
+        self.overhear: Callable[[str, bytes], None] | None = None  # gets each message's name in the trace and bytes
+        self.on_process_end: list[Callable[[Machine, bool], None]] = []  # the flag is true for a power cut
+        self._waves: dict[int, list[tuple[Machine, Sequence[Recipient], str]]] = {}  # by time of arrival
+        self._held: list[Callable[[], None]] = []  # each sends a datagram that a rule has held back
         self._paths: dict[tuple[Machine, Machine], Path] = {}
-        self._airs: dict[Machine, Source] = {}  # what the datagrams of each draw from
+        self._datagram_sources: dict[Machine, Source] = {}  # by sender
 
     def path(self, sender: Machine, receiver: Machine) -> Path:
         found = self._paths.get((sender, receiver))
@@ -174,11 +192,13 @@ class Network:
         self.version += 1
 
     def drop(self, rule: Rule) -> None:
-        """The rule is gone: what it held goes on, in a burst."""
+        """Remove a rule, and send all held packets again. A remaining rule may hold them once more."""
         self.rules.remove(rule)
         self.version += 1
-        waiting, self.holding = list(self.holding), {}
-        held, self._held = self._held, []
+        waiting = self.holding
+        self.holding = {}
+        held = self._held
+        self._held = []
         for flow in waiting:
             flow.wake()
         for send in held:
@@ -195,24 +215,25 @@ class Network:
     def datagram(
         self, sender: Machine, receiver: Machine, raw: bytes, deliver: Callable[[], None], name: str = ""
     ) -> None:
-        """Send one datagram: it arrives once, or never; late ones arrive out of order.
+        """Send one datagram. It may be lost, duplicated, or overtaken by later ones.
 
         The trace has ``name`` instead of a checksum, if it is given.
         """
         self.datagrams["sent"] += 1
         text = f"{len(raw)} {name or mark(raw)}"
         self.trace.record(self.loop.now, f"{sender.name}>{receiver.name}", f"datagram {text}")
-        self._datagram(sender, receiver, len(raw), text, deliver)
+        self._send_datagram(sender, receiver, len(raw), text, deliver)
         if self.rules and self.path(sender, receiver).repeats():
-            self._datagram(sender, receiver, len(raw), text, deliver)
+            self._send_datagram(sender, receiver, len(raw), text, deliver)
 
-    def multicast(self, kind: str, sender: Machine, listeners: Sequence[Listener], raw: bytes) -> None:
-        """A datagram of one kind of discovery, which may be blocked, to all of these."""
-        if len(listeners) >= 2 * WAVES and not self.rules and kind not in self.blocked:
-            self._multicast_in_waves(sender, listeners, raw)
+    def multicast(self, kind: str, sender: Machine, recipients: Sequence[Recipient], raw: bytes) -> None:
+        """Send a datagram of the discovery method ``kind`` to all recipients."""
+        if len(recipients) >= 2 * WAVES and not self.rules and kind not in self.blocked:
+            self._multicast_in_waves(sender, recipients, raw)
             return
-        for receiver, deliver in listeners:
-            if (fault := self.blocked.get(kind)) is not None and sender is not receiver:
+        for receiver, deliver in recipients:
+            fault = self.blocked.get(kind)
+            if fault is not None and sender is not receiver:
                 fault.fire()
                 self.datagrams["cut"] += 1
             elif kind != "mdns" and self.is_firewalled(sender, receiver):
@@ -220,42 +241,44 @@ class Network:
             else:
                 self.datagram(sender, receiver, raw, deliver)
 
-    def _multicast_in_waves(self, sender: Machine, listeners: Sequence[Listener], raw: bytes) -> None:
-        """To many at once: it reaches several at one moment, as behind one switch, and is one line of the trace."""
-        self.datagrams["sent"] += len(listeners)
+    def _multicast_in_waves(self, sender: Machine, recipients: Sequence[Recipient], raw: bytes) -> None:
+        """Send to a large group in a few batches, which saves an event and a line of the trace for each recipient."""
+        self.datagrams["sent"] += len(recipients)
         text = f"{len(raw)} {mark(raw)}"
         self.trace.record(self.loop.now, f"{sender.name}>all", f"datagram {text}")
-        source = self._air(sender)
+        source = self._datagram_source(sender)
         for first in range(WAVES):
             when = (self.loop.now + source.pick(self.delays)) // WAVE_NS * WAVE_NS + WAVE_NS
             if when not in self._waves:
                 self.loop.at(when, partial(self._waves_arrive, source), source)
-            self._waves.setdefault(when, []).append((sender, listeners[first::WAVES], f"{text} wave {first}"))
+            self._waves.setdefault(when, []).append((sender, recipients[first::WAVES], f"{text} wave {first}"))
 
     def _waves_arrive(self, source: Source) -> None:
-        """One machine after the other reads all that came for it: its node is in the processor's cache then."""
+        """Deliver the due datagrams machine by machine, so that a node's data stays in the processor's cache."""
         arrived: defaultdict[Machine, list[Callable[[], None]]] = defaultdict(list)
-        for sender, listeners, text in self._waves.pop(self.loop.now):
+        for sender, recipients, text in self._waves.pop(self.loop.now):
             self.trace.record(self.loop.now, f"{sender.name}>all", f"heard {text}")
-            for receiver, deliver in listeners:
-                if self.path(sender, receiver).severed() if self.rules else not receiver.powered:
+            for receiver, deliver in recipients:
+                is_cut = self.path(sender, receiver).severed() if self.rules else not receiver.powered
+                if is_cut:
                     self.datagrams["cut"] += 1
                 else:
                     arrived[receiver].append(deliver)
-        for delay, datagrams in enumerate(arrived.values(), 1):  # not in one instant, which has a limit of steps
+        # Each machine gets a nanosecond of its own, since too many steps in one instant count as a livelock.
+        for delay, datagrams in enumerate(arrived.values(), 1):
             self.datagrams["delivered"] += len(datagrams)
             self.loop.at(self.loop.now + delay, partial(_deliver, datagrams), source)
 
-    def _air(self, sender: Machine) -> Source:
-        air = self._airs.get(sender)
-        if air is None:
-            air = self._airs[sender] = self.seed.source(f"net/{sender.name}")
-        return air
+    def _datagram_source(self, sender: Machine) -> Source:
+        source = self._datagram_sources.get(sender)
+        if source is None:
+            source = self._datagram_sources[sender] = self.seed.source(f"net/{sender.name}")
+        return source
 
-    def _datagram(
+    def _send_datagram(
         self, sender: Machine, receiver: Machine, size: int, text: str, deliver: Callable[[], None]
-    ) -> None:  # fmt: skip
-        source = self._air(sender)
+    ) -> None:
+        source = self._datagram_source(sender)
         if self.rules or sender is receiver:
             delay = self.path(sender, receiver).judge(size, self.datagrams, source)
         elif receiver.powered:
@@ -264,13 +287,14 @@ class Network:
             self.datagrams["cut"] += 1
             return
         if delay == HELD:
-            self._held.append(partial(self._datagram, sender, receiver, size, text, deliver))
+            self._held.append(partial(self._send_datagram, sender, receiver, size, text, deliver))
         elif delay >= 0:
             arrives = partial(self._datagram_arrives, sender, receiver, text, deliver)
             self.loop.at(self.loop.now + delay, arrives, source)
 
     def _datagram_arrives(self, sender: Machine, receiver: Machine, text: str, deliver: Callable[[], None]) -> None:
-        if self.path(sender, receiver).severed() if self.rules else not receiver.powered:
+        is_cut = self.path(sender, receiver).severed() if self.rules else not receiver.powered
+        if is_cut:
             self.datagrams["cut"] += 1
             return
         self.datagrams["delivered"] += 1
@@ -278,10 +302,10 @@ class Network:
         deliver()
 
     def process_ended(self, process: Process, power: bool) -> None:
-        """``power``: its machine went dark and nobody is told. Else the kernel closes what it held open."""
+        """Close the ports and connections of a process. If ``power`` was cut, its peers are not notified."""
         machine = process.machine
-        for port in [port for port, door in machine.doors.items() if door.process.leader is process]:
-            del machine.doors[port]
+        for port in [port for port, listener in machine.listeners.items() if listener.process.leader is process]:
+            del machine.listeners[port]
         for scout in [scout for scout in self.segment if scout.process.leader is process]:
             del self.segment[scout]
         for responder in [responder for responder in self.responders if responder.process.leader is process]:

@@ -1,4 +1,4 @@
-"""What a host has written to its files but not synced, and what a power cut makes of it.
+"""Tracks what a host has written to its files but not synced, so that a power cut can lose it.
 
 The files always have their newest content, as a program sees it. This module remembers what is on the disk instead:
 the synced content of each file, and how to undo each change of a name. The rules are those that a program may rely on
@@ -23,7 +23,7 @@ from sim.machine.folder import Folder, is_below, status_of
 from sim.machine.storage import Fate
 
 CHANGES_MAX = 256  # of names, that wait for a sync; older ones count as stored
-FATES = (*[Fate.LOST] * 2, *[Fate.TORN] * 3, Fate.KEPT)  # a kill already tests the last
+FATES = (*[Fate.LOST] * 2, *[Fate.TORN] * 3, Fate.KEPT)  # ``KEPT`` is rare, since a kill already tests it
 EMPTY_CHANCE = 0.3  # that a torn file has none of its new bytes, which is the usual result on ext4
 
 
@@ -37,7 +37,9 @@ class _Inode:
 
 
 @dataclass(eq=False, slots=True)
-class _Change:
+class _NameChange:
+    """A creation, rename or removal that a power cut may still undo."""
+
     text: str
     paths: Sequence[str]
     stored_by: Sequence[_Inode]  # the sync of any of these
@@ -45,27 +47,27 @@ class _Change:
 
 
 class PageCache:
-    """All paths are real ones in ``folder``. Call its methods in the real world."""
+    """The unsynced changes of one host. All paths are real ones in ``folder``. Call its methods in the real world."""
 
     def __init__(self, folder: Folder, rng: Random) -> None:
         self._folder = folder
         self._rng = rng
         self.is_used = False  # whether the host has ever opened a file or a database for writing
-        self._inodes: dict[int, _Inode] = {}
-        self._changes: list[_Change] = []
-        self._databases: set[str] = set()
+        self._inodes: dict[int, _Inode] = {}  # by inode number
+        self._changes: list[_NameChange] = []  # oldest first
+        self._databases: set[str] = set()  # SQLite's files, which a power cut leaves alone
 
     # -- what programs do --------------------------------------------------------------------------------------------
 
     def before_write(self, real: str) -> None:
-        """A file is about to be opened for writing."""
+        """Remember the synced content of a file that is about to be opened for writing."""
         self.is_used = True
         status = status_of(real)
         if status is not None and stat.S_ISREG(status.st_mode) and self._inode(real).synced is None:
             self._remember(self._inode(real))
 
     def created(self, real: str) -> None:
-        """A new file, or another name for one."""
+        """Record the creation of a file, or of a hard link."""
         if os.lstat(real).st_nlink == 1:
             self._inodes.pop(os.lstat(real).st_ino, None)
             self._remember(self._inode(real))
@@ -102,7 +104,7 @@ class PageCache:
         self.store_name(real)
 
     def _replacing(self, real: str, call: Callable[[], object]) -> Callable[[Sequence[Fate]], object]:
-        """Make a call that takes the name ``real`` from what has it. Returns the function that brings that back."""
+        """Make a call that removes or replaces the file ``real``. Returns a function that restores the file."""
         self._folder.fill(real)
         status = status_of(real)
         restore: Callable[[Sequence[Fate]], object] = lambda _: None  # noqa: E731
@@ -148,10 +150,13 @@ class PageCache:
         losses = []
         paths = {os.lstat(real).st_ino: real for real in self._folder.files()}
         for number, inode in self._inodes.items():
-            if inode.synced is not None and number in paths and (loss := self._damage(paths[number], inode, fates)):
-                losses.append(loss)
+            if inode.synced is not None and number in paths:
+                loss = self._damage(paths[number], inode, fates)
+                if loss:
+                    losses.append(loss)
         count = len(self._changes)
-        kept = {Fate.LOST: 0, Fate.TORN: self._rng.randint(0, count), Fate.KEPT: count}[self._rng.choice(fates)]
+        kept_by_fate = {Fate.LOST: 0, Fate.TORN: self._rng.randint(0, count), Fate.KEPT: count}
+        kept = kept_by_fate[self._rng.choice(fates)]
         for change in reversed(self._changes[kept:]):
             change.undo(fates)
             losses.append(f"{change.text} is undone, because its folder was not synced")
@@ -173,6 +178,7 @@ class PageCache:
         return f"{self._name(real)} has {what}, because it was not synced"
 
     def _surviving(self, inode: _Inode, written: bytes, fates: Sequence[Fate]) -> bytes:
+        """Draw the content that a file has after the power cut. A torn file has a prefix of its new bytes."""
         if inode.synced is None or inode.synced == written:
             return written
         fate = self._rng.choice(fates)
@@ -190,7 +196,7 @@ class PageCache:
     def _unlink(self, real: str) -> None:
         Path(real).unlink(missing_ok=True)
 
-    # -- the books ---------------------------------------------------------------------------------------------------
+    # -- bookkeeping -------------------------------------------------------------------------------------------------
 
     def _inode(self, real: str) -> _Inode:
         inode = self._inodes.setdefault(os.lstat(real).st_ino, _Inode(real))
@@ -204,8 +210,9 @@ class PageCache:
         return self._folder.name_of(real)
 
     def _find(self, number: int, inode: _Inode) -> bool:
-        """Update its path, since it may have been renamed while it was open. False if it has none any more."""
-        if (status := status_of(inode.real)) is not None and status.st_ino == number:
+        """Update the path of ``inode``, which may have been renamed while open. Returns false if it was removed."""
+        status = status_of(inode.real)
+        if status is not None and status.st_ino == number:
             return True
         for real in self._folder.files():
             if os.lstat(real).st_ino == number:
@@ -221,10 +228,10 @@ class PageCache:
     def _add(
         self, text: str, paths: Sequence[str], stored_by: Sequence[_Inode], undo: Callable[[Sequence[Fate]], object]
     ) -> None:
-        self._changes.append(_Change(text, [path.rstrip(os.sep) for path in paths], stored_by, undo))
+        self._changes.append(_NameChange(text, [path.rstrip(os.sep) for path in paths], stored_by, undo))
         del self._changes[:-CHANGES_MAX]
 
-    def _store(self, is_stored: Callable[[_Change], bool]) -> None:
+    def _store(self, is_stored: Callable[[_NameChange], bool]) -> None:
         """Forget how to undo these changes, and the earlier ones of the same names, on which they build."""
         paths: set[str] = set()
         for change in self._changes[::-1]:

@@ -1,14 +1,14 @@
 """Simulated multicast discovery.
 
-What is asked when, who answers and what is believed is the real one's (``transport.discovery.lan_multicast_core``);
-here are its sockets.
+The real protocol (``transport.discovery.lan_multicast_core``) decides when to query, who answers, and which answers
+are valid. This module replaces only its sockets.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from mesh.transport.base import Announcement, Hint
 from mesh.transport.discovery.lan_multicast import GATHER_NS
@@ -17,17 +17,15 @@ from mesh.transport.errors import Misuse
 from mesh.transport.upkeep import UpkeepCall
 from sim.base.occurrence import Occurrence
 from sim.machine.machine import Process
-
-if TYPE_CHECKING:
-    from sim.machine.network import Network
+from sim.machine.network import GroupMember, Network
 
 
 def _ignore(_: Hint) -> None:
-    """Where hints go after the end."""
+    """Discard a hint that arrives after ``stop``."""
 
 
 class SimScout:
-    """``transport.base.Discovery`` on the one segment all machines of a world share."""
+    """``transport.base.Discovery`` by multicast, on the one network segment that all machines of a world share."""
 
     name = "scout"
 
@@ -37,33 +35,36 @@ class SimScout:
         self._core: ScoutCore | None = None
         self._on_hint: Callable[[Hint], None] = _ignore
         self._timer: Occurrence | None = None
-        self._is_mute = False  # it speaks to this machine only, and no other node is there
+        self._is_mute = False  # a node that listens only on loopback sends nothing
         self._sent = 0
 
     async def start(self, announcement: Announcement, on_hint: Callable[[Hint], None]) -> None:
         if self._core is not None:
             raise Misuse("this scout is started already")
-        rng, self._on_hint, self._is_mute = self.process.stream("scout"), on_hint, announcement.loopback_only
+        self._on_hint = on_hint
+        self._is_mute = announcement.loopback_only
+        rng = self.process.stream("scout")
         self._core = ScoutCore(announcement, rng.randbytes(NONCE_BYTES), rng, self.process.loop.now)
         self._network.segment[self] = None
-        self._arm()
+        self._set_timer()
 
     def rescan(self) -> None:
-        """Ask as after a start."""
+        """Repeat the queries that follow a start."""
         if self._core is not None:
             self._core.restart(self.process.loop.now)
-            self._arm()
+            self._set_timer()
 
     def explain(self) -> Mapping[str, Any]:
         return {"sent": self._sent, "segment": len(self._network.segment), **(self._core.counts if self._core else {})}
 
     async def stop(self) -> None:
-        self._core, self._on_hint = None, _ignore
+        self._core = None
+        self._on_hint = _ignore
         self._network.segment.pop(self, None)
         if self._timer is not None:
             self._timer.cancel()
 
-    def _arm(self) -> None:
+    def _set_timer(self) -> None:
         assert self._core is not None
         if self._timer is not None:
             self._timer.cancel()
@@ -75,17 +76,17 @@ class SimScout:
         raw = self._core.ask(self.process.loop.now)
         if raw:
             self._send([other for other in self._network.segment if other is not self], raw)
-        self._arm()
+        self._set_timer()
 
-    def _send(self, others: Sequence[SimScout], raw: bytes) -> None:
+    def _send(self, others: Sequence[GroupMember], raw: bytes) -> None:
         if not self._is_mute:
             self._sent += len(others)
-            listeners = [
-                (other.process.machine, partial(other.process.call, other._heard, self, raw)) for other in others
+            recipients = [
+                (other.process.machine, partial(other.process.call, other.on_datagram, self, raw)) for other in others
             ]
-            self._network.multicast(self.name, self.process.machine, listeners, raw)
+            self._network.multicast(self.name, self.process.machine, recipients, raw)
 
-    def _heard(self, sender: SimScout, raw: bytes) -> None:
+    def on_datagram(self, sender: SimScout, raw: bytes) -> None:
         if self._core is None:
             return
         now = self.process.loop.now
@@ -93,7 +94,7 @@ class SimScout:
             if isinstance(effect, Answer):
                 self._send([sender], effect.datagram)
             else:
-                self.process.at(now + max(effect.after_ns, GATHER_NS), partial(self._tell, effect.hint))
+                self.process.at(now + max(effect.after_ns, GATHER_NS), partial(self._report_hint, effect.hint))
 
-    def _tell(self, hint: Hint) -> None:
+    def _report_hint(self, hint: Hint) -> None:
         self._on_hint(hint)

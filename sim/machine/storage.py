@@ -1,9 +1,10 @@
-"""A simulated disk: after a power failure it has lost what was not synced.
+"""The simulated disk of a node, which loses or damages unsynced writes in a power cut.
 
-A batch is durable when its ``commit`` has returned. The simulated ``Env`` runs an offloaded commit at the end of its
-drawn delay; a power cut before that draws whether the batch was lost, kept (it was on the platter, and nobody was
-told) or torn: one of its records fails its checksum from then on, is left out of ``scan`` and named by ``damaged``.
-A lying disk says "durable" and keeps the batch in its cache until the next honest sync, or loses it with the power.
+A batch is durable when its ``commit`` has returned. The simulated ``Env`` runs an offloaded commit after a random
+delay. If the power is cut during that delay, the seed decides the batch's ``Fate``.
+
+A *lying* disk acknowledges a batch that is only in its cache. The next honest commit makes that batch durable, and a
+power cut before then loses it.
 """
 
 from __future__ import annotations
@@ -28,29 +29,30 @@ class Fate(Enum):
     """What a power cut did to a batch that was being written."""
 
     LOST = "lost"
-    KEPT = "kept"
-    TORN = "torn"
+    KEPT = "kept"  # it reached the disk, but the writer was not notified
+    TORN = "torn"  # one record fails its checksum: ``scan`` skips it, and ``damaged`` lists it
 
 
 class Table:
-    """Records by key; a broken one stays in its place, as ``None``."""
+    """Records by key. A damaged record keeps its key, with the value ``None``."""
 
     __slots__ = ("_keys", "records")
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes | None] = {}
-        self._keys: list[bytes] | None = []
+        self._keys: list[bytes] | None = []  # sorted as of the last call of ``ordered``; None after a removal
 
     def put(self, key: bytes, value: bytes | None) -> None:
         self.records[key] = value
 
     def drop(self, key: bytes) -> None:
-        if self.records.pop(key, self) is not self:
+        if key in self.records:
+            del self.records[key]
             self._keys = None
 
     def between(self, first: bytes, after: bytes) -> list[bytes]:
-        """Keys from ``first`` up to ``after``, without that."""
-        if after == first + b"\0":  # one key: the order of all of them does not matter
+        """Return the keys with ``first <= key < after``, in order."""
+        if after == first + b"\0":  # a range of one key needs no sorting
             return [first] if first in self.records else []
         keys = self.ordered()
         return keys[bisect_left(keys, first) : bisect_left(keys, after)]
@@ -58,8 +60,10 @@ class Table:
     def ordered(self) -> list[bytes]:
         if self._keys is None:
             self._keys = sorted(self.records)
-        elif added := len(self.records) - len(self._keys):  # since it was asked last: the last ones of the dict
-            keys, new = self._keys, islice(reversed(self.records), added)
+        elif added := len(self.records) - len(self._keys):
+            # No key was removed since the last call, so the new ones are the last in the dict.
+            keys = self._keys
+            new = islice(reversed(self.records), added)
             if added * 16 > len(keys):
                 keys += new
                 keys.sort()
@@ -78,14 +82,14 @@ class Disk:
     def __init__(self, rng: Random) -> None:
         self._rng = rng
         self._directories: dict[str, dict[str, Table]] = {}
-        self._open: dict[str, SimStorage] = {}
-        self._unsynced: list[tuple[str, Undo]] = []  # batches a lying disk only says it has
-        self._rotten: list[tuple[Table, str, bytes, bytes]] = []  # what records held before they broke, for an oracle
+        self._open: dict[str, SimStorage] = {}  # by directory
+        self._unsynced: list[tuple[str, Undo]] = []  # the batches in a lying disk's cache, with their directories
+        self._rotten: list[tuple[Table, str, bytes, bytes]] = []  # damaged records as they were, for checkers
         self.lying = False
-        self.on_lie: Callable[[], None] = lambda: None
+        self.on_lie: Callable[[], None] = lambda: None  # counts an effect of the fault ``lying_disk``
         self.refusal: Callable[[], str | None] = lambda: None  # why the next commit fails, if it does
-        self.on_commit: Callable[[str, str], None] = lambda directory, text: None
-        self.fate: Fate | None = None  # set while a power cut decides over a batch
+        self.on_commit: Callable[[str, str], None] = lambda directory, text: None  # adds a line to the trace
+        self.fate: Fate | None = None  # set while ``settle_disk`` runs a commit that a crash has interrupted
         self.commits = 0
         self.keys: dict[str, bytes] = {}  # key files, by directory: written once, so never torn
 
@@ -95,31 +99,31 @@ class Disk:
         return sum(len(key) + len(record or b"") for table in tables for key, record in table.records.items())
 
     def open(self, directory: str | None) -> SimStorage:
-        """The records under ``directory``, alone; ``None``: some that vanish with the process."""
+        """Open ``directory`` for exclusive use. ``None`` gives a storage in memory, which ends with the process."""
         if directory is None:
-            return SimStorage(self, "", {}, keeps=False)
+            return SimStorage(self, "", {}, is_persistent=False)
         if directory in self._open:
             raise StorageInUse(f"another node of this machine holds {directory}")
-        storage = SimStorage(self, directory, self._directories.setdefault(directory, {}), keeps=True)
+        storage = SimStorage(self, directory, self._directories.setdefault(directory, {}), is_persistent=True)
         self._open[directory] = storage
         return storage
 
     def release(self, storage: SimStorage) -> None:
-        """``storage`` is closed: its directory can be opened again."""
+        """Allow the directory of a closed storage to be opened again."""
         if self._open.get(storage.directory) is storage:
             del self._open[storage.directory]
 
     def commit(self, storage: SimStorage, puts: Sequence[Put], cuts: Sequence[Cut]) -> None:
-        """All or nothing; durable at return, unless the disk lies."""
-        broken = -1
+        """Remove the ranges ``cuts`` and write ``puts``, atomically. They are then durable, unless the disk lies."""
+        torn_index = -1  # the index of the record that is torn
         if self.fate is None:
             if (refused := self.refusal()) is not None:
                 raise StorageFault(refused)
         elif self.fate is Fate.LOST:
             return
         elif self.fate is Fate.TORN:
-            broken = self._rng.randrange(len(puts)) if puts else -1
-            if _is_undone(storage, puts, cuts):
+            torn_index = self._rng.randrange(len(puts)) if puts else -1
+            if _is_rolled_back(storage, puts, cuts):
                 return
         undo: Undo = []
         is_lie = self.lying and self.fate is None
@@ -133,9 +137,12 @@ class Disk:
             table = tables.get(name) or storage.table(name)
             if is_lie:
                 undo.append((name, key, table.records.get(key), key in table.records))
-            table.records[key] = None if index == broken else value if type(value) is bytes else bytes(value)
+            if index == torn_index:
+                table.records[key] = None
+            else:
+                table.records[key] = value if type(value) is bytes else bytes(value)
         self.commits += 1
-        if not storage.keeps:
+        if not storage.is_persistent:
             return
         if is_lie:
             self._unsynced.append((storage.directory, undo))
@@ -144,12 +151,12 @@ class Disk:
         self.on_commit(storage.directory, f"commit {len(puts)} {mark(_encode((cuts, puts)))}")
 
     def power_cut(self) -> None:
-        """All storages are closed; what the disk lied about is gone, newest first."""
+        """Undo the batches that a lying disk has only cached, newest first, and close all storages."""
         for directory, undo in reversed(self._unsynced):
             self.on_lie()
             tables = self._directories[directory]
-            for name, key, before, there in reversed(undo):
-                if there:
+            for name, key, before, existed in reversed(undo):
+                if existed:
                     tables[name].put(key, before)
                 else:
                     tables[name].drop(key)
@@ -157,12 +164,12 @@ class Disk:
         self.close_all()
 
     def close_all(self) -> None:
-        """The process that held them ended."""
+        """Close all storages, because their process has ended."""
         for storage in list(self._open.values()):
             storage.close()
 
     def wipe(self, keep_keys: bool) -> None:
-        """All records are gone, and the key files too unless kept."""
+        """Delete all records, and also the key files unless ``keep_keys`` is set."""
         self.close_all()
         if not keep_keys:
             self.keys.clear()
@@ -171,7 +178,7 @@ class Disk:
         self._rotten.clear()
 
     def rot(self, records: int, spare: Callable[[str, bytes], bool] = lambda table, key: False) -> int:
-        """Break up to ``records`` records, drawn over all of them, but none that ``spare`` says yes to; how many."""
+        """Damage up to ``records`` random records, except those for which ``spare`` is true. Returns their number."""
         places = [
             (name, table, key)
             for _, tables in sorted(self._directories.items())
@@ -180,7 +187,7 @@ class Disk:
             if table.records[key] is not None
         ]
         drawn = self._rng.sample(places, min(records, len(places)))
-        chosen = [place for place in drawn if not spare(place[0], place[2])]
+        chosen = [(name, table, key) for name, table, key in drawn if not spare(name, key)]
         for name, table, key in chosen:
             record = table.records[key]
             assert record is not None
@@ -201,14 +208,14 @@ class Disk:
                         yield name, key, raw
 
     def copy(self) -> dict[str, dict[str, dict[bytes, bytes | None]]]:
-        """A backup of everything on it, for ``restore``."""
+        """Return a backup of all records, for ``restore``."""
         return {
             directory: {name: dict(table.records) for name, table in tables.items()}
             for directory, tables in self._directories.items()
         }
 
     def restore(self, backup: dict[str, dict[str, dict[bytes, bytes | None]]]) -> None:
-        """Put the content of ``backup`` back, in place of what is there."""
+        """Replace all records with those of ``backup``."""
         self.wipe(keep_keys=True)
         for directory, tables in backup.items():
             for name, records in tables.items():
@@ -220,15 +227,15 @@ class Disk:
 class SimStorage:
     """``transport.base.Storage`` on a simulated disk."""
 
-    def __init__(self, disk: Disk, directory: str, tables: dict[str, Table], keeps: bool) -> None:
+    def __init__(self, disk: Disk, directory: str, tables: dict[str, Table], is_persistent: bool) -> None:
         self._disk = disk
         self.directory = directory
         self.tables = tables
-        self.keeps = keeps
+        self.is_persistent = is_persistent
         self._closed = False
 
     def table(self, name: str) -> Table:
-        """The records called ``name``, none yet at first."""
+        """Return the table called ``name``, which is created on first use."""
         found = self.tables.get(name)
         if found is None:
             found = self.tables[name] = Table()
@@ -270,10 +277,13 @@ class SimStorage:
         self._disk.release(self)
 
 
-def _is_undone(storage: SimStorage, puts: Sequence[Put], cuts: Sequence[Cut]) -> bool:
-    """Whether a torn batch is found unfinished and undone. One that removes or replaces records is, since what was
-    durable before it stays so (found by crash-points, seed 14: a torn fold took its frames with it); and one of an
-    application's own, which was promised all or nothing. What spaces add may tear: they live with broken records."""
+def _is_rolled_back(storage: SimStorage, puts: Sequence[Put], cuts: Sequence[Cut]) -> bool:
+    """Whether a torn batch is rolled back as a whole, instead of leaving one damaged record.
+
+    A batch that removes or replaces records is rolled back, because a power cut must not destroy what was durable
+    before it. So is a write to the app's own store, which promises atomicity. A batch that only adds records may tear,
+    since a space has to recover from damaged records anyway.
+    """
     return bool(cuts) or any(
         name == STORE or (name in storage.tables and key in storage.tables[name].records) for name, key, _ in puts
     )

@@ -1,11 +1,11 @@
 """Simulated TCP connections, with all their failures.
 
-A message on a conduit is tried at the moment it leaves. Dropped (loss, a cut, a machine without power), it is tried
-again after 0.2 s, 0.4 s, 0.8 s … as a kernel retransmits; what follows waits behind it; after 15 s of that the sender's
-end closes ("timed out") and the other end learns nothing until it sends and is answered by a reset. So a cut is
-silence, a heal is noticed at the next retransmission, and a half-open conduit stays half open.
+A connection has two ends (``SimConduit``), and each end sends through a ``Flow``. One message is one packet. A dropped
+packet is retransmitted with exponential back-off, and later packets wait behind it. After 15 s without progress the
+sender's end closes with "timed out". The other end learns of that only when it sends, and receives a reset.
 
-A killed process closes its conduits, since its kernel lives on; a power cut tells nobody.
+So, as on a real network, a partition causes no error at first, its end is noticed at the next retransmission, and a
+connection can stay half open. The kernel closes the connections of a killed process, but a power cut notifies no peer.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from sim.machine.machine import Process
 from sim.machine.network import DROPPED, HELD, Path
 
 END_BYTES: Final = 40  # of a packet that only ends a stream
-WINDOW_BYTES: Final = 256 << 10  # what a kernel's socket takes at once; what is above it is the sender's backlog
+WINDOW_BYTES: Final = 256 << 10  # the kernel's send buffer; data beyond it is the sender's backlog
 RETRANSMIT_NS: Final = 200 * MILLISECOND  # Linux' smallest retransmission timeout; doubles each time
 RETRANSMIT_NS_MAX: Final = 120 * SECOND
-GIVE_UP_NS: Final = 15 * SECOND  # a stream that got nothing through for so long is closed
+GIVE_UP_NS: Final = 15 * SECOND  # a connection that makes no progress for this time is closed
 RESET: Final = "reset by peer"
 TIMED_OUT: Final = "timed out"
 
@@ -40,12 +40,12 @@ class Packet(msgspec.Struct, eq=False, gc=False):
     raw: bytes | None
     size: int
     checksum: int = 0  # of its stream up to here
-    reason: str = ""
+    reason: str = ""  # why the stream ends
     arrival: Occurrence | None = None  # while it is on the wire
 
 
 class Flow:
-    """One direction of a conduit: what is queued, what is under way, and when it is tried again."""
+    """One direction of a connection: its queue, its packets in flight, and its retransmissions."""
 
     __slots__ = (
         "_attempts", "_busy_until", "_checksum", "_last_arrival", "_loop", "_network", "_stalled", "_stalled_since",
@@ -55,32 +55,37 @@ class Flow:
 
     def __init__(self, path: Path, near: SimConduit, label: str) -> None:
         self.path = path
-        self._network, self._loop = path.network, path.network.loop
-        self.near = near
-        self.far: SimConduit
-        self.label = label
+        self._network = path.network
+        self._loop = path.network.loop
+        self.near = near  # the sending end
+        self.far: SimConduit  # the receiving end, which is set once both exist
+        self.label = label  # the connection's name in the trace
         self.give_up_ns = GIVE_UP_NS
         self.is_of_app = False  # then the trace has lengths only, since an app's bytes contain masks and keys
         self._checksum = adler32(f"{path.name} {label}".encode())
         self._tie = path.source.tie()  # one for all its packets: no two of them arrive at the same time
-        self.queue: deque[Packet] = deque()
-        self.flying: deque[Packet] = deque()
+        self.queue: deque[Packet] = deque()  # waiting to be sent or retransmitted
+        self.flying: deque[Packet] = deque()  # on the wire, in the order of arrival
         self.unarrived = 0  # bytes taken and not yet acknowledged
         self.unread = 0  # bytes that a socket has sent and its peer has not read; a node reads at once
-        self.halted = False  # the sending kernel is gone, or gave up
-        self.stall: Fault | None = None  # holds back this flow, while others pass
-        self._stalled = False
-        self._stalled_since: int | None = None
-        self._attempts = 0
-        self._last_arrival = 0
-        self._busy_until = 0
-        self._unacked = 0
+        self.halted = False  # whether it has stopped sending for good
+        self.stall: Fault | None = None  # a fault that holds back only this flow
+        self._stalled = False  # whether it waits for a retransmission, or for the end of a clog
+        self._stalled_since: int | None = None  # the time of the first loss since a packet last arrived
+        self._attempts = 0  # the losses since then
+        self._last_arrival = 0  # the time at which the newest packet arrives
+        self._busy_until = 0  # under a bandwidth limit, when all packets so far will have left
+        self._unacked = 0  # bytes that have arrived, but whose acknowledgement cannot return
         self._unacked_since: int | None = None
 
     def send(self, message: bytes) -> None:
-        """Count it, trace it, and send it if it can be sent."""
-        network, path, now, size = self._network, self.path, self._loop.now, len(message)
-        frames, trace = network.frames, network.trace
+        """Add a message to the counters and the trace, and send or queue it."""
+        network = self._network
+        path = self.path
+        now = self._loop.now
+        size = len(message)
+        frames = network.frames
+        trace = network.trace
         frames["sent"] += 1
         frames["bytes"] += size
         path.frames += 1
@@ -96,23 +101,24 @@ class Flow:
             self.near.backlog = self.unarrived - WINDOW_BYTES
         if network.rules or self._stalled or self._attempts or self.halted or self.stall or not path.receiver.powered:
             self.put(Packet(message, size, checksum))
-        else:  # nothing is in its way
-            self._fly(Packet(message, size, checksum), now + path.source.pick(path.delays))
+        else:  # no fault applies and nothing is queued, which is the usual case
+            self._transmit(Packet(message, size, checksum), now + path.source.pick(path.delays))
 
     def _keep(self, verb: str, message: bytes) -> str:
-        """Keep its line of the trace. Returns what it is called there."""
+        """Store the message's line in the trace. Returns its name there."""
         text = f"{self.label} {len(message)} {'bytes' if self.is_of_app else mark(message)}"
         self._network.trace.keep(self._loop.now, self.path.name, f"{verb} {text}")
         return text
 
     def put(self, packet: Packet) -> None:
-        """Queue it and send what can be sent."""
         self.queue.append(packet)
         self.pump()
 
     def pump(self) -> None:
-        """Let everything leave that can."""
-        network, path, loop = self._network, self.path, self._loop
+        """Send the queued packets in order, until one is dropped or held."""
+        network = self._network
+        path = self.path
+        loop = self._loop
         now = loop.now
         while self.queue and not self._stalled and not self.halted:
             if self.stall is not None:
@@ -125,13 +131,13 @@ class Flow:
                 network.holding[self] = None
                 return
             if delay == DROPPED:
-                self._stall()
+                self._on_loss()
                 return
             limit = path.limit
             if limit is not None and limit.is_full(self._busy_until - now):
                 limit.fire()
                 network.frames["lost"] += 1
-                self._stall()
+                self._on_loss()
                 return
             self.queue.popleft()
             if self._attempts:
@@ -141,9 +147,10 @@ class Flow:
                 self._busy_until = max(now, self._busy_until) + packet.size * SECOND // limit.bytes_per_s
                 arrives = self._busy_until + delay
                 limit.fire()
-            self._fly(packet, arrives)
+            self._transmit(packet, arrives)
 
-    def _fly(self, packet: Packet, arrives: int) -> None:
+    def _transmit(self, packet: Packet, arrives: int) -> None:
+        # TCP delivers in order, so a packet with a shorter delay must not overtake an earlier one.
         if arrives <= self._last_arrival:
             arrives = self._last_arrival + 1
         self._last_arrival = arrives
@@ -151,13 +158,13 @@ class Flow:
         packet.arrival = arrival = Occurrence(self._arrive, None, None)
         self._loop.calendar.add(arrives, self._tie, arrival)
 
-    def _stall(self) -> None:
-        """The packet in front was lost: try again later, twice as late each time, then give up."""
+    def _on_loss(self) -> None:
+        """Schedule the retransmission of a lost packet, or the timeout if that comes first."""
         loop = self._loop
         self._stalled = True
         if self._stalled_since is None:
             self._stalled_since = loop.now
-        if self._attempts == 0:  # the first is often noticed sooner, by what arrives behind it
+        if self._attempts == 0:  # TCP often detects the first loss before its timeout, from later packets
             wait = 2 * MILLISECOND + (self.path.source.tie() * RETRANSMIT_NS >> 64)
         else:
             wait = min(RETRANSMIT_NS << self._attempts, RETRANSMIT_NS_MAX)
@@ -168,7 +175,7 @@ class Flow:
             loop.at(loop.now + wait, self.wake, self.path.source)
 
     def wake(self) -> None:
-        """Try again now."""
+        """Resume sending, after a retransmission timeout or a clog."""
         self._stalled = False
         self.pump()
 
@@ -185,7 +192,7 @@ class Flow:
         self.pump()
 
     def recall(self) -> list[Packet]:
-        """Take what is under way off the wire."""
+        """Cancel the arrival of all packets in flight, and return them."""
         packets = [*self.flying]
         self.flying.clear()
         for packet in packets:
@@ -199,48 +206,53 @@ class Flow:
             self.near.lose(TIMED_OUT)
 
     def halt(self) -> None:
-        """Nothing more leaves; what is on the wire still arrives."""
+        """Stop sending for good. Packets in flight still arrive."""
         self.halted = True
         self.queue.clear()
         self.path.network.holding.pop(self, None)
 
     def _arrive(self) -> None:
-        if self.path.severed() if self._network.rules else not self.path.receiver.powered:
+        is_cut = self.path.severed() if self._network.rules else not self.path.receiver.powered
+        if is_cut:
             packets = self.recall()
             self._network.frames["cut"] += len(packets)
             if not self.halted:
                 self.queue.extendleft(reversed(packets))
                 if not self._stalled:
-                    self._stall()
+                    self._on_loss()
             return
-        self._attempts, self._stalled_since = 0, None
+        self._attempts = 0
+        self._stalled_since = None
         packet = self.flying.popleft()
         if packet.raw is None:
             self.far.lose(packet.reason)
             self.halt()
             return
         if self.far.gone:
+            # A closed end may still have data to retransmit, which a reset would overtake.
             if self.far.flow.halted or not self.far.flow.queue:
-                self._refuse()
+                self._send_reset()
             return
         process = self.far.process
-        self._loop.happen(process, process.context, self._hand_over, (packet,))
+        self._loop.happen(process, process.context, self._deliver, (packet,))
 
-    def _hand_over(self, packet: Packet) -> None:
-        """The receiving program reads it, and its kernel acknowledges."""
+    def _deliver(self, packet: Packet) -> None:
+        """Pass a packet to the receiving program, and acknowledge it."""
         far = self.far
         if not far.gone:
             assert packet.raw is not None
-            network, trace = self._network, self._network.trace
+            network = self._network
+            trace = network.trace
             network.frames["delivered"] += 1
             trace.packets += self._loop.now * packet.checksum
             if trace.is_kept:
                 self._keep("recv", packet.raw)
-            if far.flow.path.severed() if network.rules else not self.path.sender.powered:
+            is_return_cut = far.flow.path.severed() if network.rules else not self.path.sender.powered
+            if is_return_cut:
                 self._unacked += packet.size
                 self._await_acknowledgement()
             elif self.unarrived <= WINDOW_BYTES:
-                self.unarrived -= packet.size  # nothing waits for room
+                self.unarrived -= packet.size  # the sender has no backlog to update
             else:
                 self._acknowledge(packet.size)
             far.on_message(packet.raw)
@@ -253,7 +265,7 @@ class Flow:
                 self.near.process.soon(self.near.drained)
 
     def _await_acknowledgement(self) -> None:
-        """Data gets there and its acknowledgement does not (a one-way cut): ask every second, then give up."""
+        """Check each second whether acknowledgements can return again, as after a one-way partition, or time out."""
         loop = self._loop
         if self._unacked_since is None:
             self._unacked_since = loop.now
@@ -263,30 +275,32 @@ class Flow:
         loop = self._loop
         if self.halted or self._unacked_since is None:
             return
-        if not self.far.back.path.severed():
-            size, self._unacked, self._unacked_since = self._unacked, 0, None
+        if not self.far.flow.path.severed():
+            size = self._unacked
+            self._unacked = 0
+            self._unacked_since = None
             self._acknowledge(size)
         elif loop.now - self._unacked_since >= self.give_up_ns:
             self._give_up()
         else:
             loop.at(loop.now + SECOND, self._check_acknowledgement, self.path.source)
 
-    def _refuse(self) -> None:
-        """Nobody is there any more: a reset goes back, if it can, behind what was said before."""
-        flow = self.far.back
+    def _send_reset(self) -> None:
+        """Answer data for a closed end with a reset. It may be lost, and it arrives after that end's earlier data."""
+        flow = self.far.flow
         delay = flow.path.judge(END_BYTES, self._network.frames)
         if delay >= 0:
             arrives = max(self._loop.now + delay, flow._last_arrival + 1)
-            self._loop.at(arrives, self._was_refused, flow.path.source)
+            self._loop.at(arrives, self._on_reset, flow.path.source)
 
-    def _was_refused(self) -> None:
-        if not self.far.back.path.severed():
+    def _on_reset(self) -> None:
+        if not self.far.flow.path.severed():
             self.halt()
             self.near.lose(RESET)
 
 
 def _ignore(*_: object) -> None:
-    """A callback nobody has set."""
+    """The default for the callbacks of a conduit, until its user sets them."""
 
 
 class SimConduit:
@@ -304,7 +318,7 @@ class SimConduit:
         "process",
         "remote",
     )
-    is_far = False  # what a frame compresses to is another size on other machines, and runs are to be alike
+    is_far = False  # far links compress frames, and compressed sizes would make traces differ between computers
 
     def __init__(self, process: Process, remote: str, binding: bytes, path: Path, label: str) -> None:
         self.is_client = False
@@ -319,11 +333,6 @@ class SimConduit:
         self.flow = Flow(path, self, label)
         process.conduits[self] = None
 
-    @property
-    def back(self) -> Flow:
-        """The flow that leaves this end."""
-        return self.flow
-
     def send(self, message: bytes) -> None:
         if self.gone or not self.process.alive:
             return
@@ -334,13 +343,14 @@ class SimConduit:
     def close(self, reason: str = "closed") -> None:
         if self.gone or not self.process.alive:
             return
-        self._leave()
+        self._mark_closed()
         self.flow.put(Packet(None, END_BYTES, reason=f"closed by the other end: {reason}"))
         self.process.soon(partial(self._closed, reason))
 
     def abandon(self, power: bool) -> None:
-        """Its process ended without a word: its kernel closes it, or there is no kernel any more."""
-        self.gone, self.backlog = True, 0
+        """Close the end of a dead process. The kernel sends a reset, unless ``power`` was cut."""
+        self.gone = True
+        self.backlog = 0
         if power:
             self.flow.halt()
         else:
@@ -357,7 +367,7 @@ class SimConduit:
             end.flow.halt()
             end.flow.recall()
             if not end.gone:
-                end._leave()
+                end._mark_closed()
                 end.process.soon(partial(end._closed, RESET))
 
     def drained(self) -> None:
@@ -365,14 +375,15 @@ class SimConduit:
             self.on_drained()
 
     def lose(self, reason: str) -> None:
-        """The network says it is over."""
+        """Close this end because of a timeout, a reset, or the peer's close."""
         if not self.gone:
-            self._leave()
+            self._mark_closed()
             self.flow.halt()
             self.process.call(self._closed, reason)
 
-    def _leave(self) -> None:
-        self.gone, self.backlog = True, 0
+    def _mark_closed(self) -> None:
+        self.gone = True
+        self.backlog = 0
         self.process.conduits.pop(self, None)
 
     def _closed(self, reason: str) -> None:

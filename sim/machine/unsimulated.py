@@ -1,4 +1,4 @@
-"""What keeps working in a world although it is not simulated: real files, and drivers that do their I/O in C."""
+"""Warnings about what works in a world without being simulated: real files, and drivers that do their I/O in C."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ Main: TypeAlias = Callable[[], object] | str | os.PathLike[str]
 
 
 class EntryPoint(NamedTuple):
-    """``name`` is the program's ``sys.argv[0]``. ``app`` is ``None`` if no module is loaded anew."""
+    """A host's program. ``name`` is its ``sys.argv[0]``. ``app`` is ``None`` if no module is loaded anew."""
 
     name: str
     run: Callable[[], object]
@@ -58,7 +58,7 @@ def entry_point(main: Main, reloaded: Collection[str], shared: Collection[str]) 
 
 
 def _folder_of(package: str) -> Path:
-    """The entry of ``sys.path`` that has it."""
+    """Return the entry of ``sys.path`` that contains ``package``."""
     importlib.invalidate_caches()  # the test may have written it just now
     spec = None if package == "__main__" else importlib.util.find_spec(package)
     if spec is None:

@@ -20,7 +20,7 @@ from weakref import WeakSet
 
 from sim.base.occurrence import OWNER, Occurrence
 from sim.base.task import SimFuture, SimTask
-from sim.loop.border import Border
+from sim.loop.border import IsolatedLoop
 from sim.loop.loop import FOR_EVER
 from sim.loop.unhandled import is_unwanted_result
 from sim.machine.machine import Process
@@ -32,8 +32,8 @@ from sim.sockets.loop import KernelLoop, SocketLoop
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-TURNS_AT_ONCE = 64  # of a loop that always has work, before others run
-SPIN_NS = 1_000_000  # what those take, so that a task which polls with ``sleep(0)`` sees time pass
+TURNS_AT_ONCE = 64  # iterations after which a loop that always has work lets other threads run
+SPIN_NS = 1_000_000  # the time that those take, so that a task which polls with ``sleep(0)`` sees time pass
 
 
 class WorldLoop(KernelLoop):
@@ -52,7 +52,7 @@ class WorldLoop(KernelLoop):
         return False
 
 
-class ProcessLoop(SocketLoop, Border):
+class ProcessLoop(SocketLoop, IsolatedLoop):
     """One event loop of a process. ``owner`` owns its sockets, timers and nodes, and queues what happens to them."""
 
     _ready: deque[asyncio.Handle]
@@ -69,9 +69,9 @@ class ProcessLoop(SocketLoop, Border):
         self._booted = process.booted
         self._readings = process.machine.readings
         self._idle: SimThread | None = None  # its thread, while that waits for work
-        self._turns = 0
+        self._turns = 0  # iterations since its thread last blocked
         self._timers: dict[int, asyncio.TimerHandle] = {}  # by id, since equal handles are different timers
-        self._signals: set[int] = set()
+        self._signals: set[int] = set()  # those with a handler on this loop
         self.owner = process.sibling(self._take_occurrence)
         self.owner.event_loop = self
         self.owner.on_end[self._leave_queues] = None
@@ -83,7 +83,8 @@ class ProcessLoop(SocketLoop, Border):
         ready = self._ready
         owner = self.owner
         world = self._world
-        process, thread = owner.leader, self._scheduler.caller()
+        process = owner.leader
+        thread = self._scheduler.caller()
         self._turns += 1
         if not ready and not self._stopping:
             self._turns = 0
@@ -151,7 +152,7 @@ class ProcessLoop(SocketLoop, Border):
         self._world.tasks.sweep()  # its ended tasks would keep it in memory
 
     def _leave_queues(self, _: Process) -> None:
-        """A task of a crashed process would else take the next item of a queue that the test shares."""
+        """Remove this loop's waiters. Otherwise a crashed task would take the next item of a shared queue."""
         for primitive in self.primitives:
             for name in ("_getters", "_putters", "_waiters"):
                 waiters = getattr(primitive, name, None) or []
@@ -159,7 +160,7 @@ class ProcessLoop(SocketLoop, Border):
                     waiters.remove(future)
 
     def __del__(self) -> None:
-        """A crashed process closes nothing."""
+        """Suppress asyncio's warning about an unclosed loop, since a crashed process closes nothing."""
 
     # -- time ------------------------------------------------------------------------------------------------------
 
@@ -179,7 +180,7 @@ class ProcessLoop(SocketLoop, Border):
         timer = asyncio.TimerHandle(when, callback, args, self, context)
         if when * 1e9 < FOR_EVER:
             due = round(max(when, 0.0) * 1e9)
-            if due / 1e9 < when:  # a timer that rings a hair early would be armed again
+            if due / 1e9 < when:  # if rounding made the timer fire early, its caller would set it again
                 due += math.ceil(math.ulp(when) * 2e9)
             self._timers[id(timer)] = timer
             self._world.add_timer(due + self._booted, timer)
@@ -225,7 +226,8 @@ class ProcessLoop(SocketLoop, Border):
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         """An error that the program has not handled fails the run."""
-        if (error := context.get("exception")) is None or is_unwanted_result(context):
+        error = context.get("exception")
+        if error is None or is_unwanted_result(context):
             super().default_exception_handler(context)  # a warning, such as of a session that was not closed
         elif not isinstance(error, asyncio.CancelledError):  # asyncio's server reports its own cancelled handlers
             self._world.failures.append((self.owner, str(context.get("message", "")), error))
@@ -245,7 +247,8 @@ class ProcessLoop(SocketLoop, Border):
 
 
 def _happen(occurrence: Occurrence) -> None:
-    callback, occurrence.callback = occurrence.callback, None
+    callback = occurrence.callback
+    occurrence.callback = None
     if callback is not None:
         callback()
 
@@ -312,7 +315,7 @@ def _hand_over(scheduler: Scheduler, original: Function, coro: Any, loop: asynci
 
 @stand_in(asyncio, "all_tasks")
 def _own_tasks(scheduler: Scheduler, original: Function, loop: Any = None) -> set[asyncio.Task[Any]]:
-    """The world's loop also has the tasks of other machines."""
+    """Leave out the tasks of other machines, which share the world's loop."""
     tasks: set[Any] = original(loop)
     if (process := scheduler.process) is None:
         return tasks

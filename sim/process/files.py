@@ -20,7 +20,7 @@ from sim.machine.folder import status_of
 from sim.machine.machine import Machine, Process
 from sim.machine.unsimulated import FILES
 from sim.process.open_files import Descriptor, OpenFiles, raw_of
-from sim.process.paths import Target, changing, files_with_disk, locate, really, touch, without_real_time
+from sim.process.paths import Target, changing, files_with_disk, in_real_world, locate, touch, without_real_time
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
 
@@ -46,7 +46,7 @@ def _host(scheduler: Scheduler) -> Process | None:
 def _open(scheduler: Scheduler, original: Function, file: Any, *args: Any, **options: Any) -> Any:
     if (process := scheduler.process) is None:
         return original(file, *args, **options)
-    if options.get("opener") is None and len(args) < 7:  # the eighth parameter
+    if options.get("opener") is None and len(args) < 7:  # ``opener`` may also be given as the eighth argument
         options["opener"] = partial(os.open, mode=0o666)
     opened = original(file, *args, **options)
     files = OpenFiles.of(process)
@@ -64,11 +64,12 @@ def _open_descriptor(
     if (process := scheduler.process) is None:
         descriptor: int = original(path, flags, mode, dir_fd=dir_fd)
         return descriptor
-    target = locate(scheduler, path, dir_fd, follow=not flags & _NO_FOLLOW and flags & _EXCLUSIVE != _EXCLUSIVE)
+    is_exclusive = flags & _EXCLUSIVE == _EXCLUSIVE
+    target = locate(scheduler, path, dir_fd, follow=not (flags & _NO_FOLLOW or is_exclusive))
     call = "truncate" if flags & os.O_TRUNC else "open"
-    # A read is no place for a fault: reads also fill the caches of libraries, once in a Python process.
+    # No fault strikes at a read. Libraries read files once to fill their caches, so the first run would differ.
     with changing(scheduler, call, target) if flags & _WRITES else nullcontext():
-        with really(scheduler, target):
+        with in_real_world(scheduler, target):
             descriptor, is_changed = _open_target(original, target, flags, mode)
         _add_descriptor(OpenFiles.of(process), descriptor, target, flags)
         if process.machine.files is None and target.is_data and REPLACEMENTS.running is not None:
@@ -110,7 +111,8 @@ def _add_descriptor(files: OpenFiles, descriptor: int, target: Target, flags: in
 
 @stand_in(os, "close")
 def _close(scheduler: Scheduler, original: Function, fd: int) -> None:
-    if (files := files_with_disk(scheduler)) is not None and fd in files.bare:
+    files = files_with_disk(scheduler)
+    if files is not None and fd in files.bare:
         files.bare.remove(fd)
         if files.is_abandoned:
             return  # it was closed with its process, and the number may belong to another file by now
@@ -120,7 +122,8 @@ def _close(scheduler: Scheduler, original: Function, fd: int) -> None:
 @stand_in(os, "fstat")
 def _status(scheduler: Scheduler, original: Function, fd: int) -> os.stat_result:
     status: os.stat_result = original(fd)
-    entry = None if (files := files_with_disk(scheduler)) is None else files.descriptors.get(fd)
+    files = files_with_disk(scheduler)
+    entry = None if files is None else files.descriptors.get(fd)
     is_own = entry is not None and entry.is_own and os.path.samestat(entry.status, status)
     return without_real_time(status) if is_own else status
 
@@ -146,7 +149,7 @@ def _machine(scheduler: Scheduler) -> Machine:
 @stand_in(io.FileIO, "write")
 @stand_in(os, "write", "pwrite", "writev", "sendfile")
 def _write(scheduler: Scheduler, original: Function, file: Any, /, *args: Any, **options: Any) -> Any:
-    """Nothing waits here, since the buffer of a file holds a real lock meanwhile."""
+    """Write without ever blocking, because the file's buffer holds a real lock during this call."""
     if (entry := _entry(scheduler, file)) is None:
         return original(file, *args, **options)
     if entry.is_own:
@@ -169,7 +172,8 @@ def _truncate(scheduler: Scheduler, original: Function, file: Any, /, *size: int
     result = original(file, *size)
     if (entry := _entry(scheduler, file)) is not None:
         length = os.fstat(_descriptor(file)).st_size
-        if entry.is_own and (disk := _machine(scheduler).files) is not None:
+        disk = _machine(scheduler).files
+        if entry.is_own and disk is not None:
             disk.cache.truncated(entry.status.st_ino, length)
             touch(scheduler, _descriptor(file))
         scheduler.report("file", f"truncate {entry.name} to {length} bytes")
@@ -221,7 +225,8 @@ def _store(scheduler: Scheduler, number: int) -> None:
 
 @stand_in(os, "sync")
 def _sync_all(scheduler: Scheduler, original: Function) -> None:
-    if (files := files_with_disk(scheduler)) is None or files.disk is None:
+    files = files_with_disk(scheduler)
+    if files is None or files.disk is None:
         original()
         return
     with scheduler.loop.outside():
@@ -230,7 +235,7 @@ def _sync_all(scheduler: Scheduler, original: Function) -> None:
 
 @stand_in(mmap.mmap, "flush")
 def _sync_mapping(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
-    """A mapping does not reveal its file, so this syncs all that could be it."""
+    """Sync every file that the process could have mapped, since a mapping does not reveal its file."""
     if (files := files_with_disk(scheduler)) is not None:
         for number in files.mappable:
             _store(scheduler, number)
@@ -241,7 +246,8 @@ def _sync_mapping(scheduler: Scheduler, original: Function, *args: Any, **option
 
 
 def _note_lock(scheduler: Scheduler, descriptor: int, unlock: Callable[[], object], *, is_held: bool) -> None:
-    if (process := _host(scheduler)) is not None and process.alive:
+    process = _host(scheduler)
+    if process is not None and process.alive:
         locked = OpenFiles.of(process).locked
         if is_held:
             locked[descriptor] = os.fstat(descriptor), unlock

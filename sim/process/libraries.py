@@ -14,10 +14,11 @@ from sim.process.stand_ins import Function, dispatching, stand_in
 
 
 def adapt_libraries() -> None:
-    """Adapt those that are imported by now."""
+    """Adapt the libraries that have been imported so far."""
     if kind := getattr(sys.modules.get("anyio._backends._asyncio"), "WorkerThreadPool", None):
         _separate_pools(kind)
-    if hasattr(uvloop := sys.modules.get("uvloop"), "run"):
+    uvloop = sys.modules.get("uvloop")
+    if hasattr(uvloop, "run"):
         _replace_loop(uvloop)
 
 
@@ -56,6 +57,6 @@ def _replace_loop(uvloop: Any) -> None:
 @stand_in(platform, "_syscmd_file", "_syscmd_ver")
 @stand_in(ctypes.util, "find_library")
 def _ask_the_system(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
-    """Python runs programs such as ``uname`` for these. Their answers are the same in each run."""
+    """Allow the real subprocesses, such as ``uname``, that these functions run. Their output never changes."""
     with scheduler.loop.outside():
         return original(*args, **options)

@@ -50,18 +50,21 @@ def _wait(scheduler: Scheduler, resource: object, take: Callable[[], object], se
 def _check_for_deadlock(first: SimThread) -> None:
     """Fail the run if threads wait for each other's locks. One alone may wait for its own, as for a signal."""
     chain: list[SimThread | None] = [first]
-    while (holder := _holders.get(_wanted.get(chain[-1]))) is not None and holder[1] not in chain[1:]:
-        if holder[1] is first:
+    while (awaited := _wanted.get(chain[-1])) in _holders:
+        _, holder = _holders[awaited]
+        if holder in chain[1:]:
+            return  # a cycle that ``first`` is not part of
+        if holder is first:
             if len(chain) > 1:
                 error = Deadlock(f"{len(chain)} threads wait for each other's locks: take locks in one order")
                 first.scheduler.loop.tasks.unhandled.add(first.process, "a thread would hang", error)
                 raise error
             return
-        chain.append(holder[1])
+        chain.append(holder)
 
 
 def _waking(original: Function) -> Function:
-    """For a method after which others may continue. The test's own lines call these too, between two runs."""
+    """Make a method such as ``release`` wake the waiting threads, even if the test calls it while no time passes."""
 
     def wake(resource: object, /, *args: Any, **options: Any) -> Any:
         result = original(resource, *args, **options)
@@ -96,8 +99,8 @@ def _is_of_tracer(lock: object) -> bool:
 @stand_in(_RLOCK, "acquire", "__enter__")
 def _acquire(scheduler: Scheduler, original: Function, lock: Any, blocking: bool = True, timeout: float = -1) -> bool:
     acquire = partial(_ACQUIRE[_LOCK if type(lock) is _LOCK else _RLOCK], lock)
-    # Another thread may come between two critical sections of the app. Those of libraries are no such places: they
-    # guard caches, so the first run in a Python process would have more of them than the second.
+    # Threads may switch before each lock that the app takes, but not before those of libraries. These guard caches,
+    # so the first run in a Python process would have more switches than the second.
     is_of_app = _is_of_app(sys._getframe(2).f_code.co_filename) and not _is_of_tracer(lock)
     if is_of_app:
         scheduler.let_others_run()
@@ -108,19 +111,24 @@ def _acquire(scheduler: Scheduler, original: Function, lock: Any, blocking: bool
         is_taken = is_taken or _wait(scheduler, lock, partial(acquire, False), None if timeout < 0 else timeout)
     # A library also takes a plain lock to wait for a signal, but never by ``with``.
     is_mutex = scheduler.current is not None and (type(lock) is _RLOCK or original.__name__ == "__enter__")
-    if is_taken and (is_of_app or is_mutex) and (process := scheduler.process) is not None and process.alive:
-        _holders[lock] = process, scheduler.current
-        process.on_end.setdefault(_release_all, None)
+    if is_taken and (is_of_app or is_mutex):
+        process = scheduler.process
+        if process is not None and process.alive:
+            _holders[lock] = process, scheduler.current
+            process.on_end.setdefault(_release_all, None)
     return is_taken
 
 
 def _release_all(process: Process) -> None:
-    """A lock in a module that is not loaded anew would else stay locked for the next process."""
+    """Release the locks of an ended process. One in a shared module would otherwise block the next process."""
     held: list[Any] = [lock for lock, (holder, _) in _holders.items() if holder is process]
     for lock in held:
         del _holders[lock]
         try:
-            lock.release() if type(lock) is _LOCK else lock._release_save()
+            if type(lock) is _LOCK:
+                lock.release()
+            else:
+                lock._release_save()
         except RuntimeError:  # it was released through a method that is older than the world
             pass
 
@@ -142,7 +150,7 @@ def _wait_for_notice(_: Scheduler, original: Function, condition: Any, timeout: 
 
 def _notifying(original: Function) -> Function:
     def notify(condition: Any, n: int = 1) -> None:
-        # A thread of a crashed process would use up the notice, and its successor would keep waiting.
+        # A thread of a crashed process would consume the notification, and a live one would keep waiting.
         for waiter in [*condition._waiters]:
             if any(thread.is_dead for thread in _waiting.get(waiter, ())):
                 condition._waiters.remove(waiter)

@@ -1,4 +1,7 @@
-"""A hosted process's own globals: the app's modules, ``sys.argv``, ``sys.path``, variables and log handlers."""
+"""Gives each hosted process its own app modules, ``sys.argv``, ``sys.path``, environment and log handlers.
+
+All hosts run in one interpreter. Without this they would share their globals, and those would survive a crash.
+"""
 
 from __future__ import annotations
 
@@ -19,30 +22,30 @@ from sim.process.libraries import adapt_libraries, adapt_reloaded
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
 
-_NEVER = ("gossamer", "conftest", "__main__")  # are loaded anew, wherever they lie
+_ALWAYS_SHARED = ("gossamer", "conftest", "__main__")  # never loaded anew, even if they are in the app's folder
 # These keep the app's settings, models, views, metrics or locks in their globals. So they count as part of the app, and
 # so do their add-ons, whose names begin alike.
 _REGISTRIES = (
     *("django", "rest_framework", "channels.", "ninja."),
     *("prometheus_", "starlette_exporter.", "sqlmodel.", "filelock."),
 )
-_NOT_TO_RELOAD = {*_NEVER, "sim", "mesh", "crdt", *sys.stdlib_module_names}
+_NOT_TO_RELOAD = {*_ALWAYS_SHARED, "sim", "mesh", "crdt", *sys.stdlib_module_names}
 _LOGGING: Any = logging
 
 
 class AppModules:
-    """Tells the app's modules from libraries: those below ``folder`` or in ``reloaded``, but not in ``shared``."""
+    """The names of the app's modules: those below ``folder`` or in ``reloaded``, but not in ``shared``."""
 
     def __init__(self, folder: Path, reloaded: Collection[str], shared: Collection[str]) -> None:
         self._folder = folder.resolve()
         self._named = tuple(f"{name}." for name in reloaded)
         self._reloaded = self._named + _REGISTRIES
-        self._shared = tuple(f"{name}." for name in (*shared, *_NEVER))
-        self._seen: set[str] = set()
+        self._shared = tuple(f"{name}." for name in (*shared, *_ALWAYS_SHARED))
+        self._seen: set[str] = set()  # all modules that have been classified
         self.names: set[str] = set()
 
     def refresh(self) -> None:
-        """Add those that were imported since the last call."""
+        """Classify the modules that were imported since the last call."""
         for name in sys.modules.keys() - self._seen:
             self._seen.add(name)
             if self._is_of_app(name):
@@ -57,7 +60,7 @@ class AppModules:
         return f"{name}.".startswith(self._reloaded)
 
     def advice(self, error: BaseException) -> str:
-        """For a program that has started before, and now fails to start with ``error``."""
+        """Return a hint for a program that has started before, and now fails to start with ``error``."""
         modules = (str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(error.__traceback__))
         self.refresh()
         packages = {name.partition(".")[0] for name in modules if name not in self.names} - _NOT_TO_RELOAD
@@ -95,7 +98,7 @@ class Globals:
         self._open_handlers: list[object] = []  # those that ``logging.shutdown`` closes
 
     def separate(self, logger: logging.Logger) -> None:
-        """The process is about to change the handlers of ``logger``, so it gets a list of its own."""
+        """Give the process its own list of the handlers of ``logger``, before it changes them."""
         if logger not in self._log_handlers:
             self._log_handlers[logger] = logger.handlers
             logger.handlers = [*logger.handlers]
@@ -133,7 +136,7 @@ def _set_time_zone() -> None:
 
 
 def close_log_handlers() -> None:
-    """Flush and close those that the calling process has created, as Python does when a program exits."""
+    """Flush and close the handlers that the calling process has created, as Python does when a program exits."""
     logging.shutdown(_LOGGING._handlerList)
 
 
@@ -152,14 +155,14 @@ def _change_handlers(scheduler: Scheduler, original: Function, logger: logging.L
 
 @stand_in(os, "putenv", "unsetenv")
 def _change_variable(scheduler: Scheduler, original: Function, name: str | bytes, *value: object) -> None:
-    """The variables of a host would else reach the subprocesses of later tests."""
+    """Keep a host's variables out of the real environment, which later tests inherit. Only ``tzset`` needs one."""
     if _own(scheduler) is None or os.fsdecode(name) == "TZ":
         original(name, *value)
 
 
 @stand_in(vars(importlib)["_bootstrap"], "_load_unlocked")
 def _import(scheduler: Scheduler, original: Function, spec: Any) -> Any:
-    """A library is imported once for all runs. So that happens in the real world, or the first run would differ."""
+    """Import libraries outside of the simulation. That happens only once, so it would make the first run differ."""
     own = _own(scheduler)
     is_reloaded = own is not None and own.app is not None and own.app.is_reloaded(spec.name)
     if is_reloaded or not is_of_library(spec.origin or ""):

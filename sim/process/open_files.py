@@ -1,4 +1,4 @@
-"""What a process holds of files: its working directory, descriptors, buffers and locks. It loses all at its end."""
+"""Tracks the working directory, descriptors, buffers and file locks of a process, so that it loses them at its end."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sim.machine.machine import Process
 
 LEFT_OPEN_MAX = 100  # real files of ended processes; older ones are closed
 
-_left_open: deque[Callable[[], Any]] = deque()  # each returns one, or None if it has been freed
+_left_open: deque[Callable[[], Any]] = deque()  # weak references to them, oldest first
 
 
 class Descriptor(NamedTuple):
@@ -37,7 +37,7 @@ class OpenFiles:
         self.bare: set[int] = set()  # descriptors on the host's disk that no object owns
         self.mappable: dict[int, None] = {}  # inode numbers of the files that it has opened to read and write
         self.locked: dict[int, tuple[os.stat_result, Callable[[], object]]] = {}  # by descriptor, with its release
-        self.is_abandoned = False
+        self.is_abandoned = False  # whether the process has ended
         process.on_end[self._abandon] = None
 
     @staticmethod
@@ -48,12 +48,13 @@ class OpenFiles:
         return files
 
     def find(self, descriptor: int) -> Descriptor | None:
-        """Python closes descriptors in C, so an entry may belong to an earlier file with the same number."""
+        """Return the entry of an open descriptor, if it has one."""
         entry = self.descriptors.get(descriptor)
+        # Python closes descriptors in C, so the entry may belong to an earlier file with the same number.
         return entry if entry is not None and _is_open(descriptor, entry.status) else None
 
     def flush(self) -> None:
-        """As Python does when a program exits."""
+        """Flush all open files, as Python does when a program exits."""
         for file in [*self.objects]:
             with suppress(OSError, ValueError):
                 file.flush()
@@ -75,7 +76,7 @@ class OpenFiles:
         raw = raw_of(file)
         entry = self.find(raw.fileno())
         if raw.writable() or (entry is not None and entry.is_own):
-            raw.close()  # without its buffers
+            raw.close()  # discards the buffered data, as a crash does
         else:
             close_later(raw)
 
@@ -94,10 +95,13 @@ def _is_open(descriptor: int, status: os.stat_result) -> bool:
 
 
 def close_later(file: Any) -> None:
-    """For a real file or database of an ended process, which the test may still use through a shared global.
+    """Leave a real file or database of an ended process open for now, since the test may use it through a global.
 
     The code of that process is never freed, so without a limit a long test would run out of descriptors.
     """
     _left_open.append(ref(file))
-    if len(_left_open) > LEFT_OPEN_MAX and (oldest := _left_open.popleft()()) is not None:
-        oldest.close()
+    if len(_left_open) > LEFT_OPEN_MAX:
+        reference = _left_open.popleft()
+        oldest = reference()
+        if oldest is not None:
+            oldest.close()

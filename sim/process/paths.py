@@ -34,7 +34,7 @@ _NEVER_FOLLOW = ("lstat", "readlink", "lchown", "lchmod", "mkfifo", "_path_islin
 class Target(NamedTuple):
     """The file that a call is about."""
 
-    given: Any
+    given: Any  # the path or descriptor that the program has passed
     real: Any  # what the real function gets instead, with ``dir_fd``
     dir_fd: int | None = None
     path: str = ""  # absolute, as a host with a disk knows it
@@ -52,12 +52,13 @@ class Target(NamedTuple):
 
 
 def files_with_disk(scheduler: Scheduler) -> OpenFiles | None:
-    """Those of the calling process, if its machine has a disk."""
+    """Return the open files of the calling process, if its machine has a disk."""
     process = scheduler.process
     return None if process is None or process.machine.files is None else OpenFiles.of(process)
 
 
 def locate(scheduler: Scheduler, path: Any, dir_fd: int | None = None, *, follow: bool = True) -> Target:
+    """Translate a path of the calling process to the real file."""
     given = os.fspath(path) if isinstance(path, os.PathLike) else path
     files = files_with_disk(scheduler)
     if files is None or files.disk is None or not given or not isinstance(given, str | bytes):
@@ -68,7 +69,7 @@ def locate(scheduler: Scheduler, path: Any, dir_fd: int | None = None, *, follow
             return Target(given, given, dir_fd)
         start = folder.path
     absolute = os.path.join(start, os.fsdecode(given))
-    with really(scheduler, Target(given, given)):
+    with in_real_world(scheduler, Target(given, given)):
         real = files.disk.folder.locate(absolute, follow=follow)
     if not files.disk.folder.owns(real):
         return Target(given, real, None, absolute)
@@ -77,7 +78,7 @@ def locate(scheduler: Scheduler, path: Any, dir_fd: int | None = None, *, follow
 
 
 @contextmanager
-def really(scheduler: Scheduler, *targets: Target) -> Iterator[None]:
+def in_real_world(scheduler: Scheduler, *targets: Target) -> Iterator[None]:
     """Run the block in the real world. Its errors name the paths that the program gave."""
     try:
         with scheduler.loop.outside():
@@ -104,7 +105,7 @@ def changing(scheduler: Scheduler, call: str, *targets: Target) -> Iterator[None
 
 
 def warn_if_shared(*targets: Target) -> None:
-    """These are written."""
+    """Warn of a write to each of these that is a real file, which all machines share."""
     for target in targets:
         if target.disk is None and target.is_data and REPLACEMENTS.running is not None:
             REPLACEMENTS.running.on_shared_write(target.name)
@@ -119,14 +120,14 @@ def touch(scheduler: Scheduler, file: str | int) -> None:
 
 
 def note_use(process: Process | None, *reals: str) -> None:
-    """See ``FileSystem.note_use``."""
+    """Make changes to these files show the machine's time instead of the real time."""
     if process is not None and (disk := process.machine.files) is not None:
         disk.note_use(process.machine.clock.read(process.loop.now), *reals)
 
 
 def without_real_time(status: os.stat_result) -> os.stat_result:
-    """With the time of the last write also for the last read and change of status, which the real system sets."""
-    fields, named = cast(Any, status.__reduce__())[1]
+    """Return ``status`` with ``atime`` and ``ctime`` set to ``mtime``, since they come from the real clock."""
+    _, (fields, named) = cast(Any, status.__reduce__())
     named = named | dict.fromkeys(("st_atime", "st_ctime"), status.st_mtime)
     named |= dict.fromkeys(("st_atime_ns", "st_ctime_ns"), status.st_mtime_ns)
     return os.stat_result((*fields[: stat.ST_ATIME], *[fields[stat.ST_MTIME]] * 3), named)
@@ -149,7 +150,7 @@ def _on_path(scheduler: Scheduler, original: Function, /, *args: Any, **options:
     target = locate(scheduler, path, options.pop("dir_fd", None), follow=follow)
     if target.disk is not None:
         target.disk.restamp()
-    with really(scheduler, target):
+    with in_real_world(scheduler, target):
         result = original(target.real, *rest, **options, **_options(target))
     if target.disk is not None and isinstance(result, os.stat_result):
         return without_real_time(result)
@@ -176,12 +177,12 @@ def _scan(scheduler: Scheduler, original: Function, path: Any = None) -> Any:
     if files_with_disk(scheduler) is None:
         return original(path)
     target = locate(scheduler, "." if path is None else path)
-    with really(scheduler, target), original(target.real) as found:
+    with in_real_world(scheduler, target), original(target.real) as found:
         entries = sorted(found, key=lambda entry: entry.name)  # the real order differs from one folder to the next
-    return _Entries(entries if isinstance(path, int) else [_Entry(entry, target.given) for entry in entries])
+    return _ScandirIterator(entries if isinstance(path, int) else [_DirEntry(entry, target.given) for entry in entries])
 
 
-class _Entries(AbstractContextManager["_Entries"]):
+class _ScandirIterator(AbstractContextManager["_ScandirIterator"]):
     """The result of ``os.scandir``."""
 
     def __init__(self, entries: list[Any]) -> None:
@@ -199,7 +200,7 @@ class _Entries(AbstractContextManager["_Entries"]):
     __exit__ = close
 
 
-class _Entry:
+class _DirEntry:
     """An ``os.DirEntry`` with the path that the program knows."""
 
     def __init__(self, real: os.DirEntry[str], folder: Any) -> None:
@@ -234,7 +235,7 @@ def _change_folder(
     scheduler: Scheduler, original: Function, path: Any, *args: Any, dir_fd: int | None = None, **options: Any
 ) -> None:
     target = locate(scheduler, path, dir_fd, follow=False)
-    with really(scheduler, target):
+    with in_real_world(scheduler, target):
         original(target.real, *args, **options, **_options(target))
         if target.disk is not None:
             target.disk.cache.store_name(target.real)
@@ -247,7 +248,7 @@ def _symlink(
     scheduler: Scheduler, original: Function, src: Any, dst: Any, *args: Any, dir_fd: int | None = None, **options: Any
 ) -> None:
     link = locate(scheduler, dst, dir_fd, follow=False)
-    with changing(scheduler, "symlink", link), really(scheduler, Target(os.fspath(src), src), link):
+    with changing(scheduler, "symlink", link), in_real_world(scheduler, Target(os.fspath(src), src), link):
         original(src, link.real, *args, **options, **_options(link))
         if link.disk is not None:
             link.disk.cache.store_name(link.real)
@@ -257,8 +258,11 @@ def _symlink(
 def _remove(scheduler: Scheduler, original: Function, path: Any, *, dir_fd: int | None = None) -> None:
     target = locate(scheduler, path, dir_fd, follow=False)
     remove = partial(original, target.real, **_options(target))
-    with changing(scheduler, "remove", target), really(scheduler, target):
-        remove() if target.disk is None else target.disk.cache.remove(target.real, remove)
+    with changing(scheduler, "remove", target), in_real_world(scheduler, target):
+        if target.disk is None:
+            remove()
+        else:
+            target.disk.cache.remove(target.real, remove)
 
 
 @stand_in(os, "rename", "replace", "link")
@@ -272,12 +276,13 @@ def _rename(
     dst_dir_fd: int | None = None,
     **options: Any,
 ) -> None:
-    old, new = locate(scheduler, src, src_dir_fd, follow=False), locate(scheduler, dst, dst_dir_fd, follow=False)
+    old = locate(scheduler, src, src_dir_fd, follow=False)
+    new = locate(scheduler, dst, dst_dir_fd, follow=False)
     call = partial(
         original, old.real, new.real, **options, **_options(old, "src_dir_fd"), **_options(new, "dst_dir_fd")
     )
     is_link = original.__name__ == "link"
-    with changing(scheduler, "link" if is_link else "rename", old, new), really(scheduler, old, new):
+    with changing(scheduler, "link" if is_link else "rename", old, new), in_real_world(scheduler, old, new):
         if old.disk is not None and new.disk is None:
             old.disk.cache.move_across(old.real, call)
         elif new.disk is None:
@@ -327,7 +332,8 @@ def _change_directory(scheduler: Scheduler, original: Function, path: Any) -> No
 
 @stand_in(tempfile, "_gettempdir")
 def _temporary_folder(scheduler: Scheduler, original: Function) -> Any:
-    if (files := files_with_disk(scheduler)) is None or files.disk is None:
+    files = files_with_disk(scheduler)
+    if files is None or files.disk is None:
         return original()
     with scheduler.loop.outside():
         return files.disk.folder.temporary_files
@@ -335,7 +341,7 @@ def _temporary_folder(scheduler: Scheduler, original: Function) -> Any:
 
 @stand_in(tempfile, "_get_candidate_names")
 def _temporary_names(scheduler: Scheduler, original: Function) -> Any:
-    """A new sequence draws from the seed."""
+    """Give each process its own sequence of names, which then follows the seed."""
     if files_with_disk(scheduler) is None:
         return original()
     return scheduler.locals.setdefault(tempfile, vars(tempfile)["_RandomNameSequence"]())
@@ -345,7 +351,7 @@ def _temporary_names(scheduler: Scheduler, original: Function) -> Any:
 
 
 def _with_real_paths(*parameters: str) -> Callable[..., Any]:
-    """For a function in C whose first parameters have these names. Those that are "" take no path."""
+    """Translate the paths for a function in C. ``parameters`` names its first ones, with "" for any that is no path."""
 
     def call(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
         def real(name: str, value: Any) -> Any:
@@ -366,7 +372,7 @@ stand_in(dbm, "open")(_with_real_paths("file"))
 @stand_in(vars(importlib)["_bootstrap"], "_find_spec")
 @stand_in(importlib.machinery.SourceFileLoader, "get_code")
 def _load_code(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
-    """Modules come from the project itself. Their caches are no files of the app, and a disk keeps them out of it."""
+    """Load modules from the real project. A host with a disk writes no bytecode, so that the project is unchanged."""
     writes_none = sys.dont_write_bytecode
     sys.dont_write_bytecode = writes_none or files_with_disk(scheduler) is not None
     try:

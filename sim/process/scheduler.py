@@ -37,11 +37,13 @@ from sim.sockets.loop import KernelLoop
 
 WAKE_LEAST_NS = 10_000  # until a thread that can continue does: about what a context switch takes
 WAKE_MEAN_NS = 50_000
-LOOK_S = 0.25  # real seconds after which the test's thread handles its signals, while another one has the turn
+SIGNAL_POLL_S = 0.25  # real seconds after which the test's thread handles its signals, while another one has the turn
 STUCK_S = 60  # real seconds of one turn; a busy loop is ended much sooner (``step_timeout``)
 THREADS_MAX = 10_000  # in one world, with those of crashed processes
 
-_acquire, _release = _thread.LockType.acquire, _thread.LockType.release  # the real ones
+# The real methods, taken before ``locks.py`` replaces them.
+_acquire = _thread.LockType.acquire
+_release = _thread.LockType.release
 
 
 class Scheduler:
@@ -58,9 +60,9 @@ class Scheduler:
         self.threads: dict[SimThread, None] = {}
         self.is_closed = False
         self.unwound: Collection[Process | None] = ()  # whose code is unwound by ``close``; None is the test
-        self.handed_over: WeakSet[Coroutine[Any, Any, Any]] = WeakSet()  # by threads to their event loops
+        self.handed_over: WeakSet[Coroutine[Any, Any, Any]] = WeakSet()  # given to ``run_coroutine_threadsafe``
         self.report: Callable[[str, str], None] = lambda kind, text: None  # adds a row to the report of the run
-        self._of_test: dict[object, Any] = {}
+        self._of_test: dict[object, Any] = {}  # the ``locals`` of code outside of any process
 
     @staticmethod
     def here() -> Scheduler | None:
@@ -79,7 +81,8 @@ class Scheduler:
     @property
     def locals(self) -> dict[object, Any]:
         """The state that the calling process has instead of a global of Python's."""
-        return self._of_test if (process := self.process) is None else process.locals
+        process = self.process
+        return self._of_test if process is None else process.locals
 
     def drive(self, until: int | None, done: Callable[[], bool] | None) -> bool:
         """``SimLoop.drive`` in a greenlet. If a callback blocks, it keeps that greenlet, and a new one takes over."""
@@ -101,14 +104,16 @@ class Scheduler:
         return self.current
 
     def let_others_run(self) -> None:
-        """A place where a real thread often loses the processor, although it does not have to wait."""
-        if isinstance(thread := self.current, OsThread) and not self.is_closed:
+        """Yield the turn, at a place where a real thread is often preempted."""
+        thread = self.current
+        if isinstance(thread, OsThread) and not self.is_closed:
             thread.wake()
             thread.block()
 
     def before_call(self, name: str) -> None:
         """The calling code is about to change a file or to call SQLite. A fault may stop it here, in any thread."""
-        if isinstance(thread := self.current, OsThread) and not self.is_closed:
+        thread = self.current
+        if isinstance(thread, OsThread) and not self.is_closed:
             thread.wake()
             thread.give_way()
         self._on_call(name, is_over=False, may_pause=True)
@@ -117,7 +122,8 @@ class Scheduler:
         self._on_call(name, is_over=True, may_pause=may_pause)
 
     def _on_call(self, name: str, *, is_over: bool, may_pause: bool) -> None:
-        if (process := self.process) is None or self.is_closed:
+        process = self.process
+        if process is None or self.is_closed:
             return
         if not process.alive:
             self.caller().halt()  # it has crashed its own machine
@@ -132,11 +138,13 @@ class Scheduler:
         """End all tasks and threads. Only those of the test, and of the processes that ran ``last``, are unwound."""
         self.is_closed = True
         self.unwound = {None, *last}
-        running, Scheduler.running = Scheduler.running, self
+        running = Scheduler.running
+        Scheduler.running = self
         try:
             with warnings.catch_warnings(action="ignore"):
                 for task in self.loop.tasks.waiting_in_apps():
-                    if (task.owner.leader if isinstance(task.owner, Process) else None) in self.unwound:
+                    process = task.owner.leader if isinstance(task.owner, Process) else None
+                    if process in self.unwound:
                         unwind_task(task)
                         self.current = None  # its clean-up may have tried to block
                 for thread in reversed([*self.threads]):
@@ -161,8 +169,8 @@ class SimThread:
         self.interruptions: list[Callable[[], object]] = []  # handlers of signals, which run where it blocks
         self.event_loop: asyncio.AbstractEventLoop | None = None  # of ``asyncio.set_event_loop``
         self._globals: AbstractContextManager[object] = nullcontext() if process is None else process.globals
-        self._is_woken = False
-        self._unwinds = 0
+        self._is_woken = False  # whether its next turn is scheduled
+        self._unwinds = 0  # how often it has tried to wait since the world was closed
         scheduler.threads[self] = None
 
     @property
@@ -181,15 +189,16 @@ class SimThread:
         raise NotImplementedError
 
     def wake(self, after_ns: int | None = None) -> None:
-        """Give it a turn after that time, by default a drawn one."""
-        scheduler, loop = self.scheduler, self.scheduler.loop
+        """Schedule the thread's next turn after ``after_ns``, or after a random delay."""
+        scheduler = self.scheduler
+        loop = scheduler.loop
         if self._is_woken or scheduler.is_closed:
             return
         self._is_woken = True
         if after_ns is None:
             after_ns = WAKE_LEAST_NS + exponential(scheduler.seed.stream("threads"), WAKE_MEAN_NS)
-        if self.process is not None and (busy := self.process.machine.step) is not None:
-            after_ns += busy()
+        if self.process is not None and self.process.machine.step is not None:
+            after_ns += self.process.machine.step()
         if after_ns:
             loop.at(loop.now + after_ns, self._on_turn, scheduler.source)
         else:
@@ -237,7 +246,8 @@ class SimThread:
     def block(self) -> None:
         """End its turn, and return after the next ``wake``."""
         self.give_way()
-        if (on_wait := self.scheduler.loop.on_wait) is not None and self.process is not None:
+        on_wait = self.scheduler.loop.on_wait
+        if on_wait is not None and self.process is not None:
             on_wait(self.process, None, True)
             if self.process.stops:  # a fault has struck here
                 self.wake(0)
@@ -246,14 +256,14 @@ class SimThread:
             self.interruptions.pop(0)()
 
     def give_way(self) -> None:
-        """The same, at a place that does not count as a wait of the app."""
+        """Like ``block``, but no fault is aimed at this wait, and no signal handler runs."""
         if not self.scheduler.is_closed:
             self._switch_out()
         if self.scheduler.is_closed:
             self._leave_closed_world()
 
     def _leave_closed_world(self) -> None:
-        """Does not return."""
+        """Unwind the thread with ``WorldEnded`` if that is allowed, or else suspend it for good. Does not return."""
         self._unwinds += 1
         if self._unwinds <= WAITS_MAX and may_unwind(_calls(sys._getframe())):
             raise WorldEnded
@@ -290,7 +300,7 @@ class SimThread:
 
 
 class _Greenlet(SimThread):
-    """Shares the test's thread. So it swaps what asyncio keeps for each thread at every switch."""
+    """A thread that is a greenlet on the test's thread. Each switch saves and restores asyncio's thread state."""
 
     _greenlet: greenlet
     _blocked: greenlet | None = None  # another one if a library has greenlets of its own, as SQLAlchemy does
@@ -300,10 +310,12 @@ class _Greenlet(SimThread):
         return None if self._blocked is None else self._blocked.gr_frame
 
     def _switch_in(self) -> None:
-        running, hooks = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
+        running = asyncio._get_running_loop()
+        hooks = sys.get_asyncgen_hooks()
         self._greenlet.parent = getcurrent()
+        target = self._greenlet if self._blocked is None else self._blocked
         try:
-            (self._greenlet if self._blocked is None else self._blocked).switch()
+            target.switch()
         finally:
             asyncio._set_running_loop(running)
             sys.set_asyncgen_hooks(*hooks)
@@ -311,7 +323,8 @@ class _Greenlet(SimThread):
                 self._end()
 
     def _switch_out(self) -> None:
-        running, hooks = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
+        running = asyncio._get_running_loop()
+        hooks = sys.get_asyncgen_hooks()
         task = None if running is None else asyncio.current_task(running)
         if task is not None:
             asyncio._leave_task(task.get_loop(), task)
@@ -372,10 +385,12 @@ class OsThread(SimThread):
     def __init__(self, scheduler: Scheduler, thread: threading.Thread) -> None:
         super().__init__(scheduler, scheduler.process)
         self.thread = thread
-        self._its_turn, self._turn_over = _closed_gate(), _closed_gate()
+        self._its_turn = _closed_gate()  # the test's thread opens this to let it run
+        self._turn_over = _closed_gate()  # it opens this when it blocks or ends
         self._target = thread.run
         self._context = self._new_context()
-        attributes, is_daemon = vars(thread), thread.daemon
+        attributes = vars(thread)
+        is_daemon = thread.daemon
         attributes.update(run=self._run, _daemonic=True)  # one that cannot be unwound must not keep Python running
         with scheduler.loop.outside():
             threading.Thread.start(thread)
@@ -401,7 +416,8 @@ class OsThread(SimThread):
     def _switch_in(self) -> None:
         loop = self.scheduler.loop
         assert self.thread.ident is not None
-        home, loop.thread = loop.thread, self.thread.ident
+        home = loop.thread
+        loop.thread = self.thread.ident
         _release(self._its_turn)
         try:
             self._wait_for_end_of_turn()
@@ -417,8 +433,8 @@ class OsThread(SimThread):
             loop.thread = home
 
     def _wait_for_end_of_turn(self) -> None:
-        for _ in range(round(STUCK_S / LOOK_S)):
-            if _acquire(self._turn_over, True, LOOK_S):
+        for _ in range(round(STUCK_S / SIGNAL_POLL_S)):
+            if _acquire(self._turn_over, True, SIGNAL_POLL_S):
                 return
         if self._is_debugged():
             _acquire(self._turn_over)

@@ -49,7 +49,8 @@ class Signals:
         if self._main is None or self._exit is None:
             raise NotSimulated("only a program that world.host has started can signal or end its own process")
         self._exit(status)
-        if (caller := self._main.scheduler.current) is not None and caller.process is self._main.process:
+        caller = self._main.scheduler.current
+        if caller is not None and caller.process is self._main.process:
             caller.halt()
 
 

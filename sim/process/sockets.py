@@ -13,7 +13,7 @@ from typing import Any
 from sim.base.errors import NotSimulated
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
-from sim.sockets.base_socket import SimSocket
+from sim.sockets.kernel import SimSocket
 from sim.sockets.loop import descriptor_of
 from sim.sockets.polling import Epoll
 from sim.sockets.system_calls import SYSTEM_CALLS

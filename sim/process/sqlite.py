@@ -1,4 +1,4 @@
-"""SQLite is real. But it waits for its locks in virtual time, and a process that ends loses its transactions.
+"""Adapts the real SQLite: it waits for its locks in virtual time, and a process that ends loses its transactions.
 
 SQLite's own wait sleeps in C, where the thread that holds the lock would never get a turn. On a host's disk, a
 commit survives a power cut.
@@ -27,7 +27,8 @@ from sim.process.scheduler import Scheduler
 from sim.process.sqlite_functions import simulate_functions
 from sim.process.stand_ins import Function, stand_in
 
-PAUSE_S = (0.001, 0.1)  # the first and the longest between two tries, as in SQLite's busy handler
+FIRST_PAUSE_S = 0.001  # between two tries, as in SQLite's busy handler
+PAUSE_S_MAX = 0.1
 _PARAMETERS = ("database", "timeout", "detect_types", "isolation_level", "check_same_thread", "factory")
 _WRITES = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE|CREATE|DROP|ALTER)\b", re.IGNORECASE)
 _OTHER_FILE = re.compile(  # the statement, and the text or parameter that names the file
@@ -53,7 +54,9 @@ class _Connection(sqlite3.Connection):
         """Run a statement or a commit. Faults may strike before it, and after it if it has committed a write."""
         if self._thread not in (None, threading.get_ident()):
             raise sqlite3.ProgrammingError("SQLite objects created in a thread can only be used in that same thread")
-        if (scheduler := Scheduler.here()) is None or (process := scheduler.process) is None:
+        scheduler = Scheduler.here()
+        process = None if scheduler is None else scheduler.process
+        if scheduler is None or process is None:
             return self._retry(method, *args)
         scheduler.before_call("a statement" if args else "the commit")
         is_write = bool(_WRITES.match(args[0])) if args else self._has_writes
@@ -73,20 +76,22 @@ class _Connection(sqlite3.Connection):
     def _retry(self, method: Function, *args: Any) -> Any:
         changes = self.total_changes
         waited_s = 0.0
-        pause_s = PAUSE_S[0]
+        pause_s = FIRST_PAUSE_S
         while True:
             try:
                 return method(*args)
             except sqlite3.OperationalError as error:
                 is_busy = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY
+                # A script or a batch may have failed halfway. Repeating it would apply its first changes twice.
                 has_effect = self.total_changes != changes and method.__name__ != "execute"
                 if not is_busy or has_effect or waited_s >= self._timeout_s:
                     raise
             time.sleep(pause_s)
             waited_s += pause_s
-            pause_s = min(2 * pause_s, PAUSE_S[1])
+            pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
     def _take_timeout(self, sql: str) -> None:
+        """Take over a timeout that ``sql`` may have set, so that SQLite itself never waits."""
         if "busy_timeout" in sql.lower():
             cursor = sqlite3.Cursor(self)
             (timeout_ms,) = cursor.execute("PRAGMA busy_timeout").fetchone()
@@ -94,7 +99,7 @@ class _Connection(sqlite3.Connection):
             self._timeout_s = timeout_ms / 1000 or self._timeout_s
 
     def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:
-        """A connection has only one, which the report needs too."""
+        """Combine the app's callback with that of the report, since a connection can have only one."""
         super().set_trace_callback(partial(_on_statement, trace_callback))
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
@@ -116,7 +121,8 @@ class _Connection(sqlite3.Connection):
 
     def backup(self, target: sqlite3.Connection, **options: Any) -> None:
         super().backup(target, **options)
-        if (scheduler := Scheduler.here()) is not None and isinstance(target, _Connection):
+        scheduler = Scheduler.here()
+        if scheduler is not None and isinstance(target, _Connection):
             note_use(scheduler.process, *target._files)
 
     def rollback(self) -> None:
@@ -176,7 +182,8 @@ def _full_disk() -> sqlite3.OperationalError:
 @stand_in(sqlite3, "connect")
 def _connect(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
     given = dict(zip(_PARAMETERS, args, strict=False)) | options
-    process, factory = scheduler.process, given.get("factory", sqlite3.Connection)
+    process = scheduler.process
+    factory = given.get("factory", sqlite3.Connection)
     if process is None or len(args) > len(_PARAMETERS) or not isinstance(factory, type):
         return original(*args, **options)
     database = _locate(scheduler, os.fsdecode(given.pop("database")))
@@ -207,7 +214,8 @@ class _Database(NamedTuple):
 def _locate(scheduler: Scheduler, name: str) -> _Database:
     """Find the file of a database's name or URI."""
     uri = urlsplit(name) if name.startswith("file:") else None
-    path, query = (name, "") if uri is None else (unquote(uri.path), uri.query)
+    path = name if uri is None else unquote(uri.path)
+    query = "" if uri is None else uri.query
     if path in ("", ":memory:") or "mode=memory" in query:
         return _Database(name, is_in_memory=True)
     target = locate(scheduler, path)
@@ -223,8 +231,7 @@ def _locate(scheduler: Scheduler, name: str) -> _Database:
 
 
 def _simulate(connection: _Connection) -> None:
-    """For a connection of a host with a disk."""
-
+    """Give a connection the paths, the clock and the random numbers of a host with a disk."""
     files = connection._files  # the function must not keep the connection alive
 
     def host_path(name: str) -> str:
@@ -243,6 +250,7 @@ def _simulate(connection: _Connection) -> None:
 
 
 def _abandon(process: Process) -> None:
+    """Roll back the transactions of an ended process, which releases its locks."""
     for connection in [*process.locals[_Connection]]:
         with suppress(sqlite3.Error), process.loop.outside():  # it is closed already
             for cursor in [*connection._cursors]:

@@ -18,7 +18,7 @@ _connect = copy_of(sqlite3.connect)
 def simulate_functions(connection: sqlite3.Connection) -> None:
     """Give a connection the clock and the random numbers of the process that uses it."""
     for name in _TIME_ARGUMENT:
-        # As SQLite's own, so that they may be used in an index.
+        # Marked as deterministic like SQLite's own, so that they may be used in an index.
         connection.create_function(name, -1, partial(_with_simulated_time, name), deterministic=True)
     for keyword, name in _KEYWORDS.items():
         connection.create_function(keyword, 0, partial(_with_simulated_time, name))
@@ -34,7 +34,8 @@ def _calculator() -> sqlite3.Connection:
 
 
 def _with_simulated_time(name: str, *given: Any) -> Any:
-    arguments, position = [*given], _TIME_ARGUMENT[name]
+    arguments = [*given]
+    position = _TIME_ARGUMENT[name]
     value = str(arguments[position]).lower() if position < len(arguments) else "now"
     if value in ("now", "subsec", "subsecond"):
         now = time.time()

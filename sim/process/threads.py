@@ -56,7 +56,8 @@ def _count(scheduler: Scheduler, what: type) -> int:
 
 def _joining(original: Function) -> Function:
     def join(thread: threading.Thread, timeout: float | None = None) -> None:
-        scheduler, joined = Scheduler.here(), getattr(thread.run, "__self__", None)
+        scheduler = Scheduler.here()
+        joined = getattr(thread.run, "__self__", None)
         if isinstance(joined, OsThread) and not joined.has_ended and thread is not threading.current_thread():
             if scheduler is None:
                 raise RuntimeError("a simulated thread runs only while time passes: wait with world.run_until(…)")
@@ -87,7 +88,7 @@ def _active_count(_: Scheduler, __: Function) -> int:
 
 
 def join_all(scheduler: Scheduler) -> None:
-    """Do what Python does when the main thread returns: finish the pools, and wait for the threads but daemons."""
+    """Do what Python does when the main thread returns: shut down the pools, and join all non-daemon threads."""
     for pool in [*_pools(scheduler)]:
         pool.shutdown()
     while awaited := [thread for thread in threading.enumerate()[1:] if not thread.daemon]:

@@ -29,7 +29,7 @@ class WorldEnded(BaseException):
 
 
 def watch(abandon: Callable[[], object], stack: Iterable[FrameType] = ()) -> None:
-    """Count the steps of ``stack`` and of all further calls in this thread. ``abandon`` does not return."""
+    """Call ``abandon``, which must not return, after ``STEPS_MAX`` steps in ``stack`` and in later calls."""
     steps = 0
 
     def trace(*_: object) -> Any:
@@ -48,7 +48,7 @@ def watch(abandon: Callable[[], object], stack: Iterable[FrameType] = ()) -> Non
 
 @contextmanager
 def restoring_tracer() -> Iterator[None]:
-    """Give a debugger or coverage.py its place back after ``watch``."""
+    """Restore the trace function of a debugger or of coverage.py, which ``watch`` replaces."""
     tracer = sys.gettrace()
     try:
         yield
@@ -60,7 +60,9 @@ def restoring_tracer() -> Iterator[None]:
 def unwind_task(task: SimTask[Any]) -> None:
     """Raise ``WorldEnded`` at each of its waits, until it has ended."""
     coroutine: Any = task.get_coro()
-    caller, loop, running = getcurrent(), task.get_loop(), asyncio._get_running_loop()
+    caller = getcurrent()
+    loop = task.get_loop()
+    running = asyncio._get_running_loop()
 
     def unwind() -> None:
         OWNER.set(task.owner)

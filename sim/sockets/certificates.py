@@ -1,4 +1,4 @@
-"""Checks the dates of certificates by both clocks.
+"""Accepts a certificate whose dates are valid by either the simulated or the real clock.
 
 OpenSSL reads only the real clock. A certificate that is made inside a world has simulated dates, and would be refused.
 """
@@ -33,7 +33,8 @@ def do_handshake(loop: SimLoop, connection: ssl.SSLObject) -> None:
     certificate = connection.getpeercert()
     if not certificate:
         return  # it is not verified
-    first, last = (ssl.cert_time_to_seconds(str(certificate[field])) for field in ("notBefore", "notAfter"))
+    first = ssl.cert_time_to_seconds(str(certificate["notBefore"]))
+    last = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
     with loop.outside():
         real_now = time.time()
     if not any(first <= now <= last for now in (time.time(), real_now)):

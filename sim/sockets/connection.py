@@ -49,11 +49,11 @@ def os_error(number: int) -> OSError:
 
 
 class Connection:
-    """``on_change`` is called when it may have become readable or writable."""
+    """The kernel's state of one end. ``on_change`` is called when it may have become readable or writable."""
 
     def __init__(self, conduit: SimConduit) -> None:
         self.conduit = conduit
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None] = lambda: None  # set later, since it has no socket until it is accepted
         self.error = 0  # the next call raises it, once
         self.is_broken = False
         self._kernel = conduit.process
@@ -134,7 +134,8 @@ class Connection:
         return b"".join(pieces)
 
     def take_error(self) -> int:
-        error, self.error = self.error, 0
+        error = self.error
+        self.error = 0
         return error
 
     def shutdown(self, *, reading: bool, writing: bool) -> None:
@@ -157,6 +158,7 @@ class Connection:
             self._is_at_eof = True
         else:
             self._inbox.append((packet.record if type(packet) is Placeholder else packet, len(packet)))
+        # In half of the cases wait for further packets, so that the program also sees several writes in one read.
         if self._far.flow.flying and self._source.tie() >> 63:
             self._kernel.loop.at(self._kernel.loop.now + MERGE_NS, lambda: self.on_change(), self._source)
         else:

@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from sim.base.errors import NotSimulated
 from sim.loop.loop import SimLoop
 from sim.machine.network import Network
-from sim.sockets.base_socket import SimSocket
-from sim.sockets.kernel import FIRST_DESCRIPTOR, Kernels, Thread
+from sim.sockets.kernel import FIRST_DESCRIPTOR, Kernels, SimSocket, Thread
 from sim.sockets.watcher import Watcher
 
 
@@ -35,7 +34,7 @@ class SocketLoop(BaseSelectorEventLoop):
 
         def _enqueue(self, handle: asyncio.Handle) -> None: ...
 
-    # These of asyncio's methods work here, although ``Border`` comes before their class.
+    # ``IsolatedLoop`` refuses these methods, but asyncio's own versions work on simulated sockets.
     start_tls = asyncio.BaseEventLoop.start_tls
     sendfile = asyncio.BaseEventLoop.sendfile
     set_default_executor = asyncio.BaseEventLoop.set_default_executor  # type: ignore[assignment]
@@ -98,13 +97,13 @@ class SocketLoop(BaseSelectorEventLoop):
     def _add_reader(self, file: Any, callback: Callable[..., object], *args: object) -> asyncio.Handle:
         sock = self.socket_of(file)
         self._remove_reader(sock)
-        sock.reader = Watcher(self, sock.kernel.process, sock.is_readable, partial(callback, *args))
+        sock.reader = Watcher(self, self._enqueue, sock.kernel.process, sock.is_readable, partial(callback, *args))
         return sock.reader.handle
 
     def _add_writer(self, file: Any, callback: Callable[..., object], *args: object) -> asyncio.Handle:
         sock = self.socket_of(file)
         self._remove_writer(sock)
-        sock.writer = Watcher(self, sock.kernel.process, sock.is_writable, partial(callback, *args))
+        sock.writer = Watcher(self, self._enqueue, sock.kernel.process, sock.is_writable, partial(callback, *args))
         return sock.writer.handle
 
     def _remove_reader(self, fd: Any) -> bool:
@@ -129,7 +128,7 @@ class SocketLoop(BaseSelectorEventLoop):
 
 
 def _refusing_real_sockets(name: str) -> Callable[..., Any]:
-    """asyncio tries a call before it waits. A socket from before the world would so reach the real network."""
+    """Make a method refuse real sockets. asyncio tries a call before it waits, which would reach the real network."""
     method = getattr(BaseSelectorEventLoop, name)
 
     async def checked(loop: SocketLoop, *args: Any, **options: Any) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import socket
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from sim.machine.machine import Machine
 from sim.machine.network import Network
@@ -17,18 +17,21 @@ ALIASES: Final = {"": ANY, "::": ANY, "::1": LOOPBACK, "localhost": LOOPBACK, "<
 SERVICES: Final = {"http": 80, "https": 443}
 PROTOCOLS: Final = {socket.SOCK_STREAM: socket.IPPROTO_TCP, socket.SOCK_DGRAM: socket.IPPROTO_UDP}
 
-Address = tuple[str, int]
+
+class Address(NamedTuple):
+    host: str
+    port: int
 
 
 def is_loopback(host: str) -> bool:
     return host.startswith("127.")
 
 
-def in_family(family: int, address: Address) -> tuple[Any, ...]:
+def in_family(family: int, address: tuple[str, int]) -> tuple[Any, ...]:
     """``address`` as a socket of ``family`` shows it. The network has IPv4 only, and IPv6 sockets use mapped forms."""
-    if family != socket.AF_INET6:
-        return address
     host, port = address
+    if family != socket.AF_INET6:
+        return host, port  # a plain tuple, since programs print it
     return (host if ":" in host else IPV6_FORMS.get(host, MAPPED + host), port, 0, 0)
 
 
@@ -42,7 +45,7 @@ class Resolver:
     def __init__(self, network: Network, outsider: Machine) -> None:
         self._machines = network.machines
         self._outsider = outsider
-        self.last_name = ""  # that a program has looked up or connected to
+        self.last_name = ""  # the last one that a program has looked up or connected to
 
     def machine_at(self, address: str) -> Machine | None:
         return self._outsider if address == self._outsider.address else self._machines.get(address)

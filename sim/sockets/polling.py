@@ -19,7 +19,7 @@ OUT: Final = 4
 ERROR: Final = 8 | 16  # with the hang-up
 INVALID: Final = 32
 EDGE_TRIGGERED: Final = 1 << 31 | 1 << 30  # EPOLLET and EPOLLONESHOT
-REAL_LOOK_S: Final = 0.01  # between two looks at a pipe that is watched together with sockets
+REAL_POLL_S: Final = 0.01  # between two polls of a real descriptor that is watched together with sockets
 
 _real_select = copy_of(select.select)
 _real_poll = copy_of(select.poll) if hasattr(select, "poll") else None
@@ -31,8 +31,8 @@ class _Poller(Waitable):
     def __init__(self, loop: KernelLoop) -> None:
         super().__init__()
         self._loop = loop
-        self._masks: dict[int, int] = {}
-        self._changes = 0
+        self._masks: dict[int, int] = {}  # by descriptor
+        self._changes = 0  # counts registrations, so that a waiting thread notices new descriptors
 
     def register(self, fd: Any, eventmask: int = IN | OUT) -> None:
         if eventmask & EDGE_TRIGGERED:
@@ -52,19 +52,22 @@ class _Poller(Waitable):
             return _poll_real(self._masks, seconds)
         loop = self._loop
         deadline = math.inf if seconds is None else loop.now + math.ceil(seconds * 1e9)
-        while not (ready := self._ready()) and loop.now < deadline:
+        ready = self._ready()
+        while not ready and loop.now < deadline:
             left_s = (deadline - loop.now) / 1e9
             has_real = any(descriptor < FIRST_DESCRIPTOR for descriptor in self._masks)
-            self._block(min(left_s, REAL_LOOK_S) if has_real else left_s)
+            self._block(min(left_s, REAL_POLL_S) if has_real else left_s)
+            ready = self._ready()
         return sorted(ready, key=lambda found: self._peer_of(found[0]))
 
     def _peer_of(self, descriptor: int) -> str:
-        """For an order that is the same in each run. Programs connect to the members of a set, whose order is not."""
+        """Return a sort key that is the same in each run. Descriptors are not, if a program connects in set order."""
         sock = self._loop.kernels.sockets.get(descriptor)
-        return "" if sock is None or sock.peer is None else sock.peer[0]
+        return "" if sock is None or sock.peer is None else sock.peer.host
 
     def _block(self, seconds: float) -> None:
-        kernels, changes = self._loop.kernels, self._changes
+        kernels = self._loop.kernels
+        changes = self._changes
         sockets = [kernels.sockets[descriptor] for descriptor in self._masks if descriptor in kernels.sockets]
         kernels.wait([self, *sockets], lambda: self._changes != changes or self._ready(), seconds)
 
@@ -77,7 +80,13 @@ class _Poller(Waitable):
             return sum(events for _, events in _poll_real({descriptor: mask}, 0))
         if (sock := self._loop.kernels.sockets.get(descriptor)) is None:
             return INVALID
-        return (IN * sock.is_readable() | OUT * sock.is_writable()) & mask | ERROR * sock.has_error()
+        events = IN if sock.is_readable() else 0
+        if sock.is_writable():
+            events |= OUT
+        events &= mask
+        if sock.has_error():
+            events |= ERROR  # reported even if it was not asked for
+        return events
 
 
 class Poll(_Poller):
@@ -142,7 +151,7 @@ def wait_for_any(
 
 
 def _are_real(descriptors: Iterable[int]) -> bool:
-    """C drivers and debuggers keep working. A wait for no descriptor is a sleep."""
+    """Whether all are real, as for a C driver or a debugger. A wait for no descriptor is a simulated sleep."""
     return max(descriptors, default=FIRST_DESCRIPTOR) < FIRST_DESCRIPTOR
 
 

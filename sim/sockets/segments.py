@@ -33,9 +33,9 @@ class Segmenter:
     def __init__(self, source: Source) -> None:
         self._source = source
         self.is_encrypted = False
-        self._records = 0
+        self._records = 0  # TLS records so far
         self._gap = SPLIT_GAP
-        self._until_split = self._draw(2 * self._gap)
+        self._until_split = self._draw(2 * self._gap)  # packets until one is cut short, to test partial reads
 
     def cut(self, data: bytes, start: int) -> tuple[bytes, int]:
         """Return the packet that begins at ``start``, and where the next one begins."""

@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 
 from sim.base.errors import NotSimulated
 from sim.sockets import certificates, polling, tls
-from sim.sockets.base_socket import SimSocket
+from sim.sockets.kernel import SimSocket
 from sim.sockets.loop import KernelLoop
 from sim.sockets.tcp import TcpSocket, connected_pair
 from sim.sockets.udp import UdpSocket

@@ -13,11 +13,11 @@ from typing import Any, Final, Self
 
 from mesh.transport.base import MILLISECOND, SECOND, Conduit, DialFailed, DialFault
 from sim.base.errors import NotSimulated
-from sim.machine.dial import Dial, Door, split
+from sim.machine.dial import Dial, split
+from sim.machine.machine import ListeningPort
 from sim.machine.stream import RESET, WINDOW_BYTES, SimConduit
-from sim.sockets.base_socket import MSG_DONTWAIT, SimSocket
 from sim.sockets.connection import GIVE_UP_NS, Connection, Probing, os_error
-from sim.sockets.kernel import Kernel
+from sim.sockets.kernel import MSG_DONTWAIT, Kernel, SimSocket
 from sim.sockets.names import ANY, LOOPBACK, Address, is_loopback
 
 CONNECT_NS: Final = 127 * SECOND  # Linux with tcp_syn_retries = 6
@@ -33,12 +33,12 @@ def connect_error(failure: DialFailed) -> int:
 
 
 class TcpSocket(SimSocket):
-    """It shares the ports of its machine with the nodes there."""
+    """A stream socket. It shares the ports of its machine with the nodes there."""
 
     def _set_up(self, kernel: Kernel) -> None:
         super()._set_up(kernel)
         self.backlog: deque[Connection] | None = None  # while it listens
-        self._dial: Dial | None = None
+        self._dial: Dial | None = None  # while it connects
         self._connection: Connection | None = None
 
     @classmethod
@@ -48,13 +48,14 @@ class TcpSocket(SimSocket):
             raise NotSimulated("TLS on a socket that is still connecting is not simulated: wait for the connection")
         new = _socket.socket.__new__(cls)
         vars(new).update(vars(old))
-        new._io_refs, new._closed = 0, False
+        new._io_refs = 0
+        new._closed = False
         old.kernel.replace(old, new)
         old.is_open = False
         if new._connection is not None:
             new._connection.on_change = new._on_change
         if new.backlog is not None:
-            _update_door(new.kernel, new.local[1])
+            _update_listening_port(new.kernel, new.local.port)
         return new
 
     def is_readable(self) -> bool:
@@ -72,7 +73,7 @@ class TcpSocket(SimSocket):
         self._ensure_port()
         if self.backlog is None:
             self.backlog = deque()
-            _update_door(self.kernel, self.local[1])
+            _update_listening_port(self.kernel, self.local.port)
 
     def on_conduit(self, conduit: SimConduit) -> None:
         if self.backlog is None or len(self.backlog) >= BACKLOG_MAX:
@@ -87,9 +88,9 @@ class TcpSocket(SimSocket):
             raise os_error(errno.EINVAL if self.backlog is None else errno.EAGAIN)
         connection = self.backlog.popleft()
         accepted = TcpSocket.open(self.kernel, self.family, self.proto)
-        accepted.local = split(connection.conduit.flow.far.remote)
+        accepted.local = Address(*split(connection.conduit.flow.far.remote))
         accepted._options.update(self._options)
-        accepted._attach(connection, split(connection.conduit.remote))
+        accepted._attach(connection, Address(*split(connection.conduit.remote)))
         return accepted, accepted.getpeername()
 
     def _connect(self, address: Any) -> None:
@@ -101,15 +102,15 @@ class TcpSocket(SimSocket):
         host, port = self._resolve(address)
         target, own_host = self.kernel.route(host)
         self._ensure_port()
-        self.local = own_host, self.local[1]
-        peer = LOOPBACK if host == ANY else host, port
+        self.local = Address(own_host, self.local.port)
+        peer = Address(LOOPBACK if host == ANY else host, port)
         self._dial = Dial(
             self.kernel.network,
             self.kernel.process,
-            f"{peer[0]}:{port}",
+            f"{peer.host}:{peer.port}",
             partial(self._on_dialed, peer),
             CONNECT_NS,
-            origin=f"{own_host}:{self.local[1]}",
+            origin=f"{own_host}:{self.local.port}",
             target=target,
         )
         if self.timeout == 0:
@@ -168,7 +169,10 @@ class TcpSocket(SimSocket):
 
     def _receive_all(self, size: int) -> bytes:
         data = b""
-        while len(data) < size and (piece := self.recv(size - len(data))):
+        while len(data) < size:
+            piece = self.recv(size - len(data))
+            if not piece:
+                break
             data += piece
         return data
 
@@ -185,8 +189,9 @@ class TcpSocket(SimSocket):
             self._connection.shutdown(reading=how != socket.SHUT_WR, writing=how != socket.SHUT_RD)
 
     def _stop_listening(self) -> None:
-        backlog, self.backlog = self.backlog or (), None
-        _update_door(self.kernel, self.local[1])
+        backlog = self.backlog or ()
+        self.backlog = None
+        _update_listening_port(self.kernel, self.local.port)
         for connection in backlog:
             connection.close(reset=True)
         self.wake_waiting()
@@ -236,17 +241,20 @@ def connected_pair(kernel: Kernel) -> tuple[TcpSocket, TcpSocket]:
     path = kernel.network.path(kernel.machine, kernel.machine)
     path.dials += 1
     label = f"{path.name}#{path.dials}"
-    one, other = (TcpSocket.open(kernel, socket.AF_INET, 0) for _ in range(2))
+    one = TcpSocket.open(kernel, socket.AF_INET, 0)
+    other = TcpSocket.open(kernel, socket.AF_INET, 0)
     one.bind((LOOPBACK, 0))
     other.bind((LOOPBACK, 0))
-    near, far = (SimConduit(kernel.process, f"{LOOPBACK}:{peer.local[1]}", b"", path, label) for peer in (other, one))
-    near.flow.far, far.flow.far = far, near
+    near = SimConduit(kernel.process, f"{LOOPBACK}:{other.local.port}", b"", path, label)
+    far = SimConduit(kernel.process, f"{LOOPBACK}:{one.local.port}", b"", path, label)
+    near.flow.far = far
+    far.flow.far = near
     one._attach(Connection(near), other.local)
     other._attach(Connection(far), one.local)
     return one, other
 
 
-def _update_door(kernel: Kernel, port: int) -> None:
+def _update_listening_port(kernel: Kernel, port: int) -> None:
     """Open ``port`` for the sockets that listen on it now, or close it if there are none."""
     bound = kernel.bound_to(socket.SOCK_STREAM, port)
     listeners = [sock for sock in bound if isinstance(sock, TcpSocket) and sock.backlog is not None]
@@ -254,13 +262,13 @@ def _update_door(kernel: Kernel, port: int) -> None:
     def on_conduit(conduit: Conduit) -> None:
         assert isinstance(conduit, SimConduit)
         host, _ = split(conduit.flow.far.remote)
-        matching = [sock for sock in listeners if sock.local[0] in (ANY, host)]
+        matching = [sock for sock in listeners if sock.local.host in (ANY, host)]
         if matching:
             min(matching, key=lambda sock: sock.family).on_conduit(conduit)
         else:
             conduit.close(RESET)
 
     if listeners:
-        Door(kernel.process, port, all(is_loopback(sock.local[0]) for sock in listeners), on_conduit)
+        ListeningPort(kernel.process, port, all(is_loopback(sock.local.host) for sock in listeners), on_conduit)
     else:
-        kernel.machine.doors.pop(port, None)
+        kernel.machine.listeners.pop(port, None)

@@ -76,7 +76,7 @@ class TlsStream:
         return self._socket
 
     def _complete(self, operation: Callable[[], T]) -> T:
-        """Repeat it until OpenSSL has the records that it needs."""
+        """Repeat ``operation``, sending and receiving in between, until OpenSSL has the records that it needs."""
         while True:
             try:
                 result = operation()

@@ -11,9 +11,8 @@ from typing import Any, Final
 
 from sim.base.errors import NotSimulated
 from sim.machine.machine import Machine
-from sim.sockets.base_socket import SimSocket
 from sim.sockets.connection import os_error
-from sim.sockets.kernel import Kernel
+from sim.sockets.kernel import Kernel, SimSocket
 from sim.sockets.names import ALIASES, ANY, Address, in_family
 
 DATAGRAM_BYTES_MAX: Final = 65_507
@@ -21,13 +20,13 @@ QUEUED_MAX: Final = 256  # about as many small datagrams as Linux' default buffe
 
 
 class UdpSocket(SimSocket):
-    """Sending never waits."""
+    """A datagram socket. Sending never blocks."""
 
     type = socket.SOCK_DGRAM
 
     def _set_up(self, kernel: Kernel) -> None:
         super()._set_up(kernel)
-        self._inbox: deque[tuple[bytes, Address]] = deque()
+        self._inbox: deque[tuple[bytes, Address]] = deque()  # each datagram with its sender
 
     def is_readable(self) -> bool:
         return bool(self._inbox or self._error)
@@ -39,8 +38,8 @@ class UdpSocket(SimSocket):
         self._check_open()
         self._ensure_port()
         self.peer = self._resolve(address)
-        _, own_host = self.kernel.route(self.peer[0])
-        self.local = own_host, self.local[1]
+        _, own_host = self.kernel.route(self.peer.host)
+        self.local = Address(own_host, self.local.port)
 
     def send(self, data: Any, flags: int = 0) -> int:
         if self.peer is None:
@@ -50,7 +49,8 @@ class UdpSocket(SimSocket):
     def sendto(self, data: Any, *flags_and_address: Any) -> int:
         self._check_open()
         data = bytes(data)
-        host, port = self._resolve(flags_and_address[-1])
+        destination = self._resolve(flags_and_address[-1])
+        host = destination.host
         if len(data) > DATAGRAM_BYTES_MAX:
             raise os_error(errno.EMSGSIZE)
         if self._error:
@@ -58,8 +58,10 @@ class UdpSocket(SimSocket):
         self._ensure_port()
         target, own_host = self.kernel.route(host)
         if target is not None:
-            deliver = partial(UdpSocket._deliver, self, target, data, (own_host, self.local[1]), (host, port))
-            name = f"#{next(self.kernel.datagram_numbers)}"  # an app's bytes contain masks and keys
+            origin = Address(own_host, self.local.port)
+            deliver = partial(UdpSocket._deliver, self, target, data, origin, destination)
+            # The trace gets a number instead of a checksum, since an app's bytes may differ in each run.
+            name = f"#{next(self.kernel.datagram_numbers)}"
             self.kernel.network.datagram(self.kernel.machine, target, data, deliver, name)
         elif host == ALIASES["<broadcast>"] or ipaddress.ip_address(host).is_multicast:
             raise NotSimulated(f"UDP broadcast and multicast ({host}) are not simulated: send to each host by name")
@@ -69,7 +71,7 @@ class UdpSocket(SimSocket):
         host, port = destination
         for receiver in self.kernel.kernels.of(target).bound_to(self.type, port):
             assert isinstance(receiver, UdpSocket)
-            if receiver.local[0] in (ANY, host) and receiver.peer in (None, origin):
+            if receiver.local.host in (ANY, host) and receiver.peer in (None, origin):
                 if len(receiver._inbox) < QUEUED_MAX:
                     receiver._inbox.append((data, origin))
                     receiver._on_change()
@@ -82,7 +84,8 @@ class UdpSocket(SimSocket):
         self._on_change()
 
     def recv(self, size: int, flags: int = 0) -> bytes:
-        return self.recvfrom(size, flags)[0]
+        data, _ = self.recvfrom(size, flags)
+        return data
 
     def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, Any]:
         self.wait_until(self.is_readable, flags)

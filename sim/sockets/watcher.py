@@ -1,24 +1,25 @@
-"""What ``add_reader`` and ``add_writer`` register."""
+"""Runs the callbacks of ``add_reader`` and ``add_writer``, since a simulated loop has no selector to do so."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from sim.machine.machine import Process
-
-if TYPE_CHECKING:
-    from sim.sockets.loop import SocketLoop
 
 
 class Watcher:
     """Calls ``callback`` on ``loop`` again and again while ``is_ready()``, as a level-triggered selector does."""
 
     def __init__(
-        self, loop: SocketLoop, kernel: Process, is_ready: Callable[[], bool], callback: Callable[[], object]
+        self,
+        loop: asyncio.AbstractEventLoop,
+        enqueue: Callable[[asyncio.Handle], None],
+        kernel: Process,
+        is_ready: Callable[[], bool],
+        callback: Callable[[], object],
     ) -> None:
-        self._loop = loop
+        self._enqueue = enqueue  # makes a handle ready on ``loop``
         self._kernel = kernel
         self._is_ready = is_ready
         self._callback = callback
@@ -30,7 +31,7 @@ class Watcher:
     def poll(self) -> None:
         if not self._is_scheduled and self._is_ready():
             self._is_scheduled = True
-            self._loop._enqueue(self.handle)
+            self._enqueue(self.handle)
 
     def _run(self) -> None:
         self._is_scheduled = False
