@@ -23,7 +23,7 @@ from crdt.engine.differences import differences
 from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
-from crdt.engine.join_events import Marks
+from crdt.engine.join_events import ValuesBeforeJoin
 from crdt.engine.paging import pageable_maps, trunk_of
 from crdt.typed.fields import has_fields
 from crdt.types.bounded import Bounded, bounded_paths
@@ -96,7 +96,7 @@ class Document(Intake, Objects):
 
         After changes, it takes time in proportion to the size of the top-level keys that they touched.
         """
-        self._settled()
+        self._require_committed()
         if self._digest is None:
             self._digest = Digest()
         return self._digest.of(self._root, self.actors, self._clock)
@@ -163,14 +163,14 @@ class Document(Intake, Objects):
 
         Raises ``HistoryCut`` if some were compacted or arrived in a snapshot, or if the document keeps no history.
         """
-        self._settled()
+        self._require_committed()
         if self._history is None:
             raise HistoryCut("this document keeps no history: send a snapshot")
         return self._history.since(clock)
 
     def compact(self, stable_clock: Mapping[str, int]) -> None:
         """Drop the history up to ``stable_clock``, which all replicas must have seen. The state does not change."""
-        self._settled()
+        self._require_committed()
         if self._history is not None:
             mine = self.clock
             self._history.cut({actor: min(count, mine.get(actor)) for actor, count in stable_clock.items()})
@@ -223,17 +223,17 @@ class Document(Intake, Objects):
 
     def snapshot(self) -> bytes:
         """Return the whole state as bytes, for ``join`` or ``load``."""
-        self._settled()
+        self._require_committed()
         return snapshots.write(self._root, self.actors, self._clock, self.hlc.now)
 
     def snapshot_parts(self) -> Iterator[bytes]:
         """Yield the bytes of ``snapshot`` in parts, for a file or a socket. Do not write to the document meanwhile."""
-        self._settled()
+        self._require_committed()
         return snapshots.write_parts(self._root, self.actors, self._clock, self.hlc.now)
 
     def state_in_steps(self, *, live: bool) -> Iterator[bytes]:
         """Like ``snapshot_parts``, with a few milliseconds for each part. ``live``: the input of a ``Fingerprint``."""
-        self._settled()
+        self._require_committed()
         return snapshots.write_steps(self._root, self.actors, self._clock, self.hlc.now, live=live)
 
     @property
@@ -248,7 +248,7 @@ class Document(Intake, Objects):
         the snapshot has operations beyond the end of a retired actor's log; the document is then unchanged.
         ``admitted=True`` skips that last check, for a snapshot that was accepted before.
         """
-        self._settled()
+        self._require_committed()
         theirs = snapshots.read(snapshot)
         their_clock = theirs.clock()
         mine_before = self.clock
@@ -257,14 +257,14 @@ class Document(Intake, Objects):
         if not admitted and (beyond := theirs.beyond(mine_before, self.retired)):
             raise LogClosed(self.retired, beyond)
         root, counts = theirs.thaw(self.actors, self._root)
-        self._tell()
+        self._fill_events()
         if (before_write := self.before_write) is not None:
             for path, store in (*pageable_maps(self._root), *pageable_maps(root)):
                 for key in store.children:
                     before_write(subject_of((*path, key)))
         mine = self._clock
         mine += [0] * (len(self.actors) - len(mine))
-        marks = Marks(self._root, root, self.actors) if events else None
+        marks = ValuesBeforeJoin(self._root, root, self.actors) if events else None
         if any(mine):
             self._root.join(root, mine, counts)
         else:
@@ -366,7 +366,7 @@ class Document(Intake, Objects):
         ``keys`` has, for each key, its ``type``, its visible ``elements``, the ``removed`` elements that are kept until
         ``collect_garbage``, and its ``bytes`` in a snapshot.
         """
-        self._settled()
+        self._require_committed()
         kept = (0, 0) if self._history is None else self._history.weight()
         paged = {path: store.paged for path, store in pageable_maps(self._root) if store.paged is not None}
         trunk = trunk_of(self._root, list(paged))
@@ -406,7 +406,7 @@ class Document(Intake, Objects):
     def release(self) -> bool:
         """Empty a document that is no longer used, one top-level key at a time, so that other threads can run in
         between. Events that were not read yet keep their values. Returns ``True``."""
-        self._tell()
+        self._fill_events()
         while self._root.children:
             self._root.children.popitem()
         return True

@@ -60,7 +60,7 @@ class Block(msgspec.Struct, frozen=True, array_like=True, gc=False):
     digest: Annotated[bytes, Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
 
 
-class Entry(NamedTuple):
+class BlockEntry(NamedTuple):
     """The encoded objects under ``key``. An empty ``body`` stands for none."""
 
     position: bytes
@@ -81,8 +81,8 @@ class Contents(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=
         limit = max(COMPRESSED_BYTES_MAX, len(self.compressed))
         return _decode_bodies(zlib.decompressobj().decompress(self.compressed, limit))
 
-    def entries(self) -> Iterator[Entry]:
-        return map(Entry, map(position_of, self.keys), self.keys, self.flags, self.bodies())
+    def entries(self) -> Iterator[BlockEntry]:
+        return map(BlockEntry, map(position_of, self.keys), self.keys, self.flags, self.bodies())
 
 
 def index_at(blocks: Sequence[Block], position: bytes) -> int:
@@ -90,12 +90,12 @@ def index_at(blocks: Sequence[Block], position: bytes) -> int:
     return max(bisect_right(blocks, position, key=_first) - 1, 0)
 
 
-def entries_in(blocks: Iterable[Block], read: Read) -> Iterator[Entry]:
+def entries_in(blocks: Iterable[Block], read: Read) -> Iterator[BlockEntry]:
     for block in blocks:
         yield from _decode_contents(read(block.digest)).entries()
 
 
-def checked_entries(block: Block, raw: bytes) -> list[Entry]:
+def checked_entries(block: Block, raw: bytes) -> list[BlockEntry]:
     """The entries of a peer's block. Raises ``InvalidBytes`` unless ``block`` describes ``raw``, and that is one."""
     try:
         contents = _decode_contents(raw)
@@ -105,7 +105,7 @@ def checked_entries(block: Block, raw: bytes) -> list[Entry]:
     positions = [*map(position_of, contents.keys)]
     if not len(positions) == len(contents.flags) == len(bodies) > 0 or positions != sorted(set(positions)):
         raise InvalidBytes("a block whose keys are in disorder")
-    entries = [*map(Entry, positions, contents.keys, contents.flags, bodies)]
+    entries = [*map(BlockEntry, positions, contents.keys, contents.flags, bodies)]
     if _describe(entries, contents.flags, raw) != block:
         raise InvalidBytes("a block that is not the one that was announced")
     return entries
@@ -117,16 +117,16 @@ def unshared(blocks: Iterable[Block], others: Iterable[Block]) -> list[Block]:
     return [block for block in blocks if block.digest not in known]
 
 
-def side_by_side(ours: Iterator[Entry], theirs: Iterator[Entry]) -> Iterator[tuple[Entry, Entry]]:
+def side_by_side(ours: Iterator[BlockEntry], theirs: Iterator[BlockEntry]) -> Iterator[tuple[BlockEntry, BlockEntry]]:
     """Pairs the entries of two sorted streams by key. A side that lacks the key has an entry without a body."""
     our = next(ours, None)
     their = next(theirs, None)
     while our is not None or their is not None:
         if our is not None and (their is None or our.position < their.position):
-            yield our, Entry(our.position, our.key)
+            yield our, BlockEntry(our.position, our.key)
             our = next(ours, None)
         elif their is not None and (our is None or their.position < our.position):
-            yield Entry(their.position, their.key), their
+            yield BlockEntry(their.position, their.key), their
             their = next(theirs, None)
         else:
             assert our is not None and their is not None
@@ -135,7 +135,9 @@ def side_by_side(ours: Iterator[Entry], theirs: Iterator[Entry]) -> Iterator[tup
             their = next(theirs, None)
 
 
-def rewrite(blocks: Sequence[Block], changes: Iterable[Entry], read: Read, write: Write, scale: int = 1) -> list[Block]:
+def rewrite(
+    blocks: Sequence[Block], changes: Iterable[BlockEntry], read: Read, write: Write, scale: int = 1
+) -> list[Block]:
     """Return ``blocks`` with the sorted ``changes`` in place of their entries. Other blocks are not read.
 
     A map with small entries has ``scale`` times as many in a block.
@@ -164,7 +166,7 @@ class _Cutter:
         self.blocks: list[Block] = []
         self._read = read
         self._write = write
-        self._entries: list[Entry] = []
+        self._entries: list[BlockEntry] = []
         self._size = 0
 
     def keep(self, unchanged: Sequence[Block]) -> None:
@@ -172,7 +174,7 @@ class _Cutter:
             self.cut()
             self.blocks += unchanged
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: BlockEntry) -> None:
         is_boundary = zlib.crc32(entry.position) % self._average_count == 0
         if not is_boundary and not self._entries and self.blocks:
             # The key that began this block was deleted, so the block before it continues.
@@ -198,7 +200,7 @@ class _Cutter:
         self._size = 0
 
 
-def _describe(entries: list[Entry], flags: bytes, raw: bytes) -> Block:
+def _describe(entries: list[BlockEntry], flags: bytes, raw: bytes) -> Block:
     live = sum([flag & LIVE for flag in flags])
     is_notable = any(flag & NOTABLE for flag in set(flags))
     digest = hashlib.sha256(raw).digest()[:DIGEST_BYTES]

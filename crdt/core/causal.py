@@ -22,7 +22,7 @@ from crdt.core.actors import ActorTable
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, SEQ_MAX, Dot
 from crdt.core.errors import InvalidBytes
 from crdt.core.path import Path, Step, check_path
-from crdt.core.ranks import Names as Names
+from crdt.core.ranks import Ranks as Ranks
 from crdt.core.ranks import Thaw as Thaw
 from crdt.core.value import Value
 
@@ -199,7 +199,7 @@ class Store:
         """Merge ``other`` into this object (least upper bound). It has the same type, and is not used afterwards."""
         raise NotImplementedError
 
-    def freeze(self, names: Names, *, live: bool) -> Any:
+    def freeze(self, names: Ranks, *, live: bool) -> Any:
         """Return the canonical plain form. With ``live``, only what is or may become visible, for the digest."""
         raise NotImplementedError
 

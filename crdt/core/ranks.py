@@ -15,7 +15,7 @@ from crdt.core.errors import InvalidBytes
 LANES_MIN = 64 if byteorder == "little" else 1 << 62  # dots from which on it pays to make them all at once
 
 
-class Names:
+class Ranks:
     """Actor numbers as they are written in one snapshot or digest: ranks in the order of the names' bytes."""
 
     __slots__ = ("_table", "names", "ranks")
@@ -38,10 +38,10 @@ class Thaw:
     was checked before.
     """
 
-    __slots__ = ("_counts", "_indices", "here")
+    __slots__ = ("_counts", "_indices", "existing")
 
     def __init__(self, indices: Sequence[int], counts: Sequence[int], here: Any = None) -> None:
-        self._indices, self._counts, self.here = indices, counts, here
+        self._indices, self._counts, self.existing = indices, counts, here
 
     def __len__(self) -> int:
         return len(self._indices)

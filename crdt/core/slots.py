@@ -50,22 +50,22 @@ class Slots(msgspec.Struct, gc=False, eq=False):
         if slot.__class__ is store:
             return slot
         if slot is None:
-            made = self.children[key] = self.made(store)
+            made = self.children[key] = self.create(store)
             return made
         if type(slot) is not dict:
             slot = self.children[key] = {slot.kind: slot}  # type: ignore[union-attr, dict-item]
         if store.kind not in slot:
-            slot[store.kind] = self.made(store)
+            slot[store.kind] = self.create(store)
         return slot[store.kind]
 
-    def made(self, store: type[Store]) -> Any:
+    def create(self, store: type[Store]) -> Any:
         """A new object, at no place yet."""
         made: Any = store()
         if store.is_ordered:
             made.names = self.names
         return made
 
-    def tidy(self, key: Any) -> None:
+    def prune(self, key: Any) -> None:
         """Forget the objects at ``key`` of which nothing is left."""
         slot = self.children.get(key)
         if type(slot) is dict:
@@ -140,7 +140,7 @@ class Slots(msgspec.Struct, gc=False, eq=False):
         for store in other.at(key):
             if self.child(key, type(store)) is None:
                 self.open(key, type(store)).join(store, mine, theirs)
-        self.tidy(key)
+        self.prune(key)
 
     def enter(self, key: Any, kind: str, plain: bytes, names: Thaw, depth: int) -> None:
         """Put in one object of a snapshot. Raises ``InvalidBytes`` or ``UnknownOperation``."""
@@ -149,11 +149,11 @@ class Slots(msgspec.Struct, gc=False, eq=False):
             raise UnknownOperation("", 0, kind)
         if self.child(key, store) is not None:
             raise InvalidBytes("one object twice")
-        child, above = self.open(key, store), names.here
+        child, above = self.open(key, store), names.existing
         if above is not None:
-            names.here = above.child(key, store)
+            names.existing = above.child(key, store)
         child.thaw(plain, names, depth - 1)
-        names.here = above
+        names.existing = above
         if child.is_bottom():
             raise InvalidBytes("an object with nothing in it")
 

@@ -17,7 +17,7 @@ from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP
 from crdt.core.path import Name
 from crdt.core.value import DEPTH_MAX, Value, pack
 from crdt.defaults.marks import Keys, mark_of
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.types.counter import CounterStore
 from crdt.types.elements import names_in
 from crdt.types.flag import Flag
@@ -55,7 +55,7 @@ class Copy(msgspec.Struct, array_like=True):
         return [(self.actor, seq, offset) for seq, count in self.runs for offset in range(count)]
 
 
-def expand(doc: Writer, path: Keys, kind: str, value: Value) -> None:
+def expand(doc: DocumentWriter, path: Keys, kind: str, value: Value) -> None:
     """Replace what is at ``path`` with an object of that kind which shows ``value``."""
     with doc.together():
         delete(doc, path)
@@ -73,14 +73,14 @@ def expand(doc: Writer, path: Keys, kind: str, value: Value) -> None:
         add_copy(doc, path, kind, value)
 
 
-def add_copy(doc: Writer, path: Keys, kind: str, value: Value) -> None:
+def add_copy(doc: DocumentWriter, path: Keys, kind: str, value: Value) -> None:
     """Add ``value`` to the object at ``path``, before what it has."""
     runs = _fill(doc, HANDLES[kind](doc, path), value)
     delete(doc, mark_of(path, "removed"))
     assign(doc, mark_of(path, "copies"), [list(path), kind, value, runs])
 
 
-def _fill(doc: Writer, handle: Any, value: Value) -> list[list[int]]:
+def _fill(doc: DocumentWriter, handle: Any, value: Value) -> list[list[int]]:
     """Write ``value`` into the object, and return the runs."""
     first = doc.upcoming
     match handle._store.kind:
@@ -121,7 +121,7 @@ def _fill_map(handle: Map, values: dict[str, Value]) -> None:
             handle[key] = value
 
 
-def copies_in(doc: Writer, mark: RegisterStore) -> list[Copy]:
+def copies_in(doc: DocumentWriter, mark: RegisterStore) -> list[Copy]:
     """The copies that a mark records, oldest first. One that another program has garbled is left out."""
     copies = []
     for dot, _, raw in mark.ordered(doc.actors):
@@ -138,7 +138,7 @@ def is_void(mark: RegisterStore) -> bool:
     return any(raw == pack(VOID) for _, _, raw in mark.writes)
 
 
-def excess(doc: Writer, path: Keys) -> int:
+def excess(doc: DocumentWriter, path: Keys) -> int:
     """What surplus copies have added to the counter at ``path``. Only their authors can subtract it."""
     mark = doc.find(mark_of(path, "copies"), RegisterStore)
     if mark is None or not mark.more:
@@ -146,7 +146,7 @@ def excess(doc: Writer, path: Keys) -> int:
     return sum(copy.value for copy in surplus(doc, mark) if isinstance(copy.value, int))
 
 
-def surplus(doc: Writer, mark: RegisterStore) -> list[Copy]:
+def surplus(doc: DocumentWriter, mark: RegisterStore) -> list[Copy]:
     """The copies of a counter that count, and should not: all but the oldest, or all if the default was deleted."""
     copies = [copy for copy in copies_in(doc, mark) if copy.kind == "counter"]
     counting = [copy for copy in copies if _counts(doc, copy)]
@@ -154,7 +154,7 @@ def surplus(doc: Writer, mark: RegisterStore) -> list[Copy]:
     return counting if was_deleted else counting[1:]
 
 
-def _counts(doc: Writer, copy: Copy) -> bool:
+def _counts(doc: DocumentWriter, copy: Copy) -> bool:
     """Whether no delete has removed the amount of ``copy``, which is the first step in its author's row."""
     store = doc.find(copy.path, CounterStore)
     row = None if store is None else store.table.get(doc.actors.indices[copy.actor])

@@ -17,7 +17,7 @@ from crdt.core.path import as_wire
 from crdt.core.value import DEPTH_MAX, Value, check_key, pack, unpack
 from crdt.defaults.copies import VOID, add_copy
 from crdt.defaults.marks import Keys, mark_of, shown_at, withdraw
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.types.flag import Flag
 from crdt.types.handle import HANDLES
 from crdt.types.map import Delete, MapStore, delete
@@ -33,12 +33,12 @@ class Declared(msgspec.Struct, array_like=True):
     is_replaced: bool
 
 
-def declare(doc: Writer, values: dict[str, Value], records: Container[Keys]) -> None:
+def declare(doc: DocumentWriter, values: dict[str, Value], records: Container[Keys]) -> None:
     """Write the defaults that this replica has not heard of. Raises ``InvalidValue`` before anything changes.
 
     Each field of one of ``records`` is one default, since a dict in it may get new random keys at each start.
     """
-    doc._settled()  # a transaction has one timestamp, which is not that of a default
+    doc._require_committed()  # a transaction has one timestamp, which is not that of a default
     leaves = [(path, value) for path, value in _leaves(values, (), records) if not _is_declared(doc, path)]
     if not leaves:
         return
@@ -52,14 +52,14 @@ def declare(doc: Writer, values: dict[str, Value], records: Container[Keys]) -> 
                     _declare_leaf(doc, path, value)
 
 
-def mark_declared(doc: Writer, path: Keys) -> None:
+def mark_declared(doc: DocumentWriter, path: Keys) -> None:
     """Keep later declarations from writing ``path``, so that a default that an export lacks stays deleted."""
     if not _is_declared(doc, path):
         with doc.weakly(DEFAULT_STAMP):
             assign(doc, mark_of(path, "declared"), [list(path), False])
 
 
-def _is_declared(doc: Writer, path: Keys) -> bool:
+def _is_declared(doc: DocumentWriter, path: Keys) -> bool:
     return shown_at(doc, mark_of(path, "declared")) is not None
 
 
@@ -77,14 +77,14 @@ def _leaves(values: dict[str, Value], above: Keys, records: Container[Keys]) -> 
             raise
 
 
-def _declare_leaf(doc: Writer, path: Keys, value: Value) -> None:
+def _declare_leaf(doc: DocumentWriter, path: Keys, value: Value) -> None:
     with suppress(TypeClash):  # another version has declared a default of another shape above it, which stays
         if shown_at(doc, path) is None and not _is_overwritten(doc, path):
             assign(doc, as_wire(path), value)
         assign(doc, mark_of(path, "declared"), [list(path), False])
 
 
-def _is_overwritten(doc: Writer, path: Keys) -> bool:
+def _is_overwritten(doc: DocumentWriter, path: Keys) -> bool:
     """Whether something that contains ``path`` was written as a whole: a record of a table, or a plain value."""
     if len(path) > 1 and shown_at(doc, (TABLE_MARKS + path[0], RECORDS, path[1])) is not None:
         return True
@@ -97,7 +97,7 @@ def _is_overwritten(doc: Writer, path: Keys) -> bool:
     return False
 
 
-def reconcile(doc: Writer, mark: Declared, is_local: bool) -> None:
+def reconcile(doc: DocumentWriter, mark: Declared, is_local: bool) -> None:
     """Record that the default was replaced, and remove a declaration that did not know this."""
     path = mark.path
     shown = shown_at(doc, path)
@@ -114,7 +114,7 @@ def reconcile(doc: Writer, mark: Declared, is_local: bool) -> None:
     _withdraw_if_lost(doc, mark_of(path, "declared"))
 
 
-def _delete_default(doc: Writer, path: Keys) -> None:
+def _delete_default(doc: DocumentWriter, path: Keys) -> None:
     """Delete the default that shows at ``path``, but not the removals of a remove-wins set or flag beside it.
 
     They have yet to win over concurrent additions. A delete takes all of this actor's, so those are written again.
@@ -139,7 +139,7 @@ def _delete_default(doc: Writer, path: Keys) -> None:
                 handle.discard(unpack(raw))
 
 
-def _settle_without_copy(doc: Writer, path: Keys, is_local: bool) -> None:
+def _settle_without_copy(doc: DocumentWriter, path: Keys, is_local: bool) -> None:
     """Say what a late copy of the default is to be merged with, since nothing at ``path`` descends from one."""
     shown = shown_at(doc, path)
     register = doc.find(path, RegisterStore)
@@ -154,14 +154,14 @@ def _settle_without_copy(doc: Writer, path: Keys, is_local: bool) -> None:
         assign(doc, mark_of(path, "copies"), VOID)
 
 
-def _is_restored(doc: Writer, path: Keys) -> bool:
+def _is_restored(doc: DocumentWriter, path: Keys) -> bool:
     """Whether a restore has brought the default back on purpose, and no concurrent edit has expanded it."""
     store = doc.find(path, RegisterStore)
     has_stamp = store is not None and any(stamp == RESTORED_STAMP for _, stamp, _ in store.writes)
     return has_stamp and shown_at(doc, mark_of(path, "copies")) is None
 
 
-def _withdraw_if_lost(doc: Writer, path: Keys) -> None:
+def _withdraw_if_lost(doc: DocumentWriter, path: Keys) -> None:
     store = doc.find(path, RegisterStore)
     if store is None:
         return

@@ -22,7 +22,7 @@ from crdt.core.path import Name, as_wire
 from crdt.core.value import Value, canonical
 from crdt.defaults.copies import Copy
 from crdt.defaults.marks import mark_of, withdraw
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.sequence.difference import difference
 from crdt.types.counter import Counter, CounterStore
 from crdt.types.elements import names_in, remove_at
@@ -36,7 +36,7 @@ SETS = ("set", "set-remove-wins")
 Token = Hashable  # equal for the same element in two copies
 
 
-def merge(doc: Writer, copies: list[Copy]) -> None:
+def merge(doc: DocumentWriter, copies: list[Copy]) -> None:
     """Make the list, set or text show each element of its copies once. ``copies`` has the oldest first."""
     oldest = copies[0]
     own = next((copy for copy in copies[1:] if copy.actor == doc.actor), None)
@@ -48,7 +48,7 @@ def merge(doc: Writer, copies: list[Copy]) -> None:
         _withdraw(doc, own)
 
 
-def discard(doc: Writer, copies: list[Copy]) -> None:
+def discard(doc: DocumentWriter, copies: list[Copy]) -> None:
     """Remove the elements of all copies, and leave what was added to them."""
     kind = copies[0].kind
     if kind in SETS:
@@ -60,7 +60,7 @@ def discard(doc: Writer, copies: list[Copy]) -> None:
             _withdraw(doc, copy)
 
 
-def subtract(doc: Writer, surplus: list[Copy]) -> None:
+def subtract(doc: DocumentWriter, surplus: list[Copy]) -> None:
     """Take this actor's own copy out of a counter, if it is one of these."""
     for copy in surplus:
         if copy.actor != doc.actor or not isinstance(copy.value, int):
@@ -74,7 +74,7 @@ def subtract(doc: Writer, surplus: list[Copy]) -> None:
         _withdraw(doc, copy)
 
 
-def _withdraw(doc: Writer, copy: Copy) -> None:
+def _withdraw(doc: DocumentWriter, copy: Copy) -> None:
     """Remove the mark of this actor's own copy."""
     withdraw(doc, mark_of(copy.path, "copies"))
 
@@ -98,7 +98,7 @@ def _letter_tokens(text: str, oldest: str) -> list[Token]:
     return [token or (text, index) for index, token in enumerate(kept)]
 
 
-def _removed(doc: Writer, copies: list[Copy], missing: Iterable[Token]) -> set[Token]:
+def _removed(doc: DocumentWriter, copies: list[Copy], missing: Iterable[Token]) -> set[Token]:
     """Record the ``missing`` elements as removed, and return all that are. Each value has a mask of bits for that."""
     path = mark_of(copies[0].path, "removed")
     mark = doc.find(path, RegisterStore)
@@ -119,7 +119,7 @@ def _mask(tokens: list[Token], removed: set[Token]) -> bytes:
     return int("0" + bits, 2).to_bytes(len(bits) // 8 + 1)
 
 
-def _merge_sets(doc: Writer, copies: list[Copy]) -> None:
+def _merge_sets(doc: DocumentWriter, copies: list[Copy]) -> None:
     store = doc.find(copies[0].path, HANDLES[copies[0].kind]._store)  # a handle would show a default that came late
     elements = {
         token: element
@@ -131,7 +131,7 @@ def _merge_sets(doc: Writer, copies: list[Copy]) -> None:
     _discard_elements(doc, copies, [element for token, element in elements.items() if token in removed])
 
 
-def _discard_elements(doc: Writer, copies: list[Copy], elements: list[Value]) -> None:
+def _discard_elements(doc: DocumentWriter, copies: list[Copy], elements: list[Value]) -> None:
     handle: Any = HANDLES[copies[0].kind](doc, copies[0].path)
     copied = {seq << INDEX_BITS | doc.actors.indices[actor] for copy in copies for actor, seq, _ in copy.names()}
     for element in elements:
@@ -145,7 +145,7 @@ def _discard_elements(doc: Writer, copies: list[Copy], elements: list[Value]) ->
 class _Sequence:
     """A list or a text, with the copies in it."""
 
-    def __init__(self, doc: Writer, copies: list[Copy]) -> None:
+    def __init__(self, doc: DocumentWriter, copies: list[Copy]) -> None:
         self._doc = doc
         self._copies = copies
         self._handle: Any = HANDLES[copies[0].kind](doc, copies[0].path)

@@ -7,7 +7,7 @@ from typing import Any, Literal, TypeAlias
 from crdt.core.clock import INDEX_MASK
 from crdt.core.marks import DEFAULT_MARKS, key_for
 from crdt.core.path import as_wire
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.types.map import Delete, MapStore
 from crdt.types.register import RegisterStore
 
@@ -24,13 +24,13 @@ def mark_of(path: Keys, section: Section) -> Keys:
     return (*group_of(path), section, key_for(list(path)))
 
 
-def shown_at(doc: Writer, path: Keys) -> Any:
+def shown_at(doc: DocumentWriter, path: Keys) -> Any:
     """The object that shows at ``path``, of whatever type, or None."""
     parent = doc.find(path[:-1], MapStore)
     return None if parent is None else parent.shown(path[-1])
 
 
-def withdraw(doc: Writer, path: Keys) -> None:
+def withdraw(doc: DocumentWriter, path: Keys) -> None:
     """Remove this actor's write from the register at ``path``, and leave those of others."""
     stores = doc.find(path[:-1], MapStore).at(path[-1])
     written = [type(store) for store in stores if any(dot & INDEX_MASK == doc.index for dot in store.dots())]

@@ -13,13 +13,13 @@ from crdt.core.value import DEPTH_MAX, sorted_keys
 from crdt.defaults import declared, duplicates
 from crdt.defaults.copies import copies_in, is_void, surplus
 from crdt.defaults.marks import Keys, Section, mark_of
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.types.map import MapStore
 from crdt.types.objects import Map
 from crdt.types.register import RegisterStore
 
 
-def reconcile(doc: Writer, is_local: bool) -> None:
+def reconcile(doc: DocumentWriter, is_local: bool) -> None:
     """Raises what the document's guard raises. The remaining defaults are then looked at by the next call."""
     for group in sorted(doc.stale.defaults):
         with doc.together():
@@ -43,7 +43,7 @@ def reconcile(doc: Writer, is_local: bool) -> None:
         del doc.stale.defaults[group]
 
 
-def declared_paths(doc: Writer) -> Iterator[Keys]:
+def declared_paths(doc: DocumentWriter) -> Iterator[Keys]:
     """The paths of all defaults that this replica has heard of, also the replaced and deleted ones."""
     groups = [(key, inner) for key in Map(doc, (DEFAULT_MARKS,)) for inner in Map(doc, (DEFAULT_MARKS, key))]
     for group in groups:
@@ -54,7 +54,7 @@ def declared_paths(doc: Writer) -> Iterator[Keys]:
                     yield path
 
 
-def _marks(doc: Writer, group: Keys, section: Section) -> Iterator[tuple[Keys, RegisterStore]]:
+def _marks(doc: DocumentWriter, group: Keys, section: Section) -> Iterator[tuple[Keys, RegisterStore]]:
     path = (DEFAULT_MARKS, *group, section)
     marks = doc.find(path, MapStore)
     for key in () if marks is None else sorted_keys(marks.children):

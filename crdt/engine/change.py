@@ -30,7 +30,7 @@ CHANGE_BYTES_MAX = FRAME_BYTES_MAX - 4096  # an item must fit one frame, with it
 ITEMS_MAX = 4096
 VERSION = 1
 
-NOBODY: Mapping[str, int] = MappingProxyType({})
+NO_NEEDS: Mapping[str, int] = MappingProxyType({})
 NO_NAMES: Sequence[str] = ()
 _NAMELESS = Needs("", NO_NAMES)  # names nobody, so it notes nothing and can be shared
 _encode = msgspec.msgpack.Encoder().encode
@@ -64,8 +64,8 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
     seq: Annotated[int, Meta(ge=1, le=SEQ_MAX)]
     hlc: Annotated[int, Meta(ge=0, le=HLC_MAX)]
     what: Item  # the fields up to here are the standalone form, so that msgspec reads and checks it in one pass
-    needs: Any = NOBODY  # a mapping: the dependencies, and what the operations refer to
-    source: Any = None  # what it was read from: its standalone form, or the ``Items`` of a frame
+    needs: Any = NO_NEEDS  # a mapping: the dependencies, and what the operations refer to
+    source: Any = None  # what it was read from: its standalone form, or the ``FrameBody`` of a frame
     at: Any = 0  # its place in those
     raw: Any = None  # its item, once somebody asked for it
 
@@ -83,7 +83,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
     def deps(self) -> Mapping[str, int]:
         """The clock entries that changed since the actor's previous change, except those that other entries imply."""
         deps, names = self.what.deps, self.what.names
-        return {names[deps[at]]: deps[at + 1] for at in range(0, len(deps), 2)} if type(deps) is list else NOBODY
+        return {names[deps[at]]: deps[at + 1] for at in range(0, len(deps), 2)} if type(deps) is list else NO_NEEDS
 
     @property
     def count(self) -> int:
@@ -169,7 +169,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         opening = bytes((0x90 | items,)) if items < 16 else b"\xdc" + items.to_bytes(2, "big")
         if not body.startswith(opening):
             raise InvalidBytes("a body that does not hold its items")
-        source = Items(body)
+        source = FrameBody(body)
         try:
             decoded = _reader.body(body)
         except (msgspec.MsgspecError, RecursionError, ValueError):
@@ -189,10 +189,10 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
                 except (CrdtError, ValueError, OverflowError):
                     _checked(Change(actor, seq, hlc, item))
                     raise
-                changes.append(Change(actor, seq, hlc, item, NOBODY, source, at))
+                changes.append(Change(actor, seq, hlc, item, NO_NEEDS, source, at))
                 seq += 1
             else:
-                changes.append(_checked(Change(actor, seq, hlc, item, NOBODY, source, at)))
+                changes.append(_checked(Change(actor, seq, hlc, item, NO_NEEDS, source, at)))
                 seq += len(item.ops)
         if not (first > 0 and seq - 1 <= SEQ_MAX and changes[0].hlc >= 0 and hlc <= HLC_MAX):
             raise InvalidBytes("changes that are out of bounds")
@@ -214,7 +214,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         return f"Change({self.actor!r}, {self.seq}..{self.last}, {[type(op).__name__ for op in self.ops]})"
 
 
-class Items:
+class FrameBody:
     """A frame's body, cut into items when somebody asks for the bytes of one."""
 
     __slots__ = ("_body", "_raws")
@@ -336,7 +336,7 @@ class _Reader:
         operations: Any = functools.reduce(operator.or_, (OPERATIONS[tag] for tag in sorted(OPERATIONS)), Additions)
         item = msgspec.defstruct("Item", [("ops", tuple[operations, ...])], bases=(Item,), array_like=True, gc=False)
         body: Any = Annotated[list[item], Meta(max_length=ITEMS_MAX)]  # type: ignore[valid-type]
-        fields: Any = [("what", item), ("needs", _Unreadable, NOBODY)]
+        fields: Any = [("what", item), ("needs", _Unreadable, NO_NEEDS)]
         change = msgspec.defstruct("Change", fields, bases=(Change,), array_like=True, tag=VERSION, gc=False, eq=False)
         self.item = msgspec.msgpack.Decoder(item).decode
         self.body = msgspec.msgpack.Decoder(body).decode

@@ -9,7 +9,7 @@ import msgspec
 
 from crdt.core.actors import ActorTable
 from crdt.core.array_parts import array_header
-from crdt.core.causal import Names
+from crdt.core.causal import Ranks
 from crdt.core.value import sorted_keys
 from crdt.engine.change import Change
 from crdt.types.map import MapStore
@@ -57,7 +57,7 @@ class Digest:
         pieces, mentions = self._pieces, self._mentions
         for key in root.children.keys() - mentions.keys():
             mentions[key] = {index for store in root.at(key) for index in store.mentions()}
-        names = Names(table, list({index for index, count in enumerate(clock) if count}.union(*mentions.values())))
+        names = Ranks(table, list({index for index, count in enumerate(clock) if count}.union(*mentions.values())))
         if names.names != self._actors:  # a piece names an actor by its place among them
             self._actors = names.names
             pieces.clear()
@@ -74,7 +74,7 @@ class Digest:
         return digest.hexdigest()
 
 
-def _pieces_at(store: MapStore, key: str, names: Names) -> list[bytes]:
+def _pieces_at(store: MapStore, key: str, names: Ranks) -> list[bytes]:
     return [_encode((key, each.kind, each.freeze(names, live=True))) for each in store.at(key) if each.is_live()]
 
 
@@ -86,7 +86,7 @@ def _has_paged_map(store: object) -> bool:
     return store.paged is not None or any(type(inner) is MapStore and inner.paged is not None for inner in sections)
 
 
-def _parts_at(store: MapStore, key: str, names: Names) -> Iterator[bytes]:
+def _parts_at(store: MapStore, key: str, names: Ranks) -> Iterator[bytes]:
     """The bytes of ``_pieces_at``, with one entry of a paged map at a time."""
     for each in store.at(key):
         if not each.is_live():

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from crdt.core.actors import ActorTable, check_actor
-from crdt.core.blocks import LIVE, NOTABLE, Entry, position_of
-from crdt.core.causal import Names, Store
+from crdt.core.blocks import LIVE, NOTABLE, BlockEntry, position_of
+from crdt.core.causal import Ranks, Store
 from crdt.core.clock import INDEX_BITS, INDEX_MASK
 from crdt.core.errors import InvalidBytes, InvalidValue
 from crdt.core.paged import Pager, decode_body
@@ -31,16 +31,16 @@ class EntryEncoder:
         self._names = names
         self._sorted_fields: dict[tuple[str, ...], list[str]] = {}
 
-    def encode(self, key: str, slot: Slot | None) -> Entry:
+    def encode(self, key: str, slot: Slot | None) -> BlockEntry:
         if slot is None:
-            return Entry(position_of(key), key)
+            return BlockEntry(position_of(key), key)
         if (body := self._flat_body(slot)) is not None:
-            return Entry(position_of(key), key, LIVE, body)
+            return BlockEntry(position_of(key), key, LIVE, body)
         stores = list(stores_in(copy_slot(slot)))  # a sequence renumbers its elements when it is frozen
-        names = Names(self._names, self._actors_in(stores))
+        names = Ranks(self._names, self._actors_in(stores))
         objects = [(store.kind, store.freeze(names, live=False)) for store in stores]
         flags = LIVE * any(store.is_live() for store in stores) | NOTABLE * self._is_notable(stores)
-        return Entry(position_of(key), key, flags, _encode((names.names, objects)))
+        return BlockEntry(position_of(key), key, flags, _encode((names.names, objects)))
 
     def _flat_body(self, slot: Slot) -> bytes | None:
         """The same bytes in a third of the time, for a register or a map of registers that one actor has written."""
@@ -76,7 +76,7 @@ class EntryEncoder:
 
     def _actors_in(self, stores: Iterable[Store]) -> list[int]:
         """The actors whose ranks ``freeze`` asks for. Only that knows them all, also for a custom type."""
-        names = Names(self._names, ())
+        names = Ranks(self._names, ())
         names.ranks = _AskedRanks()
         for store in stores:
             store.freeze(names, live=False)
@@ -108,7 +108,7 @@ class EntryChecker:
         self._clock = clock
         self._pager = Pager(ActorTable(), [])
 
-    def check(self, entry: Entry, depth: int) -> None:
+    def check(self, entry: BlockEntry, depth: int) -> None:
         """Raise ``InvalidBytes`` or ``UnknownOperation`` unless a map with ``depth`` levels left may have ``entry``."""
         try:
             check_key(entry.key)

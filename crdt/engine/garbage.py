@@ -50,7 +50,7 @@ from crdt.types.register import RegisterStore
 
 if TYPE_CHECKING:
     from crdt.engine.change import Change
-    from crdt.engine.writer import Writer
+    from crdt.engine.writer import DocumentWriter
 
 ASK_AGAIN = 8  # attempts after which a mark is made anew: who joined a snapshot does not know that it was asked
 STEP_WORK = 1024  # objects or elements that one step looks at: a few milliseconds
@@ -78,7 +78,7 @@ class Census:
 
     __slots__ = ("answered", "asker", "attempts", "clock", "closed", "found", "mark")
 
-    def __init__(self, doc: Writer, found: list[Found]) -> None:
+    def __init__(self, doc: DocumentWriter, found: list[Found]) -> None:
         self.clock = list(doc._clock)
         self.closed = dict.fromkeys(doc._root.closed)
         is_alone = all(
@@ -101,7 +101,7 @@ class Census:
                 return False
         return True
 
-    def missing(self, doc: Writer, is_awaited: IsAwaited) -> list[int]:
+    def missing(self, doc: DocumentWriter, is_awaited: IsAwaited) -> list[int]:
         """Awaited actors that have not answered, by number."""
         names = doc.actors.names
         return [
@@ -112,7 +112,7 @@ class Census:
         ]  # fmt: skip
 
 
-def collect(doc: Writer, *, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[int]:
+def collect(doc: DocumentWriter, *, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[int]:
     """See ``Document.collect_garbage_in_steps``."""
     root, work, gone = doc._root, 0, 0
     _require_writable(doc)
@@ -127,12 +127,12 @@ def collect(doc: Writer, *, lead: bool, is_enough: IsEnough, is_awaited: IsAwait
     yield gone
 
 
-def _require_writable(doc: Writer) -> None:
-    doc._settled()
+def _require_writable(doc: DocumentWriter) -> None:
+    doc._require_committed()
     doc.require_open()
 
 
-def _collect(doc: Writer, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Done]:
+def _collect(doc: DocumentWriter, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Done]:
     if doc.overtaken:
         doc.retire(*doc.overtaken)
     census = doc._census
@@ -155,7 +155,7 @@ def _collect(doc: Writer, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited
         doc.write(Mark("", False))
 
 
-def _take_census(doc: Writer, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Done]:
+def _take_census(doc: DocumentWriter, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Done]:
     found: list[Found] = []
     for work in _search(doc._root, (), b"", found):
         yield work, 0
@@ -169,12 +169,12 @@ def _take_census(doc: Writer, is_enough: IsEnough, is_awaited: IsAwaited) -> Ite
         _ask(doc)
 
 
-def _ask(doc: Writer) -> None:
+def _ask(doc: DocumentWriter) -> None:
     doc.write(Mark("", True))
     doc._root.patience = 0
 
 
-def _forget(doc: Writer, census: Census, counts: Callable[[], bool]) -> Iterator[Done]:
+def _forget(doc: DocumentWriter, census: Census, counts: Callable[[], bool]) -> Iterator[Done]:
     """Write what makes everybody forget all in ``census`` that is still as it was, as long as it ``counts``."""
     while census.found and counts():
         _, path, kind, part = census.found[-1]

@@ -37,14 +37,14 @@ class History:
         """How many changes are kept, and their bytes."""
         every = [
             len(change) if type(change) is bytes else change.size  # type: ignore[union-attr]
-            for _, changes, _ in self._settled().values()
+            for _, changes, _ in self._index().values()
             for change in changes
         ]
         return len(every), sum(every)
 
     def find(self, actor: str, seq: int) -> Change | None:
         """The kept change that starts at ``seq``."""
-        firsts, changes, _ = self._settled().get(actor, ([], [], []))
+        firsts, changes, _ = self._index().get(actor, ([], [], []))
         at = bisect_left(firsts, seq)
         return _read(changes, at) if at < len(firsts) and firsts[at] == seq else None
 
@@ -54,7 +54,7 @@ class History:
             if clock.get(actor, 0) < count:
                 raise HistoryCut(f"changes of {actor} up to {count} were folded into state: send a snapshot")
         wanted: list[tuple[int, Change]] = []
-        for actor, (firsts, changes, places) in self._settled().items():
+        for actor, (firsts, changes, places) in self._index().items():
             have = clock.get(actor, 0)
             at = _first_beyond(
                 firsts, changes, have
@@ -65,7 +65,7 @@ class History:
 
     def cut(self, clock: Mapping[str, int]) -> None:
         """Forget the changes ``clock`` has seen whole."""
-        every = self._settled()
+        every = self._index()
         for actor, count in clock.items():
             kept = every.get(actor)
             if kept is None:
@@ -78,12 +78,12 @@ class History:
 
     def skip(self, clock: Mapping[str, int]) -> None:
         """Note that state was joined up to ``clock`` without the changes that led there."""
-        every = self._settled()
+        every = self._index()
         for actor, count in clock.items():
             every.pop(actor, None)
             self._cut[actor] = count
 
-    def _settled(self) -> dict[str, tuple[list[int], list[Change | bytes], list[int]]]:
+    def _index(self) -> dict[str, tuple[list[int], list[Change | bytes], list[int]]]:
         """What is kept, with all that is fresh in its place."""
         fresh = self.fresh
         if fresh:

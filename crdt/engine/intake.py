@@ -11,13 +11,13 @@ from crdt.core.errors import ActorReused, LogClosed
 from crdt.core.marks import DEFAULT_MARKS
 from crdt.core.path import Path, as_keys, is_deep
 from crdt.engine.buffer import CausalBuffer
-from crdt.engine.change import NOBODY, Change
+from crdt.engine.change import NO_NEEDS, Change
 from crdt.engine.events import Event, Events, events_at, touched
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.types.map import MapStore
 
 
-class Intake(Writer):
+class Intake(DocumentWriter):
     """Others' changes: each is applied once, whole, and after all it depends on. See ``Document``.
 
     Internal: ``reconciles_at_once``.
@@ -31,13 +31,13 @@ class Intake(Writer):
     ) -> None:  # fmt: skip
         super().__init__(actor, clock_ms, on_change, keep_history)
         self._buffer = CausalBuffer()
-        self._sure = NOBODY  # the needs that were last found to be applied: that stays so
+        self._sure = NO_NEEDS  # the needs that were last found to be applied: that stays so
 
     def is_ready(self, change: Change) -> bool:
         """Whether ``change`` has not been applied yet, and all changes that it depends on have."""
         index = self.actors.indices.get(change.actor)
         have = 0 if index is None else self._clock[index]
-        return change.seq == have + 1 and (change.needs is NOBODY or self._missing(change) is None)
+        return change.seq == have + 1 and (change.needs is NO_NEEDS or self._missing(change) is None)
 
     def apply(self, changes: Iterable[Change], *, events: bool = True, admitted: bool = False) -> list[Event]:
         """Apply ``changes`` in any order, each atomically. Duplicates are ignored, and a change waits for its
@@ -54,7 +54,7 @@ class Intake(Writer):
         """
         batch = changes if type(changes) is list else list(changes)
         if self._unread is not None and self._unread() is not None:
-            self._tell()
+            self._fill_events()
         if self._transaction is not None or self._buffer.held or not batch:
             return self._apply_each(batch, events, admitted)
         if self.has_paged_maps or self.before_write is not None:
@@ -74,7 +74,7 @@ class Intake(Writer):
         if len(batch) > 1 or len(ops) > 1 or seq - self._clock[index] != 1:
             return self._apply_run(batch, index, events, admitted)
         refs: Sequence[int] = ()
-        if change.needs is not NOBODY:
+        if change.needs is not NO_NEEDS:
             if change.needs is not self._sure and self._missing(change) is not None:
                 return self._apply_each(batch, events, admitted)
             refs = self._refs_of(change.what.names)
@@ -129,7 +129,7 @@ class Intake(Writer):
         for change in batch:
             if change.seq != upcoming or change.actor != author:
                 return self._apply_each(batch, events, admitted)
-            if change.needs is not NOBODY:
+            if change.needs is not NO_NEEDS:
                 if self._missing(change) is not None:
                     return self._apply_each(batch, events, admitted)
                 causes.append(change.needs)
@@ -179,7 +179,7 @@ class Intake(Writer):
     def _apply_each(self, batch: list[Change], events: bool, admitted: bool = False) -> list[Event]:
         """The general lane: any authors, any order, anything missing."""
         if self._transaction is not None:
-            self._settled()
+            self._require_committed()
         self._buffer.require_room(batch, self._count)
         out: list[Change] | None = [] if events else None
         try:

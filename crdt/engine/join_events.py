@@ -10,7 +10,7 @@ from crdt.core.value import sorted_keys
 from crdt.types.map import MapStore
 
 
-class Marks:
+class ValuesBeforeJoin:
     """Of the keys of ``root``, which is about to be joined with ``other``."""
 
     __slots__ = ("_before", "_names")

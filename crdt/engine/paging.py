@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from crdt.core.actors import ActorTable
 from crdt.core.blocks import (
     Block,
-    Entry,
+    BlockEntry,
     Read,
     Write,
     checked_entries,
@@ -37,7 +37,7 @@ from crdt.engine.tree import find
 from crdt.types.map import MapStore
 
 if TYPE_CHECKING:
-    from crdt.engine.writer import Writer
+    from crdt.engine.writer import DocumentWriter
 
 PAGED_MIN = 1024  # entries from which on a map is paged; a smaller one is read whole in about 10 ms
 MARKS_SCALE = 4  # a record takes about as many bytes as so many marks
@@ -70,11 +70,11 @@ def is_large(store: MapStore) -> bool:
     return store.paged is not None or len(store.children) >= PAGED_MIN
 
 
-def has_large_maps(doc: Writer) -> bool:
+def has_large_maps(doc: DocumentWriter) -> bool:
     return any(is_large(store) for _, store in pageable_maps(doc._root))
 
 
-def maps_in(doc: Writer) -> Maps:
+def maps_in(doc: DocumentWriter) -> Maps:
     """The blocks that ``doc`` reads from."""
     stores = pageable_maps(doc._root) if doc.has_paged_maps else ()
     return {path: store.paged.blocks for path, store in stores if store.paged is not None}
@@ -84,7 +84,7 @@ def blocks_in(maps: Maps) -> Iterator[Block]:
     return chain.from_iterable(maps.values())
 
 
-def attach(doc: Writer, maps: Maps) -> None:
+def attach(doc: DocumentWriter, maps: Maps) -> None:
     """Add the paged maps to a document that was loaded from their trunk."""
     for path, blocks in maps.items():
         store = doc.holders(path)[-1].open(path[-1], MapStore)
@@ -92,10 +92,10 @@ def attach(doc: Writer, maps: Maps) -> None:
         doc.has_paged_maps = True
 
 
-def _freeze(doc: Writer) -> dict[MapPath, Paged]:
+def _freeze(doc: DocumentWriter) -> dict[MapPath, Paged]:
     """Page the large maps, and freeze what was written to them."""
-    doc._settled()
-    doc._tell()
+    doc._require_committed()
+    doc._fill_events()
     found = {}
     for path, store in pageable_maps(doc._root):
         if not is_large(store):
@@ -155,7 +155,7 @@ class Checkpoint:
     ``weight_max`` elements: then the caller has to reach the same state in another way.
     """
 
-    def __init__(self, doc: Writer, weight_max: int | None = None) -> None:
+    def __init__(self, doc: DocumentWriter, weight_max: int | None = None) -> None:
         self._names = doc.actors
         self._maps = {path: _Frozen(paged.blocks, paged.frozen) for path, paged in _freeze(doc).items()}
         trunk = trunk_of(doc._root, list(self._maps))
@@ -174,9 +174,9 @@ class Checkpoint:
                 maps[path] = rewritten
         return maps
 
-    def rebase(self, doc: Writer, maps: Maps) -> None:
+    def rebase(self, doc: DocumentWriter, maps: Maps) -> None:
         """Let ``doc`` read from ``maps``, which have the state of this checkpoint, and forget what these include."""
-        doc._settled()
+        doc._require_committed()
         for path, frozen in self._maps.items():
             store = find(doc._root, path, MapStore)
             paged = None if store is None else store.paged
@@ -187,7 +187,7 @@ class Checkpoint:
             else:  # a replay has found it small enough for the trunk
                 store.children = dict(paged)
 
-    def release(self, doc: Writer) -> Iterator[None]:
+    def release(self, doc: DocumentWriter) -> Iterator[None]:
         """After ``rebase``: free the objects that ``doc`` has forgotten, a few in each step."""
         in_use = [store.paged.frozen for _, store in pageable_maps(doc._root) if store.paged is not None]
         for _, entries in self._maps.values():
@@ -197,7 +197,7 @@ class Checkpoint:
                 yield
 
 
-def frozen_copy(doc: Writer, copy: Writer) -> None:
+def frozen_copy(doc: DocumentWriter, copy: DocumentWriter) -> None:
     """Give ``copy``, a new document of the same actor, the state of ``doc``. It shares their blocks, and another thread
     may read it while ``doc`` goes on."""
     _freeze(doc)
@@ -220,7 +220,7 @@ def frozen_copy(doc: Writer, copy: Writer) -> None:
 # -- the states of peers -----------------------------------------------------------------------------------------------
 
 
-def check_maps(trunk: Writer, maps: Maps) -> None:
+def check_maps(trunk: DocumentWriter, maps: Maps) -> None:
     """Raise ``InvalidBytes`` unless these can be the paged maps of ``trunk``. No block is read."""
     for path, blocks in maps.items():
         try:
@@ -247,14 +247,14 @@ def check_blocks(maps: Maps, clock: Mapping[str, int], read: Read) -> None:
 class Side(NamedTuple):
     """One of two states that are joined: a document that was loaded from its trunk, and its paged maps."""
 
-    trunk: Writer
+    trunk: DocumentWriter
     maps: Maps
 
     @property
     def clock(self) -> dict[str, int]:
         return dict(zip(self.trunk.actors.names, self.trunk._clock, strict=True))
 
-    def take_entries(self, path: MapPath, other: Side, read: Read) -> Iterator[Entry]:
+    def take_entries(self, path: MapPath, other: Side, read: Read) -> Iterator[BlockEntry]:
         """The entries at ``path``, except those in blocks that ``other`` has too. They leave the trunk."""
         if path in self.maps:
             return entries_in(unshared(self.maps[path], other.maps.get(path, ())), read)
@@ -292,7 +292,7 @@ class _EntryJoin:
         self._pager = Pager(names, self._clocks[0])
         self._encoder = EntryEncoder(names)
 
-    def changes(self, pairs: Iterator[tuple[Entry, Entry]]) -> Iterator[Entry]:
+    def changes(self, pairs: Iterator[tuple[BlockEntry, BlockEntry]]) -> Iterator[BlockEntry]:
         """What the join changes on the side that is kept."""
         if self._is_known:
             return  # the usual case of a member that returns, for which no block is read
@@ -302,12 +302,12 @@ class _EntryJoin:
             if (joined := self._join(kept, added)) != kept:
                 yield joined
 
-    def _is_unseen(self, entry: Entry) -> bool:
+    def _is_unseen(self, entry: BlockEntry) -> bool:
         """Whether the other side has seen nothing of its actors, and so cannot have removed any of it."""
         actors, _ = decode_body(entry.body)
         return not any(map(self._added.get, actors))
 
-    def _join(self, kept: Entry, added: Entry) -> Entry:
+    def _join(self, kept: BlockEntry, added: BlockEntry) -> BlockEntry:
         ours, theirs = (
             Slots(self._pager.names, {"": self._pager.decode(entry.body)} if entry.body else {})
             for entry in (kept, added)

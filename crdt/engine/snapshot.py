@@ -19,7 +19,7 @@ from msgspec import Meta
 
 from crdt.core.actors import ActorTable, check_actor
 from crdt.core.array_parts import array_header, end_of, is_large, is_long
-from crdt.core.causal import Names, Thaw
+from crdt.core.causal import Ranks, Thaw
 from crdt.core.clock import SEQ_MAX, VectorClock
 from crdt.core.errors import InvalidBytes
 from crdt.core.hlc import HLC_MAX
@@ -190,7 +190,7 @@ def write_steps(root: Root, table: ActorTable, clock: Sequence[int], hlc: int, *
     yield b"".join(parts)
 
 
-def _map_steps(store: MapStore, names: Names, live: bool) -> Iterator[bytes | None]:
+def _map_steps(store: MapStore, names: Ranks, live: bool) -> Iterator[bytes | None]:
     """One part for each object. ``None`` ends a step."""
     keys: Iterable[str]
     if (paged := store.paged) is not None:
@@ -226,7 +226,7 @@ def _fields(root: Root, table: ActorTable, clock: Sequence[int], hlc: int) -> tu
     return *_outside(root, table, names, clock, hlc), root.freeze(names, live=False)
 
 
-def _outside(root: Root, table: ActorTable, names: Names, clock: Sequence[int], hlc: int) -> tuple[Any, ...]:
+def _outside(root: Root, table: ActorTable, names: Ranks, clock: Sequence[int], hlc: int) -> tuple[Any, ...]:
     counts = [clock[table.intern(name)] for name in names.names]
     closed: list[int] = []
     last = -1
@@ -251,10 +251,10 @@ def weights(root: MapStore, trunk: MapStore, table: ActorTable, clock: Sequence[
     return found
 
 
-def _names(root: MapStore, table: ActorTable, clock: Sequence[int]) -> Names:
+def _names(root: MapStore, table: ActorTable, clock: Sequence[int]) -> Ranks:
     counted = {index: None for index, count in enumerate(clock) if count}
     counted.update(dict.fromkeys(root.mentions()))
-    return Names(table, list(counted))
+    return Ranks(table, list(counted))
 
 
 _NOTHING = _encode(None)

@@ -14,7 +14,7 @@ from crdt.types.map import Delete
 from crdt.types.register import RegisterStore, Write, Written
 
 if TYPE_CHECKING:
-    from crdt.engine.writer import Writer
+    from crdt.engine.writer import DocumentWriter
 
 
 class _Savepoint(NamedTuple):
@@ -44,7 +44,7 @@ class Transaction:
         "upcoming",
     )  # fmt: skip
 
-    def __init__(self, doc: Writer, weak_stamp: int | None = None) -> None:
+    def __init__(self, doc: DocumentWriter, weak_stamp: int | None = None) -> None:
         self._doc = doc
         self._weak_stamp = weak_stamp  # for the writes of the innermost block
         self._weak: list[_WeakWrite] = []  # those whose timestamp is not that of the change
@@ -72,7 +72,7 @@ class Transaction:
         if doc._root.closed:
             doc.require_open()
         if doc._unread is not None:
-            doc._tell()
+            doc._fill_events()
         self.upcoming = doc._clock[doc.index] + 1
         self._stamp = doc.hlc.tick() if self._weak_stamp is None else self._weak_stamp
         if doc._names:

@@ -33,7 +33,7 @@ CAUSES_FEW = 32  # a change that names so many actors of a mesh has 2 KB
 NAMES_UNCHECKED = 512  # a change that names fewer actors than this surely fits, if it writes one value
 
 
-class Writer(Tree):
+class DocumentWriter(Tree):
     """Typed objects under one clock, and the way of a local write into them. See ``Document``.
 
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
@@ -79,7 +79,7 @@ class Writer(Tree):
         self._names: dict[str, int] = {}  # actors the change being made refers to, and their references
         self._refs: list[int] = []  # their numbers, by reference
 
-    def _tell(self) -> None:
+    def _fill_events(self) -> None:
         """Before anything changes: let events that somebody holds, and has not looked at, be of what shows now."""
         if self._unread is not None:
             events, self._unread = self._unread(), None
@@ -117,7 +117,7 @@ class Writer(Tree):
             self.on_access()
         transaction = self._transaction
         if self._unread is not None:
-            self._tell()
+            self._fill_events()
         try:
             if self.guard is not None and transaction is None:
                 self.guard()
@@ -285,7 +285,7 @@ class Writer(Tree):
         Two groups of replicas that each retire all writers of the other stay apart. To unite them, let one group
         ``load`` a snapshot of the other under new names.
         """
-        self._settled()
+        self._require_committed()
         if self.actor in actors:
             raise InvalidValue(f"{self.actor} writes here: renew it, then retire the old one")
         ends: dict[int, int] = {}
@@ -310,7 +310,7 @@ class Writer(Tree):
         retired and the document has operations of retired actors that other replicas reject. In that case, load a
         snapshot of another replica.
         """
-        self._settled()
+        self._require_committed()
         if self.index in self._root.closed:
             ends = self.retired
             beyond = {name: (end + 1, self._count(name)) for name, end in ends.items() if self._count(name) > end}
@@ -407,7 +407,7 @@ class Writer(Tree):
         index = self.actors.find(actor)
         return 0 if index is None else self._clock[index]
 
-    def _settled(self) -> None:
+    def _require_committed(self) -> None:
         if self.on_access is not None:
             self.on_access()
         if self._transaction is not None:

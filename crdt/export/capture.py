@@ -8,7 +8,7 @@ from itertools import chain, repeat, takewhile
 from crdt.core.marks import TABLE_MARKS
 from crdt.defaults.marks import shown_at
 from crdt.defaults.reconciliation import declared_paths
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.export.content import Content, content_of
 from crdt.export.records import DELETED, NO_RECORD, UNMARKED, Marks, Record, read_record
 from crdt.tables.reading import ids_in, maps_of
@@ -24,7 +24,7 @@ class Capture:
     The marks of expanded defaults are left out: they name operations, which a restore does not repeat.
     """
 
-    def __init__(self, doc: Writer) -> None:
+    def __init__(self, doc: DocumentWriter) -> None:
         self._doc = doc
         self.defaults = sorted(declared_paths(doc))
         self._default_records = {path[:2] for path in self.defaults}
@@ -92,17 +92,17 @@ class Capture:
         return self._code_of.get(marks, UNKNOWN)
 
 
-def table_keys(doc: Writer) -> set[str]:
+def table_keys(doc: DocumentWriter) -> set[str]:
     """The keys to which a table has written."""
     return {key.removeprefix(TABLE_MARKS) for key in doc._root.children if key.startswith(TABLE_MARKS)}
 
 
-def read_entry(doc: Writer, key: str, id: str) -> Record:
+def read_entry(doc: DocumentWriter, key: str, id: str) -> Record:
     """Like ``read_record``, for a plain map."""
     store = shown_at(doc, (key, id))
     return Record(None if store is None else content_of(store, doc.actors), UNMARKED)
 
 
-def estimate_entries(doc: Writer, key: str) -> int:
+def estimate_entries(doc: DocumentWriter, key: str) -> int:
     """About how many ids ``ids_in`` yields, and never more. It takes constant time."""
     return max((len(store.children) for store in maps_of(doc, key) if store is not None), default=0)

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.export.capture import Capture
 from crdt.export.content import SETS, Content, fingerprint
 from crdt.export.decoder import Export
@@ -32,7 +32,7 @@ class Deletion(NamedTuple):
 class Deletions:
     """Finds the entries that only ``doc`` has. It must not change during the ``steps``."""
 
-    def __init__(self, doc: Writer, wanted: Export, limit: int) -> None:
+    def __init__(self, doc: DocumentWriter, wanted: Export, limit: int) -> None:
         self._present = Capture(doc)
         self._wanted = wanted
         self._limit = limit

@@ -9,7 +9,7 @@ import msgspec
 from crdt.core.errors import ChangeTooLarge, InvalidValue
 from crdt.core.marks import RECORDS, TABLE_MARKS, key_for
 from crdt.defaults.marks import Keys, shown_at
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.export.content import NIL, Content, content_of, fingerprint
 from crdt.export.writes import delete_key, finish, write_key
 from crdt.tables.reading import CHANGED, PARTS, Kind, Stored
@@ -45,7 +45,7 @@ class Record(NamedTuple):
 NO_RECORD = Record(None, UNMARKED)
 
 
-def read_record(doc: Writer, key: str, id: str) -> Record:
+def read_record(doc: DocumentWriter, key: str, id: str) -> Record:
     store = shown_at(doc, (key, id))
     mark = doc.find((TABLE_MARKS + key, RECORDS, id), RegisterStore)
     writes = [] if mark is None else mark.ranked(doc.actors)
@@ -79,7 +79,7 @@ def _fields(stored: Stored, store: MapStore, above: Keys) -> Content:
     return Content("map", fields)
 
 
-def write_record(doc: Writer, key: str, id: str, wanted: Record) -> None:
+def write_record(doc: DocumentWriter, key: str, id: str, wanted: Record) -> None:
     """Make a record equal to ``wanted``. That is one change if it fits, so that other replicas see it whole."""
     current = read_record(doc, key, id)
     if wanted.is_absent:
@@ -95,7 +95,7 @@ def write_record(doc: Writer, key: str, id: str, wanted: Record) -> None:
         _write(doc, key, id, current, wanted)
 
 
-def _write(doc: Writer, key: str, id: str, current: Record, wanted: Record) -> None:
+def _write(doc: DocumentWriter, key: str, id: str, current: Record, wanted: Record) -> None:
     table = Map(doc, (key,))
     if current.marks.state == wanted.marks.state and not current.is_absent:
         finish(write_key(table, id, wanted.content))
@@ -122,7 +122,7 @@ def _write(doc: Writer, key: str, id: str, current: Record, wanted: Record) -> N
         _mark_parts(doc, key, id, UNMARKED, wanted.marks)
 
 
-def _mark_changed(doc: Writer, key: str, id: str, current: Record, wanted: Record) -> None:
+def _mark_changed(doc: DocumentWriter, key: str, id: str, current: Record, wanted: Record) -> None:
     """As an edit does, for the fields that store no author of their own."""
     before = _fields_in(current)
     after = _fields_in(wanted)
@@ -135,7 +135,7 @@ def _fields_in(record: Record) -> dict[str, Content]:
     return record.content.value if record.content is not None and record.content.kind == "map" else {}
 
 
-def _mark_parts(doc: Writer, key: str, id: str, current: Marks, wanted: Marks) -> None:
+def _mark_parts(doc: DocumentWriter, key: str, id: str, current: Marks, wanted: Marks) -> None:
     """As an edit does. Marking the record as created again would let these few fields survive a concurrent delete."""
     kinds = dict(wanted.parts)
     for path in sorted({path for path, _ in set(current.parts) ^ set(wanted.parts)}):

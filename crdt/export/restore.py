@@ -8,7 +8,7 @@ from itertools import groupby
 
 from crdt.defaults.declared import mark_declared
 from crdt.defaults.marks import shown_at
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.export.capture import estimate_entries, read_entry, table_keys
 from crdt.export.content import conflicts_in, content_of
 from crdt.export.decoder import Export
@@ -42,7 +42,7 @@ class Restore:
     A dry run has the same result, but leaves out the writes that cannot affect it. Give it a copy of the document.
     """
 
-    def __init__(self, doc: Writer, export: Export, *, is_dry_run: bool = False) -> None:
+    def __init__(self, doc: DocumentWriter, export: Export, *, is_dry_run: bool = False) -> None:
         self._doc = doc
         self._root = Map(doc, ())
         self._export = export
@@ -146,7 +146,7 @@ class Restore:
             is_needless = self._is_dry_run and self._has_written and (key, id) not in with_conflicts
             yield id, None if is_needless else record
 
-    def _is_equal(self, key: str, read: Callable[[Writer, str, str], Record]) -> Generator[None, None, bool]:
+    def _is_equal(self, key: str, read: Callable[[DocumentWriter, str, str], Record]) -> Generator[None, None, bool]:
         """Whether ``key`` shows a map with the exported values."""
         if self._kinds(key)[:1] != ["map"]:
             return False

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from crdt.core.array_parts import decoder, text_parts
-from crdt.core.causal import Names, Thaw
+from crdt.core.causal import Ranks, Thaw
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
 from crdt.core.errors import InvalidBytes
 from crdt.sequence.author import Author
@@ -51,14 +51,14 @@ def runs(store: SequenceStore) -> Iterator[tuple[int, int, int, bool]]:
         yield first, size, hook, live
 
 
-def shown(store: SequenceStore, names: Names) -> Any:
+def shown(store: SequenceStore, names: Ranks) -> Any:
     """What shows, and whose it is."""
     ranks = names.ranks
     whose = [(ranks[f & INDEX_MASK], f >> INDEX_BITS, size) for f, size, _, live in runs(store) if live]
     return whose, store.content()
 
 
-def freeze(store: SequenceStore, names: Names) -> list[Any]:
+def freeze(store: SequenceStore, names: Ranks) -> list[Any]:
     """All of it."""
     order = sorted(store.authors, key=names.ranks.__getitem__)
     width = len(order)

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from crdt.core.causal import Clock, Names, Needs, Thaw
+from crdt.core.causal import Clock, Needs, Ranks, Thaw
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
 from crdt.core.errors import InvalidBytes
 from crdt.core.path import OFFSET_MAX
@@ -240,7 +240,7 @@ class MovableStore(SequenceStore):
         twin.slots, twin.moved, twin.homeless = dict(self.slots), dict(self.moved), dict(self.homeless)
         return twin
 
-    def coder(self, names: Names) -> Callable[[Element], int]:
+    def coder(self, names: Ranks) -> Callable[[Element], int]:
         """What an element is called in the columns of a snapshot."""
         order = sorted(self.authors, key=names.ranks.__getitem__)
         place, width = {actor: at for at, actor in enumerate(order)}, len(order)
@@ -258,7 +258,7 @@ class MovableStore(SequenceStore):
 
         return known
 
-    def freeze_moves(self, code: Callable[[Element], int], names: Names) -> list[tuple[int, int, int]]:
+    def freeze_moves(self, code: Callable[[Element], int], names: Ranks) -> list[tuple[int, int, int]]:
         """What was moved, for a snapshot: slot, element, and the turn of the move that counts. For a homeless element
         the complement of that move's dot stands in place of the slot."""
         moves = []

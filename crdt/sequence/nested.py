@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from crdt.core.actors import ActorTable
-from crdt.core.causal import STORES, Clock, Names, Seen, Store, Thaw, register
+from crdt.core.causal import STORES, Clock, Ranks, Seen, Store, Thaw, register
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes, UnknownOperation
 from crdt.core.path import Name, Step
@@ -80,7 +80,7 @@ class ListStore(MovableStore):
 
     def object_of(self, raw: bytes, name: Name) -> Store:
         """The object that shows where ``raw`` is held; an empty one while nothing is in it."""
-        return self.table().shown(name) or self.table().made(STORES[raw[1:].decode()])
+        return self.table().shown(name) or self.table().create(STORES[raw[1:].decode()])
 
     def mark(self, names: ActorTable) -> Any:
         if self.objects is None:
@@ -142,7 +142,7 @@ class ListStore(MovableStore):
             objects.children.pop(name, None)
             return
         if forget:
-            objects.tidy(name)
+            objects.prune(name)
         if element in self.slots:
             return  # no honest operation writes there; nothing of it shows
         is_live = objects.shown(name) is not None
@@ -155,7 +155,7 @@ class ListStore(MovableStore):
             self.conceal(where)
 
     def among(self, actor: int, low: int, high: int) -> list[Name]:
-        """Names of the objects with something in them among these elements."""
+        """Ranks of the objects with something in them among these elements."""
         objects, author = self.objects, self.authors.get(actor)
         if objects is None or not objects.children or author is None:
             return []
@@ -192,7 +192,7 @@ class ListStore(MovableStore):
         for name in self.among(*among):
             for store in self.table().at(name):
                 store.reset(by, seen, totals, (name,))
-            self.table().tidy(name)
+            self.table().prune(name)
 
     def reset(self, by: Dot, seen: Seen, totals: Totals, below: tuple[Step, ...]) -> None:
         names = [] if self.objects is None else list(self.objects.children)
@@ -239,7 +239,7 @@ class ListStore(MovableStore):
         twin.objects = None if self.objects is None else self.objects.copy()
         return twin
 
-    def freeze(self, names: Names, *, live: bool) -> Any:
+    def freeze(self, names: Ranks, *, live: bool) -> Any:
         self.close_up()
         if live:
             whose, content = columns.shown(self, names)

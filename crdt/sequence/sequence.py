@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, ClassVar
 
 from crdt.core.actors import ActorTable
-from crdt.core.causal import Clock, Names, Op, Rows, Seen, Store, Thaw, more_limits
+from crdt.core.causal import Clock, Op, Ranks, Rows, Seen, Store, Thaw, more_limits
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.owner import Owner
 from crdt.core.path import Path
@@ -208,7 +208,7 @@ class SequenceStore(Fugue, Store):
 
     # -- whole states ------------------------------------------------------------------------------------------------
 
-    def freeze(self, names: Names, *, live: bool) -> Any:
+    def freeze(self, names: Ranks, *, live: bool) -> Any:
         self.close_up()
         return columns.shown(self, names) if live else columns.freeze(self, names)
 

@@ -15,14 +15,14 @@ from crdt.sequence.sequence import SequenceStore
 ADJACENT_RUNS = 8  # guess: covers a sentence with a few corrections
 
 
-class Run(NamedTuple):
+class ElementRun(NamedTuple):
     """Consecutive elements of one actor. ``edges``: the operation and offset of the first, and of the last."""
 
     actor: str
     edges: tuple[int, int, int, int]
 
 
-def runs_from(store: SequenceStore, index: int) -> Iterator[Run]:
+def runs_from(store: SequenceStore, index: int) -> Iterator[ElementRun]:
     """Runs of visible elements from ``index`` on.
 
     After ``ADJACENT_RUNS`` the distance doubles with each run. So their number is logarithmic, and a cursor is off by
@@ -33,14 +33,14 @@ def runs_from(store: SequenceStore, index: int) -> Iterator[Run]:
     while index + distance < store.size():
         span, offset = store.spans.find(index + distance)
         actor, low, high = store.named(span, offset, span.size - offset)[0]
-        yield Run(store.names.names[actor], store.edges(actor, low, high))
+        yield ElementRun(store.names.names[actor], store.edges(actor, low, high))
         distance += high - low + 1
         count += 1
         if count >= ADJACENT_RUNS:
             distance *= 2
 
 
-def first_kept(store: SequenceStore, runs: Iterable[Run]) -> Element:
+def first_kept(store: SequenceStore, runs: Iterable[ElementRun]) -> Element:
     """The first element of ``runs`` that ``store`` has, visible or not; 0 if it has none."""
     for run in runs:
         actor = store.names.find(run.actor)

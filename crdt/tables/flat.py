@@ -17,7 +17,7 @@ from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS
 from crdt.core.paged import Paged
 from crdt.core.path import SHORT_KEY
 from crdt.core.value import Value, pack, unpack
-from crdt.engine.writer import NAMES_UNCHECKED, Writer
+from crdt.engine.writer import NAMES_UNCHECKED, DocumentWriter
 from crdt.tables.reading import PARTS, Stored
 from crdt.types.map import MapStore, flat_fields, single_write
 from crdt.types.register import RegisterStore, Write
@@ -31,7 +31,7 @@ _key = attrgetter("key")
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def plain_record(doc: Writer, key: str, id: str) -> Value:
+def plain_record(doc: DocumentWriter, key: str, id: str) -> Value:
     """The record as plain values, or ``ABSENT``."""
     if doc.on_access is not None:
         doc.on_access()
@@ -78,7 +78,7 @@ def _encoded(children: Any, id: str) -> bytes | None:
     return children.encoded(id) if type(children) is Paged else None
 
 
-def create_flat(doc: Writer, key: str, id: str, fields: dict[str, Value]) -> bool:
+def create_flat(doc: DocumentWriter, key: str, id: str, fields: dict[str, Value]) -> bool:
     """Store a record under a new ``id``, as one change. False: it needs the general way, and nothing has changed."""
     if doc.on_access is not None:
         doc.on_access()
@@ -103,7 +103,7 @@ def create_flat(doc: Writer, key: str, id: str, fields: dict[str, Value]) -> boo
         doc.guard()
     if root.closed:
         doc.require_open()
-    doc._tell()
+    doc._fill_events()
     if doc.before_write is not None:
         doc.before_write((key, id))
     doc._names, doc._refs = {}, []

@@ -28,7 +28,7 @@ from crdt.core.errors import InvalidValue
 from crdt.core.marks import DEFAULT_MARKS
 from crdt.core.paged import blocks_of, keys_in_memory
 from crdt.engine.paging import is_large
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.tables import index_keys
 from crdt.tables.flat import plain_record
 from crdt.tables.model import PlainModel
@@ -87,13 +87,13 @@ class Index:
         if self.on_behind is not None and (id is None or len(self._stale) == STEP_RECORDS):
             self.on_behind()
 
-    def follow(self, doc: Writer, former: Writer) -> None:
+    def follow(self, doc: DocumentWriter, former: DocumentWriter) -> None:
         """``doc`` has taken the place of ``former``."""
         with self._lock:
             if self._database is not None:
                 self._note_differences(doc, _blocks(former, self.key), _ids_in_memory(former, self.key))
 
-    def _note_differences(self, doc: Writer, blocks: Blocks, ids: list[str]) -> None:
+    def _note_differences(self, doc: DocumentWriter, blocks: Blocks, ids: list[str]) -> None:
         """The rows are those of ``blocks``, except for ``ids``."""
         self._stale.update(dict.fromkeys((*ids, *_ids_in_memory(doc, self.key))))
         ranges = self._stale_ranges
@@ -103,7 +103,7 @@ class Index:
                 ranges += [(block.first, block.last + b"\0") for block in differing]
         self._stale_ranges = _joined(ranges)[::-1]
 
-    def is_large(self, doc: Writer) -> bool:
+    def is_large(self, doc: DocumentWriter) -> bool:
         """Whether its table is, so that no query should have to build the index."""
         return any(store is not None and is_large(store) for store in maps_of(doc, self.key))
 
@@ -116,7 +116,7 @@ class Index:
     def _lacks_fields(self) -> bool:
         return self._database is None or not self._fields.keys() <= set(self._database.totals.fields)
 
-    def keep_up(self, doc: Writer) -> None:
+    def keep_up(self, doc: DocumentWriter) -> None:
         """After a local write: do as many steps as the writes before it have caused."""
         if len(self._stale) > STALE_MAX and doc._transaction is None and self._lock.acquire(blocking=False):
             try:
@@ -124,11 +124,11 @@ class Index:
             finally:
                 self._lock.release()
 
-    def step(self, doc: Writer) -> None:
+    def step(self, doc: DocumentWriter) -> None:
         """Read some of the records that may have changed."""
         self._guarded(lambda: self._step(doc))
 
-    def _step(self, doc: Writer) -> bool:
+    def _step(self, doc: DocumentWriter) -> bool:
         """Returns False if there were none."""
         database = self._opened()
         if self._lacks_fields:
@@ -160,7 +160,7 @@ class Index:
             raise
         return True
 
-    def _take_from(self, ranges: list[Positions], doc: Writer, database: IndexDatabase) -> None:
+    def _take_from(self, ranges: list[Positions], doc: DocumentWriter, database: IndexDatabase) -> None:
         """Note the first ids of the last range: those in the table, and those that only the index still has."""
         start, end = ranges[-1]
         stores = [store.paged for store in maps_of(doc, self.key) if store is not None]
@@ -173,7 +173,7 @@ class Index:
         else:
             ranges[-1] = (position_of(ids[-1]) + b"\0", end)
 
-    def _row(self, doc: Writer, id: str, fields: Sequence[str]) -> Row | None:
+    def _row(self, doc: DocumentWriter, id: str, fields: Sequence[str]) -> Row | None:
         plain = plain_record(doc, self.key, id)
         if plain is ABSENT:
             return None
@@ -190,24 +190,24 @@ class Index:
 
     # -- queries -------------------------------------------------------------------------------------------------------
 
-    def select(self, doc: Writer, query: Query) -> list[str]:
+    def select(self, doc: DocumentWriter, query: Query) -> list[str]:
         """The ids of the result, in its order."""
         return self._asked(doc, lambda database: self._plan(doc, database, query).ids())
 
-    def count(self, doc: Writer, query: Query) -> int:
+    def count(self, doc: DocumentWriter, query: Query) -> int:
         """The number of records that match."""
         if not query.conditions:
             return self._asked(doc, lambda database: database.totals.valid)
         return self._asked(doc, lambda database: self._plan(doc, database, query).count())
 
-    def values(self, doc: Writer, query: Query, field: str) -> list[Any]:
+    def values(self, doc: DocumentWriter, query: Query, field: str) -> list[Any]:
         """The values of ``field`` in the records that match, in the order of their ids."""
         return self._asked(doc, lambda database: self._plan(doc, database, query).values(field))
 
-    def count_invalid(self, doc: Writer) -> int:
+    def count_invalid(self, doc: DocumentWriter) -> int:
         return self._asked(doc, lambda database: database.totals.invalid)
 
-    def invalid(self, doc: Writer, limit: int | None = None) -> dict[str, InvalidValue]:
+    def invalid(self, doc: DocumentWriter, limit: int | None = None) -> dict[str, InvalidValue]:
         """The first records that do not fit the model, each with its error, by id."""
 
         def first(database: IndexDatabase) -> list[str]:
@@ -223,10 +223,10 @@ class Index:
                 self.invalidate(id)
         return errors
 
-    def _plan(self, doc: Writer, database: IndexDatabase, query: Query) -> Plan:
+    def _plan(self, doc: DocumentWriter, database: IndexDatabase, query: Query) -> Plan:
         return Plan(database, query, lambda id: self.model.record(plain_record(doc, self.key, id)))
 
-    def _asked(self, doc: Writer, question: Callable[[IndexDatabase], T]) -> T:
+    def _asked(self, doc: DocumentWriter, question: Callable[[IndexDatabase], T]) -> T:
         def answer() -> T:
             while (self._stale or self.is_behind) and self._step(doc):
                 pass
@@ -285,7 +285,7 @@ class Index:
         return self.on_failure is not None
 
     def move_to(
-        self, doc: Writer, connection: Connection, definition: bytes, on_failure: Callable[[Exception], None]
+        self, doc: DocumentWriter, connection: Connection, definition: bytes, on_failure: Callable[[Exception], None]
     ) -> None:
         """Continue in the file of ``connection``. What that has is used if it has this ``definition`` of the model.
 
@@ -304,7 +304,7 @@ class Index:
             self._definition = definition
             self.on_failure = on_failure
 
-    def _resume(self, doc: Writer, database: IndexDatabase, definition: bytes) -> None:
+    def _resume(self, doc: DocumentWriter, database: IndexDatabase, definition: bytes) -> None:
         hashed = (index_keys.HASHED, index_keys.UNHASHABLE)
         has_hashes = any(database.size_of(index_keys.Span(at, *hashed)) for at in range(len(database.totals.fields)))
         if database.note("definition") != definition or has_hashes:
@@ -319,7 +319,7 @@ class Index:
         self._saved_blocks = blocks
         self._is_all_stale = False
 
-    def doubt(self, doc: Writer) -> None:
+    def doubt(self, doc: DocumentWriter) -> None:
         """Its rows come from an earlier process, whose code may have read records otherwise. Check a sample."""
 
         def check() -> None:
@@ -338,7 +338,7 @@ class Index:
     def has_unchecked(self) -> bool:
         return bool(self._unchecked) and self._database is not None
 
-    def check_step(self, doc: Writer) -> None:
+    def check_step(self, doc: DocumentWriter) -> None:
         """Read some of the records whose rows are presumed right, and correct those. No query waits for the rest."""
 
         def check() -> None:
@@ -348,7 +348,7 @@ class Index:
 
         self._guarded(check)
 
-    def has_unsaved(self, doc: Writer, records_min: int) -> bool:
+    def has_unsaved(self, doc: DocumentWriter, records_min: int) -> bool:
         """Whether its file lacks ``records_min`` records, or the present blocks of the table."""
         if self._database is None or not self.is_in_file or self._is_all_stale:
             return False
@@ -357,7 +357,7 @@ class Index:
     def _has_saved(self, blocks: Blocks) -> bool:
         return self._saved_blocks is not None and all(map(is_, blocks, self._saved_blocks))
 
-    def save(self, doc: Writer) -> None:
+    def save(self, doc: DocumentWriter) -> None:
         """Commit it to its file, with the work that is left. ``doc`` must have no open transaction."""
 
         def commit() -> None:
@@ -382,7 +382,7 @@ class Index:
                 self._database.connection.execute("PRAGMA wal_checkpoint")
 
 
-def index_of(doc: Writer, key: str, model: PlainModel) -> Index:
+def index_of(doc: DocumentWriter, key: str, model: PlainModel) -> Index:
     """The document keeps the index, so that a table can be opened for each use."""
     indexes: dict[Any, Any] = doc.stale.indexes.setdefault(key, {})
     index: Index = indexes.pop(model, None) or Index(key, model)
@@ -392,16 +392,16 @@ def index_of(doc: Writer, key: str, model: PlainModel) -> Index:
     return index
 
 
-def _blocks(doc: Writer, key: str) -> Blocks:
+def _blocks(doc: DocumentWriter, key: str) -> Blocks:
     return [() if store is None else blocks_of(store.children) for store in maps_of(doc, key)]
 
 
-def _spread_ids(doc: Writer, key: str) -> list[str]:
+def _spread_ids(doc: DocumentWriter, key: str) -> list[str]:
     blocks = _blocks(doc, key)[0]
     return [msgspec.msgpack.decode(block.first) for block in blocks[:: len(blocks) // SAMPLES + 1]]
 
 
-def _ids_in_memory(doc: Writer, key: str) -> list[str]:
+def _ids_in_memory(doc: DocumentWriter, key: str) -> list[str]:
     """The ids of the records that do not follow from the blocks alone."""
     stores = (*maps_of(doc, key), doc.find((DEFAULT_MARKS, key), MapStore))
     return [id for store in stores if store is not None for id in keys_in_memory(store.children)]

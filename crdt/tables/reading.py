@@ -31,7 +31,7 @@ from crdt.core.path import Name
 from crdt.core.value import Value, pack, unpack
 from crdt.defaults.copies import excess
 from crdt.defaults.marks import Keys
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.sequence.entries import LEFT
 from crdt.sequence.nested import ListStore
 from crdt.types.counter import CounterStore
@@ -61,13 +61,13 @@ _decode_part = msgspec.msgpack.Decoder(Part).decode
 _decode_parts = msgspec.msgpack.Decoder(list[Part]).decode
 
 
-def maps_of(doc: Writer, key: str) -> list[MapStore | None]:
+def maps_of(doc: DocumentWriter, key: str) -> list[MapStore | None]:
     """The maps that a table reads. Each has the ids of records as its keys."""
     marks = TABLE_MARKS + key
     return [doc.find(path, MapStore) for path in ((key,), (marks, RECORDS), (marks, PARTS))]
 
 
-def ids_in(doc: Writer, key: str) -> Iterator[str]:
+def ids_in(doc: DocumentWriter, key: str) -> Iterator[str]:
     """The ids under which there may be a record, in their order. The table may change between two of them."""
     ids = merge(*(found.keys_in_order() for found in maps_of(doc, key) if found is not None))
     return (id for id, _ in groupby(ids))
@@ -78,7 +78,7 @@ class Stored:
 
     __slots__ = ("_replaced", "created_with", "doc", "item_names", "parts", "path", "store", "value")
 
-    def __init__(self, doc: Writer, key: str, id: str) -> None:
+    def __init__(self, doc: DocumentWriter, key: str, id: str) -> None:
         self.doc = doc
         self.path = (key, id)
         self.parts: Parts = {}

@@ -11,7 +11,7 @@ from typing import Any
 from crdt.core.errors import InvalidValue
 from crdt.core.marks import TABLE_MARKS
 from crdt.core.value import Value, canonical, check_key
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.tables.authors import Author, authors_of
 from crdt.tables.edits import Origin
 from crdt.tables.flat import create_flat, packed_fields, plain_record
@@ -28,7 +28,7 @@ SMALL_RECORD_BYTES = 512  # such a record surely has keys, values and a change o
 class Rows:
     """The records under ``key``. Its callers have checked each record that they pass with the model."""
 
-    def __init__(self, doc: Writer, key: str, model: PlainModel, indexed: Collection[str] = ()) -> None:
+    def __init__(self, doc: DocumentWriter, key: str, model: PlainModel, indexed: Collection[str] = ()) -> None:
         check_key(TABLE_MARKS + check_key(key))
         doc.target(key, MapStore, False)
         self.doc = doc

@@ -10,7 +10,7 @@ from typing import Any, Generic, TypeVar, overload
 from crdt.core.errors import InvalidValue
 from crdt.core.value import Value
 from crdt.defaults.declared import declare
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.tables.change import FieldChange, PlainChange, RecordChange, field_changes, record_change
 from crdt.tables.change import Record as Record
 from crdt.tables.edits import Origin
@@ -37,7 +37,7 @@ class Table(Mapping[str, Record], Generic[Record]):
     """
 
     def __init__(
-        self, doc: Writer, key: str, model: type[Record], index: str | Iterable[str] = (), strict: bool = False
+        self, doc: DocumentWriter, key: str, model: type[Record], index: str | Iterable[str] = (), strict: bool = False
     ) -> None:
         self._doc = doc
         self._key = key

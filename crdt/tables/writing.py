@@ -11,7 +11,7 @@ from crdt.core.marks import RECORDS, TABLE_MARKS, key_for
 from crdt.core.path import Route, Step, as_wire, below
 from crdt.core.value import Value
 from crdt.defaults.marks import Keys, group_of, mark_of, shown_at
-from crdt.engine.writer import Writer
+from crdt.engine.writer import DocumentWriter
 from crdt.tables.edits import Origin, Read, edit_list, edit_object, is_equal, is_same
 from crdt.tables.reading import ABSENT, CHANGED, PARTS, Stored
 from crdt.tables.shape import REGISTER, Shape
@@ -24,13 +24,13 @@ from crdt.types.placeholders import EMPTY
 from crdt.types.register import RegisterStore, assign, is_weak
 
 
-def delete_record(doc: Writer, key: str, id: str) -> None:
+def delete_record(doc: DocumentWriter, key: str, id: str) -> None:
     with doc.deleting(), doc.together():
         remove_remnants(doc, key, id)
         assign(doc, (TABLE_MARKS + key, RECORDS, id), None)
 
 
-def remove_remnants(doc: Writer, key: str, id: str) -> None:
+def remove_remnants(doc: DocumentWriter, key: str, id: str) -> None:
     delete(doc, (key, id))
     delete(doc, (TABLE_MARKS + key, PARTS, id))
     delete(doc, (TABLE_MARKS + key, CHANGED, id))
@@ -38,7 +38,7 @@ def remove_remnants(doc: Writer, key: str, id: str) -> None:
         delete(doc, (*group_of((key, id)), section))
 
 
-def created_part(doc: Writer, record: Keys, path: Keys, kind: str | None) -> list[Value]:
+def created_part(doc: DocumentWriter, record: Keys, path: Keys, kind: str | None) -> list[Value]:
     """The entry for a part in the mark of a record that has just been written."""
     amount = Counter(doc, (*record, *path)).value if kind == "counter" else 0
     return [list(path), kind, amount] if amount else [list(path), kind]

@@ -8,9 +8,9 @@ from typing import Any, ClassVar
 from crdt.core.actors import ActorTable
 from crdt.core.causal import (
     Clock,
-    Names,
     Needs,
     Op,
+    Ranks,
     Rows,
     Seen,
     Store,
@@ -114,11 +114,11 @@ class SetStore(Store):
     def join(self, other: SetStore, mine: Clock, theirs: Clock) -> None:
         set_elements.join(self.added, other.added, mine, theirs)
 
-    def freeze(self, names: Names, *, live: bool) -> Any:
+    def freeze(self, names: Ranks, *, live: bool) -> Any:
         return set_elements.freeze(self.added, names)
 
     def thaw(self, plain: bytes, names: Thaw, depth: int) -> None:
-        here = names.here
+        here = names.existing
         self.added = set_elements.thaw(plain, names, None if here is None else here.added)
 
     def copy(self) -> SetStore:

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from crdt.core.actors import ActorTable
-from crdt.core.causal import Names, Needs, Op, Store, Thaw, register
+from crdt.core.causal import Needs, Op, Ranks, Store, Thaw, register
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import BoundExceeded, InvalidBytes, InvalidValue
 from crdt.core.path import Step, below
@@ -119,7 +119,7 @@ class BoundedStore(RowStore):
     def value(self, names: ActorTable) -> int:
         return sum(held for held in self.rights().values() if held > 0)
 
-    def freeze(self, names: Names, *, live: bool) -> Any:
+    def freeze(self, names: Ranks, *, live: bool) -> Any:
         ranks = names.ranks
         plain = []
         for index in sorted(self.table, key=ranks.__getitem__):

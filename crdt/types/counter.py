@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Meta
 
 from crdt.core.actors import ActorTable
-from crdt.core.causal import Names, Needs, Op, Thaw, register
+from crdt.core.causal import Needs, Op, Ranks, Thaw, register
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes, InvalidValue
 from crdt.core.path import SHORT_KEY, check_path
@@ -84,7 +84,7 @@ class CounterStore(RowStore):
         if len(plain) > 2:
             raise InvalidBytes("a counter with rights")
 
-    def freeze(self, names: Names, *, live: bool) -> Any:
+    def freeze(self, names: Ranks, *, live: bool) -> Any:
         rows: list[tuple[int | bytes, ...]] = []
         for index in sorted(self.table, key=names.ranks.__getitem__):
             row = self.table[index]

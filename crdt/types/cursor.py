@@ -10,7 +10,7 @@ import msgspec
 from crdt.core.errors import InvalidValue
 from crdt.sequence.edits import RANGES_MAX, Erase, Place
 from crdt.sequence.sequence import SequenceStore
-from crdt.sequence.successors import Run, first_kept, runs_from
+from crdt.sequence.successors import ElementRun, first_kept, runs_from
 from crdt.types.handle import Container
 
 # An anchor is JSON: the names of actors, and runs that refer to them by index. Programs store it, so keep reading it.
@@ -50,12 +50,12 @@ class SequenceHandle(Container):
         """
         try:
             actors, entries = msgspec.json.decode(anchor, type=_Anchor)
-            runs = [Run(actors[actor], edges) for actor, edges in entries]
+            runs = [ElementRun(actors[actor], edges) for actor, edges in entries]
         except (msgspec.DecodeError, IndexError, TypeError, UnicodeError):
             raise InvalidValue(f"cursor_from() takes the `anchor` of a cursor, not {anchor!r:.80}") from None
         return self._cursor_of(runs)
 
-    def _cursor_of(self, runs: list[Run]) -> Cursor:
+    def _cursor_of(self, runs: list[ElementRun]) -> Cursor:
         cursor = Cursor(self, (runs[0].actor, *runs[0].edges[:2]) if runs else None)
         cursor._runs = runs
         return cursor
@@ -118,10 +118,10 @@ class Cursor:
     def __init__(self, handle: SequenceHandle, name: tuple[str, int, int] | None) -> None:
         self._handle = handle
         self.name = name
-        self._runs: list[Run] = []
+        self._runs: list[ElementRun] = []
         if name is not None:
             actor, seq, offset = name
-            self._runs.append(Run(actor, (seq, offset, seq, offset)))
+            self._runs.append(ElementRun(actor, (seq, offset, seq, offset)))
 
     @property
     def index(self) -> int:

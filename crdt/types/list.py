@@ -187,7 +187,7 @@ class List(SequenceHandle, Places[int]):
         if store is not None and store.spans.live:
             return store
         if (values := default_of(doc, self._path, ListStore)) is not None:
-            store = doc.find(self._path[:-1], MapStore).made(ListStore)
+            store = doc.find(self._path[:-1], MapStore).create(ListStore)
             if values:
                 store.insert(1 << INDEX_BITS, [pack(value) for value in values], ROOT)
         return store

@@ -9,7 +9,7 @@ import msgspec
 
 from crdt.core.actors import ActorTable
 from crdt.core.array_parts import PORTION, array_header, fields, runs
-from crdt.core.causal import Clock, Names, Needs, Op, Seen, Store, Thaw, enter_operation, register, resolve
+from crdt.core.causal import Clock, Needs, Op, Ranks, Seen, Store, Thaw, enter_operation, register, resolve
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes, InvalidValue
 from crdt.core.hlc import HLC_MAX
@@ -89,7 +89,7 @@ class MapStore(Slots, Store):
     def settle(self, key: str, forget: bool) -> None:
         """Something under ``key`` was changed; ``forget`` it if nothing of it is left."""
         if forget:
-            self.tidy(key)
+            self.prune(key)
 
     @property
     def paged(self) -> Paged | None:
@@ -185,9 +185,9 @@ class MapStore(Slots, Store):
                 paged.pin(key)
             for store in self.at(key):
                 store.reset(by, seen, totals, (*below, key))
-            self.tidy(key)
+            self.prune(key)
 
-    def freeze(self, names: Names, *, live: bool) -> Any:
+    def freeze(self, names: Ranks, *, live: bool) -> Any:
         plain: list[Any] = []
         ranks, register = names.ranks, RegisterStore.kind
         for key in sorted_keys(self.children):
@@ -208,7 +208,7 @@ class MapStore(Slots, Store):
             for key, kind, payload in plain:
                 self._enter_checked(key, kind, payload, names, depth)
             return
-        here = {} if names.here is None else names.here.children
+        here = {} if names.existing is None else names.existing.children
         if len(plain) <= LARGE_BYTES:
             self._enter_part(plain, names, here, depth)
             return

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from crdt.core.actors import ActorTable
-from crdt.core.causal import Clock, Names, Needs, Op, Rows, Seen, Store, Thaw, is_seen, join_dots, register, resolve
+from crdt.core.causal import Clock, Needs, Op, Ranks, Rows, Seen, Store, Thaw, is_seen, join_dots, register, resolve
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
 from crdt.core.hlc import DEFAULT_STAMPS, HLC_MAX, WEAK_STAMPS
@@ -120,7 +120,7 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
             ours, others = [each[0] for each in self.writes], [each[0] for each in other.writes]
             self.writes = tuple(every[dot] for dot in join_dots(ours, others, mine, theirs))
 
-    def freeze(self, names: Names, *, live: bool) -> Any:
+    def freeze(self, names: Ranks, *, live: bool) -> Any:
         ranks = names.ranks
         if not self.more and self.last is not None:
             dot, stamp, raw = self.last

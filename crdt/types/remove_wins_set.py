@@ -8,9 +8,9 @@ from typing import Any, ClassVar
 from crdt.core.array_parts import fields
 from crdt.core.causal import (
     Clock,
-    Names,
     Needs,
     Op,
+    Ranks,
     Rows,
     Seen,
     Thaw,
@@ -165,7 +165,7 @@ class StrictSetStore(SetStore):
         assert isinstance(other, StrictSetStore)
         set_elements.join(self.removed, other.removed, mine, theirs)
 
-    def freeze(self, names: Names, *, live: bool) -> Any:
+    def freeze(self, names: Ranks, *, live: bool) -> Any:
         removed = self.removed
         if live:  # a remove alone shows nothing
             removed = {raw: cell for raw, cell in removed.items() if raw in self.added}
@@ -173,7 +173,7 @@ class StrictSetStore(SetStore):
 
     def thaw(self, plain: bytes, names: Thaw, depth: int) -> None:
         added, removed = fields(plain, 2)
-        here = names.here
+        here = names.existing
         self.added = set_elements.thaw(added, names, None if here is None else here.added)
         self.removed = set_elements.thaw(removed, names, None if here is None else here.removed)
 

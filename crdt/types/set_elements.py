@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from crdt.core.array_parts import PORTION, decoder
-from crdt.core.causal import Cell, Clock, Names, Seen, Thaw, as_cell, dots_of, join_cells, survivors
+from crdt.core.causal import Cell, Clock, Ranks, Seen, Thaw, as_cell, dots_of, join_cells, survivors
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
 from crdt.core.value import check_every_packed
@@ -38,7 +38,7 @@ def join(cells: Cells, others: Cells, mine: Clock, theirs: Clock) -> None:
         put_back(cells, raw, join_cells(cells.get(raw), theirs_of(raw), mine, theirs))
 
 
-def freeze(cells: Cells, names: Names) -> list[Any]:
+def freeze(cells: Cells, names: Ranks) -> list[Any]:
     """Three columns, or for a cell of several dots a list in the second one. ``cells`` are put in that order too: then
     there is next to nothing to sort the next time."""
     ranks, elements = names.ranks, sorted(cells)

@@ -13,7 +13,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from crdt import Change, CrdtError, Document
-from crdt.core.causal import Names, Thaw
+from crdt.core.causal import Ranks, Thaw
 from crdt.engine import change as changes
 from crdt.engine.change import Item
 from crdt.sequence import columns, linking
@@ -158,7 +158,7 @@ def test_columns_are_read_alike_or_refused_alike(seed: int, damages: list[tuple[
     docs[0].apply(docs[1].changes_since(docs[0].clock))
     docs[0].text("t").append("z")
     table, counts = docs[0].actors, [docs[0].clock.get(actor) for actor in docs[0].actors.names]
-    names, root = Names(table, range(len(table))), inside.root(docs[0])
+    names, root = Ranks(table, range(len(table))), inside.root(docs[0])
     plain: Any = columns.freeze(root.child("t", TextStore), names)
     for which, at, more in damages:  # of the columns: numbers more or less, two numbers in each other's place,
         column = plain[1 + which % 3]

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from crdt import Document, InvalidBytes
 from crdt.core import blocks
-from crdt.core.blocks import BlockCache, Entry, entries_in, position_of, rewrite
+from crdt.core.blocks import BlockCache, BlockEntry, entries_in, position_of, rewrite
 from crdt.core.errors import CrdtError
 from crdt.engine import paging
 from crdt.engine.paging import Checkpoint, blocks_in
@@ -106,7 +106,7 @@ def test_a_join_of_blocks_equals_the_join_of_whole_snapshots(seed):
 @given(st.lists(st.dictionaries(st.sampled_from([*map(str, range(60))]), st.binary(max_size=2), max_size=30)))
 def test_equal_entries_have_equal_blocks_in_whatever_steps_they_were_written(batches):
     def written(start, bodies):
-        entries = sorted(Entry(position_of(key), key, blocks.LIVE, body) for key, body in bodies.items())
+        entries = sorted(BlockEntry(position_of(key), key, blocks.LIVE, body) for key, body in bodies.items())
         return rewrite(start, entries, disk.__getitem__, disk.__setitem__)
 
     disk, stepwise, whole = {}, [], {}
@@ -152,7 +152,9 @@ def test_a_forged_block_is_refused_or_harmless(seed):
         entry = rng.choice(list(entries_in(honest.maps[path], disk.__getitem__)))
         body = bytearray(entry.body)
         body[rng.randrange(len(body))] = rng.choice([rng.randrange(256), rng.randrange(4)])
-        forged = Entry(entry.position, entry.key, rng.choice([entry.flags, entry.flags, rng.randrange(4)]), bytes(body))
+        forged = BlockEntry(
+            entry.position, entry.key, rng.choice([entry.flags, entry.flags, rng.randrange(4)]), bytes(body)
+        )
         maps = {**honest.maps, path: rewrite(honest.maps[path], [forged], disk.__getitem__, disk.__setitem__)}
         try:
             paging.check_blocks(maps, doc.clock, disk.__getitem__)
