@@ -15,7 +15,7 @@ _NAMES = {
     "crdt": " ".join(import_module("crdt").__all__),
     "crdt.core.causal": "Op Store",
     "crdt.engine.change": "Item",
-    "crdt.engine.transaction": "Transaction",
+    "crdt.engine.writer": "Transaction",
     "crdt.types.handle": "Handle",
 }
 _TABLE = NameTable(globals(), _NAMES)

@@ -11,7 +11,7 @@ from crdt import (
 )
 from crdt.core.causal import (Op, Store)
 from crdt.engine.change import (Item)
-from crdt.engine.transaction import (Transaction)
+from crdt.engine.writer import (Transaction)
 from crdt.types.handle import (Handle)
 
 __all__ = [

@@ -135,7 +135,7 @@ def places(handle: Any) -> list[Any]:
     """The same of the places that show them: slots, where elements were moved."""
     store = inside.doc(handle).find(inside.path(handle), inside.store(handle))
     actors = inside.doc(handle).actors.names
-    every = [store.outside(store.element_at(at)) for at in range(len(handle))]
+    every = [store.id_of(store.element_at(at)) for at in range(len(handle))]
     return [("", 0, 0), *((actors[actor], seq, offset) for actor, seq, offset in every)]
 
 

@@ -8,8 +8,7 @@ from typing import Any
 from crdt import ActorReused, Document, Event, LogClosed, fold
 from crdt.core.clock import INDEX_BITS, INDEX_MASK
 from crdt.core.value import canonical
-from crdt.sequence.entries import LEFT
-from crdt.sequence.nested import ListStore
+from crdt.sequence.nested import REVIVED, ListStore
 from tests import inside
 
 
@@ -47,8 +46,8 @@ def told(doc: Document, take: Callable[[], list[Event]]) -> list[Event]:
 
 def require_sound(doc: Document) -> None:
     """Every text and list of it is one tree, read in order, with the right counts and no element lost or doubled."""
-    from crdt.sequence import numbered
-    from crdt.sequence.linking import in_order
+    from crdt.sequence import author as authors
+    from crdt.sequence.fugue import in_order
     from crdt.sequence.sequence import SequenceStore
 
     def look(node: Any) -> None:
@@ -61,13 +60,13 @@ def require_sound(doc: Document) -> None:
                 for name in (*names, *shown):
                     if store.named_element(name) in store.slots:
                         continue  # forged
-                    held = store.held(name)
+                    held = store.content_of(name)
                     assert not store.table().live(name) or held is not None, "an object that is live and does not show"
-                    assert held != LEFT or store.table().live(name), "an object that shows and is gone"
+                    assert held != REVIVED or store.table().live(name), "an object that shows and is gone"
             if isinstance(store, SequenceStore):
                 spans = list(store.spans)
-                assert [id(each) for each in in_order(store.hooked)] == [id(each) for each in spans]
-                for held in store.hooked.values():
+                assert [id(each) for each in in_order(store.children_at)] == [id(each) for each in spans]
+                for held in store.children_at.values():
                     assert type(held) is not list or held == sorted(held, key=store.rank)
                 assert store.spans.live == sum(each.size for each in spans if each.live) == len(store.content())
                 assert all((each.content is not None) is each.live for each in spans)
@@ -75,13 +74,13 @@ def require_sound(doc: Document) -> None:
                 for actor, author in store.authors.items():
                     mine = sorted((each for each in spans if each.first & INDEX_MASK == actor), key=lambda e: e.first)
                     assert [id(each) for each in author.spans()] == [id(each) for each in mine]
-                    assert all(0 < len(block) <= numbered.BLOCK_MAX for block in author.blocks)
+                    assert all(0 < len(block) <= authors.BLOCK_MAX for block in author.blocks)
                     total = sum(each.size for each in mine)
                     assert total < author.count if author.has_gaps else total == author.count
                     if author.tail is not None:
                         assert author.tail is mine[-1] and author.tail.live and not author.has_gaps
                         end = author.tail.first + (author.tail.size - 1 << INDEX_BITS)
-                        assert end << 1 | 1 not in store.hooked, "typed on past what hangs there"
+                        assert end << 1 | 1 not in store.children_at, "typed on past what hangs there"
                 for index in range(store.spans.live):
                     assert store.index_of(store.element_at(index)) == index
 

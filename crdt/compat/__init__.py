@@ -36,14 +36,17 @@ def moved(old_package: str, new_package: str, modules: str) -> dict[str, str]:
 OLD_PATHS = {
     **moved("crdt", "crdt.core", "actors causal clock errors hlc path removal slots value"),
     **moved("crdt", "crdt.engine", "buffer change digest events garbage history intake packing retirement snapshot"),
-    **moved("crdt", "crdt.engine", "transaction writer"),
-    **moved("crdt", "crdt.sequence", "author columns difference edits entries fugue moves nested purge spans union"),
+    **moved("crdt", "crdt.engine", "writer"),
+    **moved("crdt", "crdt.sequence", "author columns difference edits fugue moves nested purge spans union"),
     **moved("crdt", "crdt.types", "bounded counter cursor flag handle list map objects register text"),
     "crdt.cells": "crdt.types.set_elements",
+    "crdt.engine.transaction": "crdt.engine.writer",
+    "crdt.entries": "crdt.sequence.nested",
     "crdt.plain": "crdt.engine.json_values",
     "crdt.rows": "crdt.types.counter_rows",
     "crdt.sets": "crdt.types.add_wins_set",
     "crdt.strict": "crdt.types.remove_wins_set",
+    "crdt.transaction": "crdt.engine.writer",
 }
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
+from typing import Any
 
 from crdt.core.clock import ACTORS_MAX
-from crdt.core.errors import CrdtError
+from crdt.core.errors import CrdtError, InvalidBytes
 
 ACTOR_BYTES_MAX = 256
 GENESIS = "genesis-"  # begins the name of who writes what a document begins with (``from_value``)
@@ -75,3 +76,36 @@ def check_actor(name: object) -> str:
 def is_genesis(actor: str) -> bool:
     """Whether this is the author of a beginning, who writes nothing else."""
     return actor.startswith(GENESIS)
+
+
+class Needs:
+    """References of one change while it is checked: whom it names, and the counts it must have seen of them."""
+
+    __slots__ = ("actors", "counts", "own")
+
+    def __init__(self, own: str, actors: Sequence[str]) -> None:
+        self.own, self.actors = own, actors
+        self.counts: dict[str, int] = {}
+
+    def seen(self, flat: Sequence[int]) -> None:
+        """Note dots given as reference, seq, reference, seq, …"""
+        if len(flat) % 2:
+            raise InvalidBytes("half a dot")
+        for at in range(0, len(flat), 2):
+            self.see(flat[at], flat[at + 1])
+
+    def see(self, ref: Any, seq: Any) -> None:
+        """Note one dot."""
+        if type(ref) is not int or type(seq) is not int or not 0 <= ref < len(self.actors) or not 0 < seq < 1 << 42:
+            raise InvalidBytes("a dot of an actor the change does not name")
+        actor = self.actors[ref]
+        if actor == self.own:
+            raise InvalidBytes("an actor that names its own dots: they are always seen")
+        if seq > self.counts.get(actor, 0):
+            self.counts[actor] = seq
+
+    def named(self, ref: Any) -> str:
+        """The actor behind a reference."""
+        if type(ref) is not int or not 0 <= ref < len(self.actors):
+            raise InvalidBytes("an actor the change does not name")
+        return self.actors[ref]

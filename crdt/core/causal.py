@@ -14,20 +14,19 @@ Source  Bieniusa et al. 2012 (arXiv:1210.3368); Almeida, Shoker, Baquero 2018, d
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias
+from contextlib import AbstractContextManager
+from typing import Any, ClassVar, Protocol, TypeAlias
 
 import msgspec
 
 from crdt.core.actors import ActorTable
+from crdt.core.actors import Needs as Needs
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, SEQ_MAX, Dot
 from crdt.core.errors import InvalidBytes
-from crdt.core.path import Path, Step, check_path
+from crdt.core.path import Path, Step, WireStep, check_path
 from crdt.core.ranks import Ranks as Ranks
 from crdt.core.ranks import Thaw as Thaw
 from crdt.core.value import Value
-
-if TYPE_CHECKING:
-    from crdt.core.owner import Owner
 
 Cell: TypeAlias = int | tuple[int, ...]
 Seen: TypeAlias = Sequence[Dot]  # one dot an actor: that one and all its earlier ones
@@ -250,37 +249,78 @@ class Op(msgspec.Struct, array_like=True, gc=False):
         check_path(self.path, needs)
 
 
-class Needs:
-    """References of one change while it is checked: whom it names, and the counts it must have seen of them."""
+class Owner(Protocol):
+    """The document of an object, as its handle and its ``Store`` see it.
 
-    __slots__ = ("actors", "counts", "own")
+    To write an operation, ask ``target`` for the object, name the dots it replaces with ``seen``, and ``write`` it.
+    """
 
-    def __init__(self, own: str, actors: Sequence[str]) -> None:
-        self.own, self.actors = own, actors
-        self.counts: dict[str, int] = {}
+    @property
+    def actor(self) -> str:
+        """The name under which this document writes."""
 
-    def seen(self, flat: Sequence[int]) -> None:
-        """Note dots given as reference, seq, reference, seq, …"""
-        if len(flat) % 2:
-            raise InvalidBytes("half a dot")
-        for at in range(0, len(flat), 2):
-            self.see(flat[at], flat[at + 1])
+    @property
+    def index(self) -> int:
+        """The number of ``actor``."""
 
-    def see(self, ref: Any, seq: Any) -> None:
-        """Note one dot."""
-        if type(ref) is not int or type(seq) is not int or not 0 <= ref < len(self.actors) or not 0 < seq < 1 << 42:
-            raise InvalidBytes("a dot of an actor the change does not name")
-        actor = self.actors[ref]
-        if actor == self.own:
-            raise InvalidBytes("an actor that names its own dots: they are always seen")
-        if seq > self.counts.get(actor, 0):
-            self.counts[actor] = seq
+    @property
+    def actors(self) -> ActorTable:
+        """All actors of the document, by number."""
 
-    def named(self, ref: Any) -> str:
-        """The actor behind a reference."""
-        if type(ref) is not int or not 0 <= ref < len(self.actors):
-            raise InvalidBytes("an actor the change does not name")
-        return self.actors[ref]
+    @property
+    def actor_of(self) -> Callable[[str], str]:
+        """The actor that a user's name for it means. Raises ``ValueError``."""
+
+    @property
+    def upcoming(self) -> int:
+        """The sequence of the operation about to be written."""
+
+    @property
+    def forgets(self) -> bool:
+        """Whether removed elements may be forgotten, so that no new one may hang on them."""
+
+    def find(self, path: tuple[Step, ...], store: type[Store]) -> Any:
+        """The object of that type at ``path``, or ``None``."""
+
+    def target(self, path: Path | tuple[Step, ...], store: type[Store], expands: bool = True) -> Any:
+        """``find`` for writing. Raises ``TypeClash`` or ``ObjectRemoved``. It ``expands`` a default."""
+
+    def write(self, op: Op, checked: bool = False, found: Any = None) -> None:
+        """Perform one local operation. ``checked``: ``target`` has just been asked for its place, and returned
+        ``found``."""
+
+    def seen(self, dots: Iterable[Dot]) -> tuple[int, ...]:
+        """Others' dots as reference, seq, …, for the operation about to be written."""
+
+    def refer(self, actor: str) -> int:
+        """A reference to ``actor`` for the operation about to be written."""
+
+    def spelled(self, path: Iterable[Step]) -> tuple[WireStep, ...]:
+        """Steps in the shape they travel in, for the operation about to be written."""
+
+    def deleting(self) -> AbstractContextManager[None]:
+        """What is written inside only deletes."""
+
+    def together(self) -> AbstractContextManager[None]:
+        """What is written inside is kept whole or not at all."""
+
+    def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:
+        """Whether the open transaction has emptied that object, so that only a default is left which it had hidden."""
+
+    def excess(self, path: tuple[Step, ...]) -> int:
+        """What the counter at ``path`` has too much, since several replicas have expanded its default."""
+
+    def weakly(self, stamp: int) -> AbstractContextManager[None]:
+        """Like ``together``. The registers that are written inside get ``stamp``."""
+
+    def write_weakly(self, path: tuple[Step, ...], value: Any) -> None:
+        """Write a register so that it loses to every concurrent ordinary write."""
+
+    def shown_path(self, path: tuple[Step, ...]) -> tuple[str | int, ...]:
+        """``path`` with indices, as they are now, for elements of lists."""
+
+    def conflicts_below(self, path: tuple[Step, ...]) -> list[Any]:
+        """The conflicts in the map or list at ``path``."""
 
 
 def resolve(flat: Sequence[int], refs: Sequence[int]) -> Seen:

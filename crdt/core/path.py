@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
-from crdt.core.actors import ActorTable
+from crdt.core.actors import ActorTable, Needs
 from crdt.core.clock import INDEX_MASK, SEQ_MAX, Dot
 from crdt.core.errors import InvalidBytes
 from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX, check_key
-
-if TYPE_CHECKING:
-    from crdt.core.causal import Needs
 
 Name: TypeAlias = tuple[str, int, int]  # an element of a list: actor and sequence of what put it in, offset in that
 Step: TypeAlias = str | Name

@@ -6,10 +6,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeAlias
 
 from crdt.core.actors import ActorTable
-from crdt.core.causal import STORES, Needs, Rows, Store
+from crdt.core.causal import STORES, Needs, Owner, Rows, Store
 from crdt.core.clock import INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes, UnknownOperation
-from crdt.core.owner import Owner
 from crdt.core.path import Step, WireStep, check_steps, resolved, whose
 from crdt.core.value import DEPTH_MAX
 

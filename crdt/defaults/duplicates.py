@@ -176,7 +176,7 @@ class _Sequence:
         """Where an element is, or was. The end, if it has been collected."""
         actor, seq, offset = name
         element = self._store.element(self._doc.actors.indices[actor], seq, offset)
-        return int(self._store.index_of(self._store.where(element)) if element else self._store.spans.live)
+        return int(self._store.index_of(self._store.place_of(element)) if element else self._store.spans.live)
 
     def _insertions(self, copy: Copy, twins: dict[Name, Name]) -> dict[int, Name | None]:
         """The index of each element that was inserted into ``copy``, and the original that it belongs before."""

@@ -7,7 +7,7 @@ from typing import Any
 
 from crdt.engine.change import Change
 from crdt.engine.retirement import Retire
-from crdt.sequence.entries import EraseObjects
+from crdt.sequence.nested import EraseObjects
 from crdt.types.map import Delete
 
 

@@ -52,7 +52,7 @@ def event_at(root: MapStore, path: tuple[Step, ...], names: ActorTable, origin: 
                 return Event(path[0], tuple(shown[1:]), "delete", None, origin, local, False)  # type: ignore[arg-type]
             node = below
         elif type(step) is tuple and isinstance(node, ListStore):
-            held = node.held(step)
+            held = node.content_of(step)
             if held is None or len(held) == 1:
                 break  # it went with this change, or is only there since: told as a change of the list
             shown.append(node.index_of_name(step))

@@ -92,7 +92,7 @@ class Tree:
         for depth, step in enumerate(path, 1):
             wanted = store if depth == len(path) else holder_of(path[depth])
             if step.__class__ is tuple:
-                if node is None or node.held(step) is None:
+                if node is None or node.content_of(step) is None:
                     raise ObjectRemoved(self.shown_path(path[:depth]))
                 live = node.kinds(step)
                 if wanted.kind not in live:

@@ -17,7 +17,7 @@ from crdt.core.value import VALUE_BYTES_MAX, unpack
 from crdt.defaults import marks
 from crdt.export.content import COUNTERS, DEFAULT, FLAGS, PLAIN, SETS, Content, content_of, fingerprint
 from crdt.sequence.difference import common_runs, difference
-from crdt.sequence.entries import LEFT, mark_of
+from crdt.sequence.nested import REVIVED, mark_of
 from crdt.types.add_wins_set import Set
 from crdt.types.bounded import Bounded
 from crdt.types.counter import AMOUNT_MAX
@@ -192,7 +192,7 @@ def _write_element(handle: List, index: int, current: Content, wanted: Content) 
         return
     raw, _ = handle._at_index(index)
     # A removed object that a concurrent write has kept would vanish as soon as it is empty for a moment.
-    if current.kind != PLAIN and raw != LEFT:
+    if current.kind != PLAIN and raw != REVIVED:
         element = handle._open(current.store_kind, index)
         if _can_become(element, wanted):
             finish(_write(element, wanted))

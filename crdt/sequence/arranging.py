@@ -1,4 +1,4 @@
-"""Finds the fewest moves that bring a list into another order."""
+"""Finds the fewest moves that bring a list into another order, so that sorting it writes few operations."""
 
 from __future__ import annotations
 
@@ -7,33 +7,32 @@ from collections.abc import Iterator
 
 
 def moves(order: list[int]) -> Iterator[tuple[int, int]]:
-    """Moves, each as from where and to where, that bring a list into ``order``, given by where each element is now.
+    """Yield the source and target index of each move. ``order`` lists the current indices in the wanted order.
 
-    Those of a longest run that is in order already stay (Schensted 1961, by piles). Cost: O(n log n) and, for each that
-    is moved, O(n).
+    A longest increasing subsequence stays where it is. That takes O(n log n), and each move O(n).
     """
-    stays = _longest_rise(order)
-    now = list(range(len(order)))
-    for before, element in zip([None, *order], order, strict=False):
-        if element not in stays:
-            source = now.index(element)
-            del now[source]
-            to = 0 if before is None else now.index(before) + 1
-            now.insert(to, element)
-            yield source, to
+    unmoved = _longest_increasing(order)
+    current = list(range(len(order)))
+    for predecessor, element in zip([None, *order], order, strict=False):
+        if element not in unmoved:
+            source = current.index(element)
+            del current[source]
+            target = 0 if predecessor is None else current.index(predecessor) + 1
+            current.insert(target, element)
+            yield source, target
 
 
-def _longest_rise(numbers: list[int]) -> set[int]:
-    """The longest run of them, with gaps, in which each is greater than the one before."""
-    tops: list[int] = []  # of each pile: the least number with which a run of that length can end
-    below: dict[int, int | None] = {}
+def _longest_increasing(numbers: list[int]) -> set[int]:
+    """Return a longest increasing subsequence of distinct ``numbers``, by patience sorting (Schensted 1961)."""
+    ends: list[int] = []  # for each length, the least number with which a subsequence of that length ends
+    predecessors: dict[int, int | None] = {}
     for number in numbers:
-        at = bisect_left(tops, number)
-        below[number] = tops[at - 1] if at else None
-        tops[at : at + 1] = [number]
-    run: set[int] = set()
-    last = tops[-1] if tops else None
+        at = bisect_left(ends, number)
+        predecessors[number] = ends[at - 1] if at else None
+        ends[at : at + 1] = [number]
+    subsequence: set[int] = set()
+    last = ends[-1] if ends else None
     while last is not None:
-        run.add(last)
-        last = below[last]
-    return run
+        subsequence.add(last)
+        last = predecessors[last]
+    return subsequence

@@ -1,16 +1,25 @@
-"""Encodes a sequence as columns of numbers, for snapshots and digests, and decodes it.
+"""Encodes a sequence for snapshots and digests, and rebuilds it from a snapshot.
 
-``[authors, firsts, sizes, hooks, content]`` and for a list what was moved, and the objects in it. A run is as long as
-can be: elements that follow each other in order, number and tree, and all show or all do not; so the columns are the
-same on every replica.
-A hook is negative where a run stands for another actor than its own (``purge``), and names that one too.
+Replicas split their spans at different places, but equal states must have equal bytes. So the unit here is the *run*:
+as many adjacent spans as continue each other and are all visible or all tombstones. The columns are:
+
+    authors  for each actor, its rank in the snapshot and its insertions (``_write_insertions``)
+    firsts   for each run, its first element, as ``number * len(authors) + position of its author``
+    sizes    for each run, its size; negative for tombstones
+    hooks    for each run, ``AFTER_PREVIOUS``, ``AT_ROOT``, or ``2 + (2 * number + side) * len(authors) + position``.
+             If it sorts by another actor (see ``purge``): ``~(that code * actors in the snapshot + that actor's rank)``
+    content  the visible elements
+
+A list adds its moves and its objects. A snapshot comes from a peer, so decoding checks that it is one tree in document
+order. The work is done in portions, since one long call into C would block all other threads.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import accumulate
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Iterator, Mapping
+from heapq import merge
+from itertools import accumulate, pairwise
+from typing import Any
 
 import msgspec
 
@@ -18,169 +27,81 @@ from crdt.core.array_parts import decoder, text_parts
 from crdt.core.causal import Ranks, Thaw
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
 from crdt.core.errors import InvalidBytes
-from crdt.sequence.author import Author
-from crdt.sequence.fugue import ROOT
-from crdt.sequence.linking import AFTER, link
-from crdt.sequence.spans import SPAN_LONG, Span
+from crdt.sequence.author import Author, Element, first_of
+from crdt.sequence.fugue import RIGHT, ROOT, Fugue, Hook, in_order
+from crdt.sequence.spans import SPAN_LONG, Span, Spans
 
-if TYPE_CHECKING:
-    from crdt.sequence.sequence import SequenceStore
+AFTER_PREVIOUS = 0  # the run is the right child of its actor's previous element
+AT_ROOT = 1
+TO_PREVIOUS = 2 * ONE - 1  # ``2 * element - TO_PREVIOUS`` is the hook to the right of the actor's previous element
 
-SIZE_MAX = 1 << 32
-COUNT_MAX = 1 << 60
-RUNS_TOGETHER = 4096  # read at a time, so that other threads get their turns
-TAKEN_MAX = 1 << 16  # elements of many runs that are cut out of one piece of content
+SIZE_MAX = 1 << 32  # elements of a run or an insertion
+COUNT_MAX = 1 << 60  # elements of an author
+RUNS_TOGETHER = 4096  # decoded in one portion
+TAKEN_MAX = 1 << 16  # elements of content that are sliced off for one portion
+SORTED_TOGETHER = 1 << 14  # spans that one call sorts, in about 5 ms
+TABLE_MAX = 4  # up to this average size of spans, placing them in a table is quicker than sorting
 
 
-def runs(store: SequenceStore) -> Iterator[tuple[int, int, int, bool]]:
-    """First element, size, hook and whether it shows, of each run."""
-    standing = store.standing
-    first, size, hook, live, following = 0, 0, 0, False, 0
+# -- encoding --------------------------------------------------------------------------------------------------------
+
+
+def _runs(store: Fugue) -> Iterator[tuple[Element, int, Hook, bool]]:
+    """Yield the first element, size and hook of each run, and whether it is visible."""
+    head: Span | None = None
+    size = 0
     for span in store.spans:
-        if (
-            span.first == following and span.live is live and span.parent == (following - ONE) << 1 | 1
-            and following not in standing
-        ):  # fmt: skip
-            size += span.size
-        else:
-            if size:
-                yield first, size, hook, live
-            first, size, hook, live = span.first, span.size, span.parent, span.live
-        following = first + (size << INDEX_BITS)
-    if size:
-        yield first, size, hook, live
+        if head is not None:
+            if (
+                span.first == head.first + size * ONE
+                and span.live is head.live
+                and span.parent == 2 * span.first - TO_PREVIOUS
+                and span.first not in store.sorts_as
+            ):
+                size += span.size
+                continue
+            yield head.first, size, head.parent, head.live
+        head = span
+        size = span.size
+    if head is not None:
+        yield head.first, size, head.parent, head.live
 
 
-def shown(store: SequenceStore, names: Ranks) -> Any:
-    """What shows, and whose it is."""
+def freeze_visible(store: Fugue, names: Ranks) -> Any:
+    """Return the visible runs and their content, for a digest."""
     ranks = names.ranks
-    whose = [(ranks[f & INDEX_MASK], f >> INDEX_BITS, size) for f, size, _, live in runs(store) if live]
-    return whose, store.content()
+    runs = [(ranks[first & INDEX_MASK], first >> INDEX_BITS, size) for first, size, _, live in _runs(store) if live]
+    return runs, store.content()
 
 
-def freeze(store: SequenceStore, names: Ranks) -> list[Any]:
-    """All of it."""
-    order = sorted(store.authors, key=names.ranks.__getitem__)
-    width = len(order)
-    place = {actor: at for at, actor in enumerate(order)}
-    authors = [[names.ranks[actor], _operations(store.authors[actor])] for actor in order]
-    firsts, sizes, hooks = [], [], []
-    for first, size, hook, live in runs(store):
-        firsts.append((first >> INDEX_BITS) * width + place[first & INDEX_MASK])
+def freeze(store: Fugue, names: Ranks) -> list[Any]:
+    """Return the columns."""
+    actors = sorted(store.authors, key=names.ranks.__getitem__)
+    width = len(actors)
+    positions = {actor: position for position, actor in enumerate(actors)}
+    authors = [[names.ranks[actor], _write_insertions(store.authors[actor])] for actor in actors]
+    firsts = []
+    sizes = []
+    hooks = []
+    for first, size, hook, live in _runs(store):
+        firsts.append((first >> INDEX_BITS) * width + positions[first & INDEX_MASK])
         sizes.append(size if live else -size)
         if hook == ROOT:
-            hooks.append(1)
-        elif hook == (first - ONE) << 1 | 1:
-            hooks.append(0)
+            code = AT_ROOT
+        elif hook == 2 * first - TO_PREVIOUS:
+            code = AFTER_PREVIOUS
         else:
-            number = hook >> INDEX_BITS + 1
-            hooks.append(2 + (number << 1 | hook & 1) * width + place[hook >> 1 & INDEX_MASK])
-        if first in store.standing:
-            hooks[-1] = ~(hooks[-1] * len(names.names) + names.ranks[store.standing[first]])
+            parent = hook >> 1
+            number = parent >> INDEX_BITS
+            code = 2 + (number << 1 | hook & RIGHT) * width + positions[parent & INDEX_MASK]
+        if first in store.sorts_as:
+            code = ~(code * len(names.names) + names.ranks[store.sorts_as[first]])
+        hooks.append(code)
     return [authors, firsts, sizes, hooks, store.content()]
 
 
-def decode(plain: bytes, kind: str) -> Any:
-    """The columns of a text or a list. The content of a text is still encoded."""
-    return _text_decode(plain) if kind == "text" else _list_decode(plain)
-
-
-def thaw(store: SequenceStore, plain: Any, names: Thaw) -> list[int]:
-    """Fill an empty ``store``. Returns its actors in the order of the columns. Raises ``InvalidBytes`` unless these are
-    columns that ``freeze`` makes, or at least the whole of one tree in its order."""
-    authors, firsts, sizes, hooks, content = plain[:5]
-    actors = [names.index(rank) for rank, _ in authors]
-    for rank, flat in authors:
-        _author(store, rank, flat, names)
-    if not actors or len(store.authors) < len(actors) or not len(firsts) == len(sizes) == len(hooks) > 0:
-        raise InvalidBytes("a sequence of no allowed shape")
-    left = _Content(iter([content]) if type(content) is list else text_parts(content))
-    spans: list[Span] = []
-    for at in range(0, len(firsts), RUNS_TOGETHER):
-        part = slice(at, at + RUNS_TOGETHER)
-        plain_hooks = _standing(store, firsts[part], hooks[part], actors, names)
-        spans += _spans(firsts[part], sizes[part], plain_hooks, actors, left)
-    left.require_end()
-    link(store, spans)
-    return actors
-
-
-class _Content:
-    """Hands out the content of a sequence, which comes in parts, in the sizes of its spans."""
-
-    def __init__(self, parts: Iterator[Any]) -> None:
-        self._parts, self._held, self._at = parts, next(parts), 0
-
-    def take(self, size: int) -> Any:
-        while len(self._held) - self._at < size:
-            more = next(self._parts, None)
-            if more is None:
-                raise InvalidBytes("a sequence that lacks content")
-            self._held, self._at = self._held[self._at :] + more, 0
-        self._at += size
-        return self._held[self._at - size : self._at]
-
-    def require_end(self) -> None:
-        if self._at < len(self._held) or any(self._parts):
-            raise InvalidBytes("a sequence that has content of no element")
-
-
-def _spans(firsts: list[int], sizes: list[int], hooks: list[int], actors: list[int], content: _Content) -> list[Span]:
-    """Of some runs. Raises ``InvalidBytes``."""
-    width, longest = len(actors), max(sizes)
-    if min(firsts) < width or 0 in sizes or not -SIZE_MAX < min(sizes) <= longest < SIZE_MAX:
-        raise InvalidBytes("a run of no allowed shape")
-    if not set(range(2, 2 + 2 * width)).isdisjoint(hooks):
-        raise InvalidBytes("a run that hangs on nothing")
-    if 0 in hooks and any(not hook and code < 2 * width for code, hook in zip(firsts, hooks, strict=True)):
-        raise InvalidBytes("a first element that follows another")
-    # Column by column, since a step of a comprehension costs a third of one of a loop, and a run is often one letter.
-    heads = [code // width * ONE + actors[code % width] for code in firsts]
-    sides, both = [actor << 1 | side for side in (0, 1) for actor in actors], 2 * width
-    parents = [
-        (code - 2) // both * (2 * ONE) + sides[(code - 2) % both] if code > 1 else ROOT if code else head * 2 - AFTER
-        for code, head in zip(hooks, heads, strict=True)
-    ]
-    ends = list(accumulate([size if size > 0 else 0 for size in sizes]))
-    if longest > SPAN_LONG or ends[-1] > TAKEN_MAX:
-        return [span for run in zip(heads, sizes, parents, strict=True) for span in _cut(*run, content)]
-    whole = content.take(ends[-1])
-    contents = [whole[end - size : end] if size > 0 else None for size, end in zip(sizes, ends, strict=True)]
-    return list(map(Span, heads, map(abs, sizes), contents, parents, [size > 0 for size in sizes]))
-
-
-def _cut(first: int, size: int, parent: int, content: _Content) -> Iterator[Span]:
-    """One run as spans of at most ``SPAN_LONG`` elements that show."""
-    if size < 0:
-        yield Span(first, -size, None, parent, False)
-    while size > 0:
-        taken = min(size, SPAN_LONG)
-        yield Span(first, taken, content.take(taken), parent)
-        first, size = first + taken * ONE, size - taken
-        parent = first * 2 - AFTER
-
-
-def _standing(
-    store: SequenceStore, firsts: list[int], hooks: list[int], actors: list[int], names: Thaw
-) -> list[int]:  # fmt: skip
-    """Note which runs stand for another actor than their own. Returns where they hang, without that."""
-    if min(hooks) >= 0:
-        return hooks
-    plain = []
-    for code, hook in zip(firsts, hooks, strict=True):
-        if hook < 0:
-            hook, rank = divmod(~hook, len(names))
-            number, place = divmod(code, len(actors))
-            actor = names.index(rank)
-            if actor == actors[place]:
-                raise InvalidBytes("an element that stands for its own actor")
-            store.standing[number << INDEX_BITS | actors[place]] = actor
-        plain.append(hook)
-    return plain
-
-
-def _operations(author: Author) -> list[int]:
-    """How far each run of operations is from the one before, and its size; minus how many there are before that."""
+def _write_insertions(author: Author) -> list[int]:
+    """Encode each run of insertions as its distance from the previous one, minus its count unless 1, and its width."""
     flat: list[int] = []
     last = 0
     for seq, width, times in author.runs():
@@ -189,25 +110,257 @@ def _operations(author: Author) -> list[int]:
     return flat
 
 
-def _author(store: SequenceStore, rank: int, flat: list[int], names: Thaw) -> None:
-    author = store.authors[names.index(rank)] = Author()
-    left = iter(flat)
-    for gap in left:
-        seq, width, times = author.last + gap, next(left, 0), 1
+# -- decoding --------------------------------------------------------------------------------------------------------
+
+
+def decode(plain: bytes, kind: str) -> Any:
+    """Return the columns of a text or a list. The content of a text is still encoded."""
+    return _text_decode(plain) if kind == "text" else _list_decode(plain)
+
+
+def thaw(store: Fugue, plain: Any, names: Thaw) -> list[int]:
+    """Fill an empty ``store`` from its columns. Returns its actors by position. Raises ``InvalidBytes``."""
+    authors, firsts, sizes, hooks, content = plain[:5]
+    actors = [names.index(rank) for rank, _ in authors]
+    for rank, insertions in authors:
+        store.authors[names.index(rank)] = _read_insertions(rank, insertions, names)
+    if not actors or len(store.authors) < len(actors) or not len(firsts) == len(sizes) == len(hooks) > 0:
+        raise InvalidBytes("a sequence of no allowed shape")
+    reader = _ContentReader(iter([content]) if type(content) is list else text_parts(content))
+    spans: list[Span] = []
+    for at in range(0, len(firsts), RUNS_TOGETHER):
+        part = slice(at, at + RUNS_TOGETHER)
+        plain_hooks = _read_sort_actors(store, firsts[part], hooks[part], actors, names)
+        spans += _read_spans(firsts[part], sizes[part], plain_hooks, actors, reader)
+    reader.require_end()
+    store.spans = Spans(spans)
+    _fill_authors(store, _by_number(store, spans))
+    _build_tree(store, spans)
+    return actors
+
+
+def _read_insertions(rank: int, flat: list[int], names: Thaw) -> Author:
+    author = Author()
+    fields = iter(flat)
+    for gap in fields:
+        seq = author.last + gap
+        width = next(fields, 0)
+        times = 1
         if width < 0:
-            times, width = -width, next(left, 0)
+            times = -width
+            width = next(fields, 0)
             if times == 1:
                 raise InvalidBytes("an author of no allowed shape")
         if gap < 1 or not 0 < width < SIZE_MAX:
             raise InvalidBytes("an author of no allowed shape")
-        names.dot(rank, seq + times - 1)
+        names.dot(rank, seq + times - 1)  # checks it against the snapshot's clock
         if author.count and seq == author.last + 1 and author.widths[-1] == width:
             raise InvalidBytes("one run of operations in two")
-        author.begin(seq, width)
-        author.count += width * (times - 1)
-        author.last = seq + times - 1
+        author.record_run(seq, width, times)
         if author.count > COUNT_MAX:
             raise InvalidBytes("more elements than there can be")
+    return author
+
+
+class _ContentReader:
+    """Reads the content of a sequence, which is decoded in parts, in pieces of any size."""
+
+    def __init__(self, parts: Iterator[Any]) -> None:
+        self._parts = parts
+        self._buffer = next(parts)
+        self._offset = 0
+
+    def take(self, size: int) -> Any:
+        while len(self._buffer) - self._offset < size:
+            part = next(self._parts, None)
+            if part is None:
+                raise InvalidBytes("a sequence that lacks content")
+            self._buffer = self._buffer[self._offset :] + part
+            self._offset = 0
+        self._offset += size
+        return self._buffer[self._offset - size : self._offset]
+
+    def require_end(self) -> None:
+        if self._offset < len(self._buffer) or any(self._parts):
+            raise InvalidBytes("a sequence that has content of no element")
+
+
+def _read_sort_actors(store: Fugue, firsts: list[int], hooks: list[int], actors: list[int], names: Thaw) -> list[int]:
+    """Fill ``store.sorts_as`` from the negative ``hooks``. Returns the hooks without those actors."""
+    if min(hooks) >= 0:
+        return hooks
+    plain_hooks = []
+    for first, hook in zip(firsts, hooks, strict=True):
+        if hook < 0:
+            hook, rank = divmod(~hook, len(names))
+            number, position = divmod(first, len(actors))
+            actor = names.index(rank)
+            if actor == actors[position]:
+                raise InvalidBytes("an element that stands for its own actor")
+            store.sorts_as[number << INDEX_BITS | actors[position]] = actor
+        plain_hooks.append(hook)
+    return plain_hooks
+
+
+def _read_spans(
+    firsts: list[int], sizes: list[int], hooks: list[int], actors: list[int], content: _ContentReader
+) -> list[Span]:
+    """Decode one portion of runs. It goes column by column for speed, since a run is often only one letter."""
+    width = len(actors)
+    longest = max(sizes)
+    # Numbers begin at 1, so no run may begin at number 0, or have that as its parent.
+    if min(firsts) < width or 0 in sizes or not -SIZE_MAX < min(sizes) <= longest < SIZE_MAX:
+        raise InvalidBytes("a run of no allowed shape")
+    if not set(range(2, 2 + 2 * width)).isdisjoint(hooks):
+        raise InvalidBytes("a run that hangs on nothing")
+    if AFTER_PREVIOUS in hooks:
+        for code, hook in zip(firsts, hooks, strict=True):
+            if hook == AFTER_PREVIOUS and code < 2 * width:
+                raise InvalidBytes("a first element that follows another")
+    elements = [code // width * ONE + actors[code % width] for code in firsts]
+    parents = _read_hooks(hooks, elements, actors)
+    ends = list(accumulate([size if size > 0 else 0 for size in sizes]))
+    if longest > SPAN_LONG or ends[-1] > TAKEN_MAX:
+        return [span for run in zip(elements, sizes, parents, strict=True) for span in _split_run(*run, content)]
+    whole = content.take(ends[-1])
+    contents = [whole[end - size : end] if size > 0 else None for size, end in zip(sizes, ends, strict=True)]
+    return list(map(Span, elements, map(abs, sizes), contents, parents, [size > 0 for size in sizes]))
+
+
+def _read_hooks(codes: list[int], elements: list[Element], actors: list[int]) -> list[Hook]:
+    low_bits = [actor << 1 | side for side in (0, RIGHT) for actor in actors]
+    codes_per_number = len(low_bits)
+    hooks_per_number = 2 * ONE
+    hooks = []
+    for code, element in zip(codes, elements, strict=True):
+        if code > AT_ROOT:
+            code -= 2
+            hooks.append(code // codes_per_number * hooks_per_number + low_bits[code % codes_per_number])
+        elif code == AT_ROOT:
+            hooks.append(ROOT)
+        else:
+            hooks.append(2 * element - TO_PREVIOUS)
+    return hooks
+
+
+def _split_run(first: Element, size: int, parent: Hook, content: _ContentReader) -> Iterator[Span]:
+    """Yield a run as spans of at most ``SPAN_LONG`` visible elements."""
+    if size < 0:
+        yield Span(first, -size, None, parent, False)
+    while size > 0:
+        taken = min(size, SPAN_LONG)
+        yield Span(first, taken, content.take(taken), parent)
+        first += taken * ONE
+        size -= taken
+        parent = 2 * first - TO_PREVIOUS
+
+
+# -- rebuilding the indexes and the tree -----------------------------------------------------------------------------
+
+
+def _by_number(store: Fugue, spans: list[Span]) -> dict[int, Iterable[Span]]:
+    """Return the spans of each actor, sorted."""
+    if sum([author.count for author in store.authors.values()]) <= TABLE_MAX * len(spans):
+        tables: dict[int, list[Any]] = {actor: [None] * (author.count + 1) for actor, author in store.authors.items()}
+        for span in spans:
+            table = tables[span.first & INDEX_MASK]
+            number = span.first >> INDEX_BITS
+            if number >= len(table) or table[number] is not None:
+                raise InvalidBytes("elements of no operation, or that are there twice")
+            table[number] = span
+        return {actor: filter(None, table) for actor, table in tables.items()}
+    by_actor: dict[int, list[Span]] = {actor: [] for actor in store.authors}
+    for span in spans:
+        by_actor[span.first & INDEX_MASK].append(span)
+    return {actor: _sort_in_portions(unsorted) for actor, unsorted in by_actor.items()}
+
+
+def _sort_in_portions(spans: list[Span]) -> Iterable[Span]:
+    if len(spans) <= SORTED_TOGETHER:
+        return sorted(spans, key=first_of)
+    portions = [sorted(spans[at : at + SORTED_TOGETHER], key=first_of) for at in range(0, len(spans), SORTED_TOGETHER)]
+    return merge(*portions, key=first_of)
+
+
+def _fill_authors(store: Fugue, by_number: dict[int, Iterable[Span]]) -> None:
+    """Give the authors their spans. No element may appear twice. One that is absent was purged."""
+    for actor, author in store.authors.items():
+        spans = []
+        expected = ONE | actor
+        for span in by_number[actor]:
+            first = span.first
+            if first != expected:
+                if first < expected:
+                    raise InvalidBytes("elements that are there twice")
+                author.has_gaps = True
+            expected = first + span.size * ONE
+            spans.append(span)
+        if not spans or expected >> INDEX_BITS > author.count + 1:
+            raise InvalidBytes("elements of no operation, or operations of no element")
+        author.fill(spans)
+        author.has_gaps |= expected >> INDEX_BITS <= author.count
+
+
+def _build_tree(store: Fugue, spans: list[Span]) -> None:
+    """Attach the spans to their parents, and check that the tree has the order in which they are listed.
+
+    Otherwise a replica that loads the snapshot would show another order than one that joins it by its hooks.
+    """
+    children_at: dict[Hook, Any] = {}
+    shared_hooks: list[Hook] = []
+    for span in spans:
+        earlier = children_at.setdefault(span.parent, span)
+        if earlier is not span:
+            if type(earlier) is list:
+                earlier.append(span)
+            else:
+                children_at[span.parent] = [earlier, span]
+                shared_hooks.append(span.parent)
+    for hook in shared_hooks:
+        _require_sorted(store, children_at[hook])
+    store.children_at = children_at
+    if _is_in_order(spans, children_at):
+        return
+    # A run may have a child in its middle, if that sorts after the rest of the run. A span may not, so split it.
+    for hook in [hook for hook in children_at if hook != ROOT]:
+        parent, offset = store.span(hook >> 1)
+        offset += hook & RIGHT
+        if 0 < offset < parent.size:
+            inner_hook = 2 * (parent.first + offset * ONE) - TO_PREVIOUS
+            others = children_at.get(inner_hook, [])
+            rest = store.split(parent, offset)
+            siblings = [rest, *others] if type(others) is list else [rest, others]
+            children_at[inner_hook] = siblings if len(siblings) > 1 else rest
+            _require_sorted(store, siblings)
+    if in_order(children_at) != list(store.spans):
+        raise InvalidBytes("elements in disorder")
+
+
+def _require_sorted(store: Fugue, siblings: list[Span]) -> None:
+    if any(store.rank(earlier) > store.rank(later) for earlier, later in pairwise(siblings)):
+        raise InvalidBytes("elements in disorder")
+
+
+def _is_in_order(spans: list[Span], children_at: Mapping[Hook, Any]) -> bool:
+    """Whether ``in_order`` would return ``spans``. This is quicker: it builds no list, and saves look-ups."""
+    stack: list[Span] = []
+    current: Any = children_at.get(ROOT)
+    for span in spans:
+        while current is not span:
+            if current is None:
+                if not stack:
+                    return False
+                current = stack.pop()
+            elif type(current) is list:
+                stack += current[::-1]
+                current = stack.pop()
+            else:  # it is not the next span, so that must be in its left subtree
+                stack.append(current)
+                current = children_at.get(current.first << 1)
+                if current is None:
+                    return False
+        current = children_at.get(2 * (span.first + span.size * ONE) - TO_PREVIOUS)
+    return True
 
 
 _Authors = list[tuple[int, list[int]]]

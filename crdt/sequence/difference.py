@@ -1,4 +1,4 @@
-"""Compares two texts word by word, and returns the edits between them."""
+"""Turns a new version of a text into small edits, which merge with concurrent ones as a replacement would not."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from difflib import SequenceMatcher
 from typing import TypeAlias
 
-Edit: TypeAlias = tuple[int, int, str]  # begin and end in the old text, and what is there now
-STEPS_MAX = 10_000_000  # of comparing, about a second; what was not compared by then is taken as replaced whole
+Edit: TypeAlias = tuple[int, int, str]  # begin and end in the old text, and the replacement
+STEPS_MAX = 10_000_000  # comparisons, about a second. What is left to compare after that is replaced as a whole
 
 # Scripts that put no spaces between words.
 _UNSPACED = (
@@ -33,42 +33,44 @@ def _unspaced_letters(text: str) -> list[str]:
 
 
 def difference(old: str, new: str) -> list[Edit]:
-    """Edits that make ``new`` of ``old``, in ascending order.
+    """Return the edits that turn ``old`` into ``new``, in ascending order.
 
-    It compares lines, then the words of changed lines, and then letters where a script has no spaces. Of a changed word
-    only what is between its equal ends is replaced, so that two people may correct two letters of it.
+    It compares lines, then the words of changed lines, and then letters where a script has no spaces. A changed word
+    keeps its equal prefix and suffix, so that two people can correct different letters of it.
     """
     edits: list[Edit] = [(0, len(old), new)]
     steps = STEPS_MAX
     for split in (_lines, _words, _unspaced_letters):
         finer: list[Edit] = []
         for begin, end, text in edits:
-            inside, steps = _compared(split(old[begin:end]), split(text), steps)
+            inside, steps = _compare(split(old[begin:end]), split(text), steps)
             finer += [(begin + low, begin + high, part) for low, high, part in inside]
         edits = finer
-    return [_trimmed(old, *edit) for edit in edits]
+    return [_trim(old, *edit) for edit in edits]
 
 
-def _trimmed(old: str, begin: int, end: int, text: str) -> Edit:
-    """The same edit without the letters that it would only write again. Where these are less than half, it is another
-    word, and stays one edit."""
+def _trim(old: str, begin: int, end: int, text: str) -> Edit:
+    """Leave out the equal prefix and suffix of an edit. If they are less than half, it is another word: keep them."""
     head, tail = _equal_ends(old[begin:end], text)
     if 2 * (head + tail) < max(end - begin, len(text)):
         return begin, end, text
     return begin + head, end - tail, text[head : len(text) - tail]
 
 
-def _compared(one: list[str], other: list[str], steps: int) -> tuple[list[Edit], int]:
-    """The same of two texts that were taken apart, in so many steps; and how many are left."""
+def _compare(old: list[str], new: list[str], steps: int) -> tuple[list[Edit], int]:
+    """Return the edits between two texts that are split into tokens, and how many of the ``steps`` are left."""
     edits: list[Edit] = []
-    common, steps = _common(one, other, steps)
-    at = to = begin = 0  # parts gone through of either, and code points of ``one``
-    for a, b, size in [*sorted(common), (len(one), len(other), 0)]:
-        end = begin + sum(map(len, one[at:a]))
-        if at < a or to < b:
-            edits.append((begin, end, "".join(other[to:b])))
-        at, to = a + size, b + size
-        begin = end + sum(map(len, one[a:at]))
+    runs, steps = _common(old, new, steps)
+    old_done = 0  # tokens
+    new_done = 0
+    begin = 0  # code points of the old text
+    for old_start, new_start, size in [*sorted(runs), (len(old), len(new), 0)]:
+        end = begin + sum(map(len, old[old_done:old_start]))
+        if old_done < old_start or new_done < new_start:
+            edits.append((begin, end, "".join(new[new_done:new_start])))
+        old_done = old_start + size
+        new_done = new_start + size
+        begin = end + sum(map(len, old[old_start:old_done]))
     return edits, steps
 
 
@@ -78,27 +80,33 @@ def common_runs(one: list[str], other: list[str]) -> list[tuple[int, int, int]]:
     return sorted(runs)
 
 
-def _common(one: list[str], other: list[str], steps: int) -> tuple[list[tuple[int, int, int]], int]:
-    """Runs that both have: where in either, and how long. Both ends, then the longest between, then beside that."""
-    head, tail = _equal_ends(one, other)
-    found = [(0, 0, head), (len(one) - tail, len(other) - tail, tail)]
-    matcher, often = SequenceMatcher(None, one, other, autojunk=False), Counter(other)
-    ranges = [(head, len(one) - tail, head, len(other) - tail)]
-    for a, b, c, d in ranges:
-        needed = b - a + sum([often[part] for part in one[a:b]])
-        if needed > steps:
+def _common(old: list[str], new: list[str], steps: int) -> tuple[list[tuple[int, int, int]], int]:
+    """Return the common runs, unsorted, and how many of the ``steps`` are left.
+
+    It takes the equal prefix and suffix, then the longest match between them, and repeats on both sides of that.
+    """
+    head, tail = _equal_ends(old, new)
+    runs = [(0, 0, head), (len(old) - tail, len(new) - tail, tail)]
+    matcher = SequenceMatcher(None, old, new, autojunk=False)
+    occurrences = Counter(new)
+    queue = [(head, len(old) - tail, head, len(new) - tail)]
+    for old_begin, old_end, new_begin, new_end in queue:
+        cost = old_end - old_begin + sum([occurrences[token] for token in old[old_begin:old_end]])
+        if cost > steps:
             continue
-        steps -= needed
-        at, to, size = matcher.find_longest_match(a, b, c, d)
+        steps -= cost
+        old_start, new_start, size = matcher.find_longest_match(old_begin, old_end, new_begin, new_end)
         if size:
-            found.append((at, to, size))
-            ranges += (a, at, c, to), (at + size, b, to + size, d)
-    return found, steps
+            runs.append((old_start, new_start, size))
+            queue.append((old_begin, old_start, new_begin, new_start))
+            queue.append((old_start + size, old_end, new_start + size, new_end))
+    return runs, steps
 
 
 def _equal_ends(one: Sequence[str], other: Sequence[str]) -> tuple[int, int]:
-    """How much of both is equal at the beginning, and at the end behind that."""
-    head, shorter = 0, min(len(one), len(other))
+    """Return the lengths of the equal prefix, and of the equal suffix of the rest."""
+    shorter = min(len(one), len(other))
+    head = 0
     while head < shorter and one[head] == other[head]:
         head += 1
     tail = 0

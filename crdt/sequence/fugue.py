@@ -1,184 +1,238 @@
-"""The order of elements that all replicas agree on: Fugue's tree, in spans.
+"""Orders the elements of a sequence so that all replicas agree, in whatever order the insertions arrive.
 
-Source  Weidner, Kleppmann 2023, "The Art of the Fugue" (arXiv:2305.00583), Algorithm 1.
+Each element is a left or right child of another in a tree, and the sequence is that tree's in-order traversal. An
+insertion names its parent and side, its *hook*. Siblings are sorted by the names of their actors. What an actor types
+at one place is one subtree, so concurrent texts are not interleaved, whether they were typed forwards or backwards.
+
+A removed element stays as a *tombstone* without content, since a concurrent insertion may name it as its parent.
+
+A chain of right children by one actor is stored as one span, as in Yjs. A span is split before anything is attached
+inside it, so it has children only to the left of its first element and to the right of its last.
+
+Source: Weidner and Kleppmann 2023, "The Art of the Fugue" (arXiv:2305.00583), Algorithm 1.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeAlias
 
 from crdt.core.actors import ActorTable
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
-from crdt.sequence.author import Author, Element
+from crdt.sequence.author import Author, Element, Range, first_of
 from crdt.sequence.spans import SPAN_MAX, Span, Spans
 
-Hook: TypeAlias = int  # where an element hangs: element << 1, plus 1 to the right of it; ROOT to the right of nothing
-ROOT: Hook = 1
+Hook: TypeAlias = int  # ``parent << 1`` for a left child, and ``parent << 1 | RIGHT`` for a right one
+RIGHT = 1
+ROOT: Hook = RIGHT  # the root is element 0, and has only right children
 
 
 class Fugue:
-    """Elements in one order for all; whole runs of them in spans.
+    """The tree of one sequence, with its indexes by position and by id.
 
-    Order  each element hangs to the left or to the right of another in a tree, and is read left ones first. Elements
-           that hang at one place follow the names of their actors. So what two type beside each other at one place is
-           never mixed, forwards or backwards.
-    Cost   edit and index O(log n), typing on a fraction of a span; beside concurrent insertions at the very same
-           place, a step a span of those. About 230 B a span. Removed elements stay as numbers, without content, until
-           they are forgotten (``purge``).
+    An edit takes O(log n), plus a step for each span of a concurrent insertion at the same place. A span takes about
+    230 B. The arithmetic on elements and hooks is written out, since a call would cost more than it does.
     """
 
-    __slots__ = ()
-    names: ActorTable
-    spans: Spans
-    authors: dict[int, Author]
-    # The span that hangs at a place, a list of them in order once there are two. Not what follows inside of a span.
-    hooked: dict[Hook, Span | list[Span]]
-    # First element of a span: the actor it stands for among those that hang at its place. Its own, if it is not here.
-    standing: dict[Element, int]
+    __slots__ = ("authors", "children_at", "names", "sorts_as", "spans")
+    names: ActorTable  # set by the container that creates the sequence
+
+    def __init__(self) -> None:
+        self.spans = Spans()
+        self.authors: dict[int, Author] = {}  # by actor number
+        self.children_at: dict[Hook, Span | list[Span]] = {}  # one span, or sorted siblings
+        # A span that has replaced its purged parent sorts among its new siblings by that parent's actor. This has that
+        # actor, by the span's first element, unless it is the span's own.
+        self.sorts_as: dict[Element, int] = {}
+
+    # -- finding elements --------------------------------------------------------------------------------------------
+
+    def content(self) -> Any:
+        """Return the visible elements in order."""
+        raise NotImplementedError
+
+    def element_at(self, index: int) -> Element:
+        span, offset = self.spans.find(index)
+        return span.first + (offset << INDEX_BITS)
+
+    def index_of(self, element: Element) -> int:
+        """Return the number of visible elements before ``element``, which may be a tombstone."""
+        span, offset = self.span(element)
+        return self.spans.position(span) + (offset if span.live else 0)
+
+    def element(self, actor: int, seq: int, offset: int) -> Element:
+        """Return the element with this id, or 0 if there is none."""
+        author = self.authors.get(actor)
+        number = 0 if author is None else author.existing_number(seq, offset)
+        return number << INDEX_BITS | actor if number else 0
+
+    def id_of(self, element: Element) -> tuple[int, int, int]:
+        """Return the element's actor, the sequence number of its insertion, and its offset in that."""
+        actor = element & INDEX_MASK
+        seq, offset, _ = self.authors[actor].origin(element >> INDEX_BITS)
+        return actor, seq, offset
 
     def span(self, element: Element) -> tuple[Span, int]:
-        """The span of an element, and the offset there."""
+        """Return the span of an element, and its offset there."""
         return self.authors[element & INDEX_MASK].span(element)
 
     def spans_among(self, actor: int, low: int, high: int) -> Iterator[tuple[Span, int, int]]:
-        """The spans that have some of these elements, and the numbers of the first and last of them. The caller may
-        split or hide each."""
+        """Yield each span that overlaps this range, with the first and last number of the overlap.
+
+        Each span is looked up anew, so the caller may split or hide the one that it has received.
+        """
         author = self.authors.get(actor)
-        while author and low <= high and (span := author.reaching(low << INDEX_BITS | actor)) is not None:
+        while author is not None and low <= high:
+            span = author.span_from(low << INDEX_BITS | actor)
+            if span is None:
+                return
             start = span.first >> INDEX_BITS
             begin = low if low > start else start
             low = start + span.size
             if begin <= high:
-                yield span, begin, high if high < low else low - 1
+                end = high if high < low else low - 1
+                yield span, begin, end
 
-    def hook(self, index: int, forgets: bool) -> Hook:
-        """Where an element put in at ``index`` hangs (Fugue, Algorithm 1). ``forgets``: as if what does not show were
-        not there, so that it may go (``purge``)."""
+    # -- inserting ---------------------------------------------------------------------------------------------------
+
+    def hook(self, index: int, skips_tombstones: bool) -> Hook:
+        """Choose the hook for an insertion at ``index``.
+
+        The new element becomes the right child of its left neighbour if that has none, and otherwise the left child of
+        the next element. With ``skips_tombstones`` its parent is never a tombstone, so that those can be purged.
+        """
         if index:
             span, offset = self.spans.find(index - 1)
-            element = span.first + (offset << INDEX_BITS)
+            neighbour = span.first + (offset << INDEX_BITS)
             if offset + 1 < span.size:
-                return (element + ONE) << 1
-            right = element << 1 | 1
-            if right not in self.hooked:
+                return (neighbour + ONE) << 1
+            right = neighbour << 1 | RIGHT
+            if right not in self.children_at:
                 return right
             following = self.spans.after(span)
         else:
-            right, following = ROOT, self.spans.first()
+            right = ROOT
+            following = self.spans.first()
             if following is None:
                 return ROOT
-        assert following is not None, "what hangs to the right of an element follows it"
-        if following.live or not forgets:
+        assert following is not None, "a right child follows its parent"
+        if following.live or not skips_tombstones:
             return following.first << 1
-        hidden: dict[Span, None] = {}
+        tombstones: dict[Span, None] = {}
         visible: Span | None = following
-        while visible is not None and not visible.live:  # O(hidden spans that follow)
-            hidden[visible] = None
+        while visible is not None and not visible.live:
+            tombstones[visible] = None
             visible = self.spans.after(visible)
-        return right if visible is None or not self._shows(right, hidden) else visible.first << 1
+        if visible is not None and self._has_visible_descendant(right, tombstones):
+            return visible.first << 1
+        return right
 
-    def _shows(self, hook: Hook, hidden: dict[Span, None]) -> bool:
-        """Whether anything shows of what hangs at ``hook``, of which a part is all of ``hidden`` that is read first."""
-        while (held := self.hooked.get(hook)) is not None:
-            last: Any = held[-1] if type(held) is list else held
-            if last not in hidden:
+    def _has_visible_descendant(self, hook: Hook, tombstones: dict[Span, None]) -> bool:
+        """Whether the subtrees at ``hook`` extend beyond ``tombstones``, the spans up to the next visible one."""
+        while hook in self.children_at:
+            children = self.children_at[hook]
+            last: Any = children[-1] if type(children) is list else children
+            if last not in tombstones:
                 return True
-            hook = last.first + (last.size - 1 << INDEX_BITS) << 1 | 1
+            last_element = last.first + (last.size - 1) * ONE
+            hook = last_element << 1 | RIGHT
         return False
 
-    # -- putting in --------------------------------------------------------------------------------------------------
-
     def insert(self, dot: Dot, content: Any, hook: Hook) -> None:
-        """Operation ``dot`` puts ``content`` in at ``hook``."""
+        """Insert the ``content`` of operation ``dot`` as a new span."""
         actor = dot & INDEX_MASK
         author = self.authors.get(actor)
         if author is None:
             author = self.authors[actor] = Author()
         size = len(content)
-        first = author.begin(dot >> INDEX_BITS, size) << INDEX_BITS | actor
-        self.attach(Span(first, size, content, hook), author)
+        number = author.record(dot >> INDEX_BITS, size)
+        self.attach(Span(number << INDEX_BITS | actor, size, content, hook), author)
 
-    def type_on(self, author: Author, actor: int, seq: int, content: Any) -> bool:
-        """Put ``content`` in right behind the last element of ``author``, by growing the span of that, which is the
-        commonest edit. False, and nothing done, if that span cannot grow."""
+    def extend_tail(self, author: Author, actor: int, seq: int, content: Any) -> bool:
+        """Insert ``content`` to the right of the author's latest element, by extending its span.
+
+        Returns False, and changes nothing, if the insertion needs a span of its own.
+        """
         span = author.blocks[-1][-1]
-        if (
-            not span.live or span.size >= SPAN_MAX
-            or (author.has_gaps and (span.first >> INDEX_BITS) + span.size <= author.count)
-        ):  # fmt: skip
+        if not span.live or span.size >= SPAN_MAX:
             return False
+        if author.has_gaps and (span.first >> INDEX_BITS) + span.size <= author.count:
+            return False  # the latest element was purged
         if author.tail is not span:
-            if (author.count << INDEX_BITS | actor) << 1 | 1 in self.hooked:
-                return False
+            latest = author.count << INDEX_BITS | actor
+            if latest << 1 | RIGHT in self.children_at:
+                return False  # the new element has siblings, which may sort before it
             author.tail = None if author.has_gaps else span
         size = len(content)
         if seq == author.last + 1 and author.width == size:
-            author.last = seq  # as ``begin`` does
+            author.last = seq  # ``record``, without the call
             author.count += size
         else:
-            author.begin(seq, size)
+            author.record(seq, size)
         self.spans.grow(span, content, size)
         return True
 
-    def attach(self, new: Span, author: Author, among: Callable[[list[Span], Span], int] | None = None) -> None:
-        """Find the place of a span by where it hangs. ``among``: how many of those that hang there come before it;
-        without that it was put in later than all of its actor's that are here."""
-        hook, spans, hooked = new.parent, self.spans, self.hooked
-        siblings = hooked.get(hook)
+    def attach(self, new: Span, author: Author, index_among: Callable[[list[Span], Span], int] | None = None) -> None:
+        """Add a span to the tree at its hook, and to both indexes.
+
+        ``index_among`` returns its position among its siblings. Without that, it must be its actor's newest span.
+        """
+        hook = new.parent
+        spans = self.spans
+        siblings = self.children_at.get(hook)
         if siblings is None and hook != ROOT:
-            host, offset = self.span(hook >> 1)
-            if hook & 1:
-                if offset + 1 == host.size:
+            parent, offset = self.span(hook >> 1)
+            if hook & RIGHT:
+                if offset + 1 == parent.size:
                     self.authors[hook >> 1 & INDEX_MASK].tail = None
                 else:
-                    siblings = self.split(host, offset + 1)  # what followed inside of the span hangs there too
+                    siblings = self.split(parent, offset + 1)  # the rest of that span is a right child too
             elif offset:
-                host = self.split(host, offset)
+                parent = self.split(parent, offset)
         if siblings is None:
-            hooked[hook] = new
+            self.children_at[hook] = new
             if hook == ROOT:
                 spans.insert_first(new)
-            elif hook & 1:
-                spans.insert_after(host, new)
+            elif hook & RIGHT:
+                spans.insert_after(parent, new)
             else:
-                spans.insert_before(host, new)
+                spans.insert_before(parent, new)
         else:
             if type(siblings) is not list:
-                siblings = hooked[hook] = [siblings]  # type: ignore[list-item]
-            at = among(siblings, new) if among else bisect_right(siblings, self.rank(new), key=self.rank)
+                siblings = self.children_at[hook] = [siblings]  # type: ignore[list-item]
+            at = index_among(siblings, new) if index_among else bisect_right(siblings, self.rank(new), key=self.rank)
+            # It goes between whole subtrees. That is what keeps concurrent texts from interleaving.
             if at:
                 spans.insert_after(self._rightmost(siblings[at - 1]), new)
             else:
                 spans.insert_before(self._leftmost(siblings[0]), new)
             siblings.insert(at, new)
-        author.enter(new)
+        author.add(new)
         author.tail = None
 
     def rank(self, span: Span) -> bytes:
-        """Order of spans that hang at one place; of those with the same, the later one comes last."""
-        first = span.first
-        return self.names.names[self.standing.get(first, first & INDEX_MASK)].encode()
+        """Return the sort key of siblings. It is the actor's name, since actor numbers differ between replicas."""
+        actor = self.sorts_as.get(span.first, span.first & INDEX_MASK)
+        return self.names.names[actor].encode()
 
     def seniority(self, span: Span) -> tuple[bytes, bool, int]:
-        """``rank``, and who came first of those with the same: who stands for another, then earlier elements."""
-        return self.rank(span), span.first not in self.standing, span.first >> INDEX_BITS
+        """Like ``rank``, but break ties by age: first what has replaced a purged parent, then lower numbers."""
+        return self.rank(span), span.first not in self.sorts_as, span.first >> INDEX_BITS
 
     def _rightmost(self, span: Span) -> Span:
-        """The last span of all that hangs on ``span``."""
-        hooked = self.hooked
+        """Return the last span in the subtree of ``span``."""
         while True:
-            right = hooked.get(span.first + (span.size - 1 << INDEX_BITS) << 1 | 1)
+            last_element = span.first + (span.size - 1) * ONE
+            right = self.children_at.get(last_element << 1 | RIGHT)
             if right is None:
                 return span
             span = right[-1] if type(right) is list else right  # type: ignore[assignment]
 
     def _leftmost(self, span: Span) -> Span:
-        """The first span of all that hangs on ``span``."""
-        hooked = self.hooked
+        """Return the first span in the subtree of ``span``."""
         while True:
-            left = hooked.get(span.first << 1)
+            left = self.children_at.get(span.first << 1)
             if left is None:
                 return span
             span = left[0] if type(left) is list else left  # type: ignore[assignment]
@@ -186,113 +240,224 @@ class Fugue:
     def split(self, span: Span, size: int) -> Span:
         """Cut ``span`` after ``size`` elements. Returns the right part."""
         first = span.first + (size << INDEX_BITS)
-        hook = (first - ONE) << 1 | 1
+        hook = (first - ONE) << 1 | RIGHT
         content = span.content
         live = span.live
         right = Span(first, span.size - size, content[size:] if live else None, hook, live)
-        self.hooked[hook] = right
+        self.children_at[hook] = right
         self.spans.split(span, right, content[:size] if live else None)
         author = self.authors[first & INDEX_MASK]
-        author.enter(right)
+        author.add(right)
         author.tail = None
         return right
 
-    # -- hiding ------------------------------------------------------------------------------------------------------
+    # -- removing ----------------------------------------------------------------------------------------------------
+
+    def erase(self, actor: int, low: int, high: int) -> None:
+        """Remove the values in this range, wherever they were moved."""
+        for place in list(self.places(actor, low, high)):
+            self.hide(*place)
 
     def hide(self, actor: int, low: int, high: int) -> None:
-        """Let the elements ``low`` to ``high`` of ``actor`` show no more."""
+        """Turn the elements in this range into tombstones."""
         for span, begin, end in self.spans_among(actor, low, high):
             if span.live:
                 start = span.first >> INDEX_BITS
-                self._hide(self.authors[actor], span, begin - start, start + span.size - 1 - end)
+                self._hide_part(self.authors[actor], span, begin - start, start + span.size - 1 - end)
 
-    def _hide(self, author: Author, span: Span, kept: int, left: int) -> None:
-        """Hide ``span`` but for its first ``kept`` and its last ``left`` elements. Where a hidden span of its run is
-        next to what is hidden, that one grows."""
+    def _hide_part(self, author: Author, span: Span, kept_before: int, kept_after: int) -> None:
+        """Hide ``span``, except for its first ``kept_before`` and its last ``kept_after`` elements."""
         author.tail = None
-        before = None if kept > 0 else self._hidden_before(author, span)
-        after = None if left > 0 else self._hidden_after(span)
-        if after is not None and kept > 0:
-            self._move_start(after, kept - span.size)
-            after.size += span.size - kept
-            self.spans.trim(span, span.content[:kept])
-        elif before is not None and left > 0:
-            self._move_start(span, span.size - left)
-            before.size += span.size - left
-            self.spans.trim(span, span.content[-left:])
+        # Adjacent tombstones are extended if possible. Otherwise each backspace would leave a span behind.
+        before = None if kept_before > 0 else self._tombstones_before(author, span)
+        after = None if kept_after > 0 else self._tombstones_after(span)
+        if after is not None and kept_before > 0:
+            self._move_start(after, kept_before - span.size)
+            after.size += span.size - kept_before
+            self.spans.trim(span, span.content[:kept_before])
+        elif before is not None and kept_after > 0:
+            self._move_start(span, span.size - kept_after)
+            before.size += span.size - kept_after
+            self.spans.trim(span, span.content[-kept_after:])
         else:
-            if kept > 0:
-                span = self.split(span, kept)
-            if left > 0:
-                self.split(span, span.size - left)
+            if kept_before > 0:
+                span = self.split(span, kept_before)
+            if kept_after > 0:
+                self.split(span, span.size - kept_after)
             self.spans.hide(span)
             if after is not None:
-                self._melt(author, span, after)
+                self._merge_tombstones(author, span, after)
             if before is not None:
-                self._melt(author, before, span)
+                self._merge_tombstones(author, before, span)
 
-    def _hidden_before(self, author: Author, span: Span) -> Span | None:
-        """The span of the same run that ends where ``span`` begins, if it is hidden."""
-        if span.parent != (span.first - ONE) << 1 | 1 or span.parent == ROOT:
+    def _tombstones_before(self, author: Author, span: Span) -> Span | None:
+        """Return the hidden span that ``span`` continues, if there is one."""
+        previous = span.first - ONE
+        if span.parent != previous << 1 | RIGHT or span.parent == ROOT:
             return None
-        before, _ = author.span(span.first - ONE)
-        return before if not before.live and self.is_one_run(before, span) else None
+        before, _ = author.span(previous)
+        return before if not before.live and self.can_merge(before, span) else None
 
-    def _hidden_after(self, span: Span) -> Span | None:
-        """The span of the same run that begins where ``span`` ends, if it is hidden."""
-        after = self.hooked.get(span.first + (span.size - 1 << INDEX_BITS) << 1 | 1)
-        return after if type(after) is Span and not after.live and self.is_one_run(span, after) else None
+    def _tombstones_after(self, span: Span) -> Span | None:
+        """Return the hidden span that continues ``span``, if there is one."""
+        last_element = span.first + (span.size - 1) * ONE
+        after = self.children_at.get(last_element << 1 | RIGHT)
+        return after if type(after) is Span and not after.live and self.can_merge(span, after) else None
 
-    def _move_start(self, span: Span, by: int) -> None:
-        """Let ``span`` begin at another element of its run. Sizes and contents are the caller's to change."""
-        del self.hooked[span.parent]
-        first = span.first = span.first + (by << INDEX_BITS)
-        hook = span.parent = (first - ONE) << 1 | 1
-        self.hooked[hook] = span
+    def _move_start(self, span: Span, delta: int) -> None:
+        """Move the boundary between ``span`` and the span that it continues. The caller adjusts sizes and content."""
+        del self.children_at[span.parent]
+        span.first += delta << INDEX_BITS
+        span.parent = (span.first - ONE) << 1 | RIGHT
+        self.children_at[span.parent] = span
 
-    def _melt(self, author: Author, left: Span, right: Span) -> None:
-        """Make one of two hidden spans that are one run."""
-        del self.hooked[right.parent]
-        author.leave(right)
+    def _merge_tombstones(self, author: Author, left: Span, right: Span) -> None:
+        del self.children_at[right.parent]
+        author.remove(right)
         self.spans.remove(right)
         left.size += right.size
 
-    def is_one_run(self, left: Span, right: Span) -> bool:
-        """Whether ``right`` goes on where ``left`` ends, and nothing else hangs between them."""
-        hook = left.first + (left.size - 1 << INDEX_BITS) << 1 | 1
-        if right.parent != hook or self.hooked[hook] is not right or right.first << 1 in self.hooked:
-            return False
-        if right.first in self.standing:
-            return False
-        return right.first == left.first + (left.size << INDEX_BITS)  # unless something between them was forgotten
+    def can_merge(self, left: Span, right: Span) -> bool:
+        """Whether ``right`` continues ``left``, and no other span is attached between them."""
+        last_element = left.first + (left.size - 1) * ONE
+        hook = last_element << 1 | RIGHT
+        return (
+            right.parent == hook
+            and self.children_at[hook] is right
+            and right.first << 1 not in self.children_at
+            and right.first not in self.sorts_as
+            and right.first == last_element + ONE
+        )
 
-    # -- taking back -------------------------------------------------------------------------------------------------
+    # -- undoing -----------------------------------------------------------------------------------------------------
+
+    def visible_pieces(self, ranges: Iterable[Range]) -> list[tuple[int, int, int, Any]]:
+        """Return what erasing ``ranges`` would hide, as arguments for ``show``."""
+        pieces = []
+        for values in ranges:
+            for actor, low, high in self.places(*values):
+                for span, begin, end in self.spans_among(actor, low, high):
+                    if span.live:
+                        start = span.first >> INDEX_BITS
+                        pieces.append((actor, begin, end, span.content[begin - start : end - start + 1]))
+        return pieces
 
     def show(self, actor: int, low: int, high: int, content: Any) -> None:
-        """Undo ``hide`` of a piece."""
-        author = self.authors[actor]
-        span, offset = author.span(low << INDEX_BITS | actor)
+        """Make a range of tombstones visible. It must lie within one span."""
+        span, offset = self.authors[actor].span(low << INDEX_BITS | actor)
         if offset:
             span = self.split(span, offset)
         if span.size > high - low + 1:
             self.split(span, high - low + 1)
         self.spans.show(span, content)
 
-    def cut(self, actor: int, count: int) -> None:
-        """Undo the insertions past the first ``count`` elements of ``actor``. Nothing hangs on them."""
+    def truncate(self, actor: int, count: int) -> None:
+        """Undo the insertions of ``actor`` after its element ``count``.
+
+        They leave no tombstones: they were never committed, so no other operation can name them.
+        """
         author = self.authors[actor]
-        while author.blocks and (span := author.blocks[-1][-1]).first >> INDEX_BITS > count:
-            author.leave(span)
-            siblings = self.hooked[span.parent]
+        while author.blocks:
+            span = author.blocks[-1][-1]
+            start = span.first >> INDEX_BITS
+            if start <= count:
+                excess = start + span.size - 1 - count
+                if excess > 0:  # it is negative if the element ``count`` was purged
+                    self.spans.shrink(span, excess)
+                break
+            author.remove(span)
+            siblings = self.children_at[span.parent]
             if type(siblings) is list and len(siblings) > 1:
                 siblings.remove(span)
             else:
-                del self.hooked[span.parent]
+                del self.children_at[span.parent]
             self.spans.remove(span)
-        if author.blocks:
-            beyond = (span.first >> INDEX_BITS) + span.size - 1 - count
-            if beyond > 0:  # less where the last of those ``count`` were forgotten
-                self.spans.shrink(span, beyond)
-        author.cut(count)
+        author.truncate(count)
         if not count:
             del self.authors[actor]
+
+    # -- what a sequence with moves overrides ------------------------------------------------------------------------
+
+    def place_of(self, element: Element) -> Element:
+        """Return the element at whose position the value of ``element`` appears."""
+        return element
+
+    def places(self, actor: int, low: int, high: int) -> Iterable[Range]:
+        """Like ``place_of``, for a range."""
+        return ((actor, low, high),)
+
+    def values_in(self, span: Span, offset: int, count: int) -> list[Range]:
+        """Return the elements whose values appear in this part of a visible span: the inverse of ``places``."""
+        number = (span.first >> INDEX_BITS) + offset
+        return [(span.first & INDEX_MASK, number, number + count - 1)]
+
+    def moved_away(self, actor: int, low: int, high: int) -> Iterable[int]:
+        """Return the numbers in this range whose values are visible elsewhere. Operations may still name those."""
+        return ()
+
+    def prepare_purge(self, actor: int, low: int, high: int) -> bool:
+        """Hide all of a range that is about to be purged. Returns whether that has changed the visible value."""
+        visible = self.spans.live
+        self.erase(actor, low, high)
+        return self.spans.live != visible
+
+    def on_purged(self, ranges: Iterable[Range]) -> None:
+        """Drop all references to these elements."""
+
+    def on_renumbered(self, translate: Callable[[Element], Element]) -> None:
+        """Update all references to elements."""
+
+    def swap(self, other: Any) -> None:
+        """Exchange all elements with ``other``."""
+        self.spans, other.spans = other.spans, self.spans
+        self.authors, other.authors = other.authors, self.authors
+        self.children_at, other.children_at = other.children_at, self.children_at
+        self.sorts_as, other.sorts_as = other.sorts_as, self.sorts_as
+
+    def copy(self) -> Any:
+        copy = type(self)()
+        copy.names = self.names
+        copy.sorts_as = dict(self.sorts_as)
+        copy.authors = {actor: author.copy_without_spans() for actor, author in self.authors.items()}
+        by_first: dict[Element, Span] = {}
+        for span in self.spans:
+            content = span.content[:] if span.live else None
+            by_first[span.first] = Span(span.first, span.size, content, span.parent, span.live)
+        for hook, children in self.children_at.items():
+            if isinstance(children, list):
+                copy.children_at[hook] = [by_first[child.first] for child in children]
+            else:
+                copy.children_at[hook] = by_first[children.first]
+        spans = list(by_first.values())
+        copy.spans = Spans(spans)
+        for span in sorted(spans, key=first_of):
+            copy.authors[span.first & INDEX_MASK].add(span)
+        return copy
+
+
+def in_order(children_at: Mapping[Hook, Any]) -> list[Span]:
+    """Return the spans that can be reached from the root, in document order. The tree is too deep for recursion."""
+    spans: list[Span] = []
+    top = children_at.get(ROOT, [])
+    stack: list[Any] = top[::-1] if type(top) is list else [top]
+    while stack:
+        span = stack.pop()
+        if span is None:  # marks that the left subtrees of the next span are done
+            span = stack.pop()
+        else:
+            left = children_at.get(span.first << 1)
+            if left is not None:
+                stack += (span, None)
+                if type(left) is list:
+                    stack += left[::-1]
+                else:
+                    stack.append(left)
+                continue
+        spans.append(span)
+        last_element = span.first + (span.size - 1) * ONE
+        right = children_at.get(last_element << 1 | RIGHT)
+        if type(right) is list:
+            stack += right[::-1]
+        elif right is not None:
+            stack.append(right)
+    return spans

@@ -1,42 +1,53 @@
-"""Moves of list elements: each element shows in one place, that of its last move."""
+"""Moves the elements of a list. Removing and inserting instead would duplicate one that two replicas move at once.
+
+A move inserts a *slot*: an element that shows the value of another. A value appears in one place only, the slot of its
+winning move. Its original element and its other slots are hidden, and operations still name it by the original.
+
+The move with the greatest turn, actor name and sequence number wins. A move has a greater turn than those that its
+author had seen, so it wins against them. A removal wins against all moves.
+
+Source: Kleppmann 2020, "Moving Elements in List CRDTs" (PaPoC), doi:10.1145/3380787.3393677.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
-from msgspec import Meta
+from msgspec import Meta, Struct
 
 from crdt.core.causal import Clock, Needs, Ranks, Thaw
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
 from crdt.core.errors import InvalidBytes
 from crdt.core.path import OFFSET_MAX
-from crdt.sequence.author import Author, Element
-from crdt.sequence.edits import DISTANCE_MAX, Insert
+from crdt.sequence.author import Author, Element, Range
+from crdt.sequence.edits import DISTANCE_MAX, Insert, read_place
 from crdt.sequence.fugue import Hook
 from crdt.sequence.sequence import SequenceStore
 from crdt.sequence.spans import Span
-from crdt.sequence.union import level
+from crdt.sequence.union import align_purges, unite
 
 TURN_MAX = (1 << 63) - 1
 
 
 class Move(Insert, tag=15):
-    """Show a value at ``place`` from now on. ``element``: who, seq and offset, as in ``Erase``; ``turn``: one more than
-    the moves of it that its author had seen, so that this one comes after them."""
+    """Move a value to ``place``. ``element`` has the first three fields of a range in ``Erase``."""
 
     element: Annotated[list[int], Meta(min_length=3, max_length=3)]
     turn: int
 
     def perform(self, store: MovableStore, dot: Dot, refs: Sequence[int], stamp: int) -> None:
-        store.move(dot, store.hook_of(self.place, dot, refs), self.what(store, dot, refs), self.turn)
+        store.move(dot, read_place(store, self.place, dot, refs), self.original(store, dot, refs), self.turn)
 
-    def what(self, store: MovableStore, dot: Dot, refs: Sequence[int]) -> Element:
-        """The element it moves; 0 if there is none."""
+    def original(self, store: MovableStore, dot: Dot, refs: Sequence[int]) -> Element:
+        """Return the element that it moves, or 0 if there is none."""
         who, seq, offset = self.element
         if who:
-            return store.element(refs[who - 1], seq, offset)
-        return store.element(dot & INDEX_MASK, (dot >> INDEX_BITS) - seq, offset)
+            element = store.element(refs[who - 1], seq, offset)
+        else:
+            element = store.element(dot & INDEX_MASK, (dot >> INDEX_BITS) - seq, offset)
+        # Some replicas may have purged a slot, so it cannot stand for its value.
+        return 0 if element in store.slots else element
 
     def check(self, needs: Needs) -> None:
         self.check_place(needs)
@@ -47,273 +58,316 @@ class Move(Insert, tag=15):
             raise InvalidBytes("a move of nothing")
 
 
+class AppliedMove(Struct, frozen=True, gc=False):
+    turn: int
+    slot: Element
+
+
+class _MoveMemento(NamedTuple):
+    insertion: tuple[int, int]  # the memento for the new slot
+    original: Element
+    winner: AppliedMove | None
+    content: bytes | None
+
+
 class MovableStore(SequenceStore):
-    """A sequence whose elements can be moved. A move puts a *slot* in, an element that shows another one's content.
+    """A sequence whose elements can be moved."""
 
-    Law    an element shows in one place: where it was put in, or in the slot of its last move. Of concurrent moves the
-           one with the greatest (turn, actor's name in bytes, number) counts; turns rise along causality, so that a
-           move beats those it saw. A removal beats them all. If the slot of the move that counts is forgotten, the
-           element is *homeless*: it shows where it was put in, and that move still beats the same others.
-    Source Kleppmann 2020, "Moving Elements in List CRDTs" (PaPoC), doi:10.1145/3380787.3393677.
-    """
-
-    __slots__ = ("homeless", "moved", "slots")
+    __slots__ = ("moved", "slotless", "slots")
 
     def __init__(self) -> None:
         super().__init__()
-        self.slots: dict[Element, Element] = {}  # slot: the element that was put in there
-        self.moved: dict[Element, tuple[int, Element]] = {}  # element: turn and slot of the move that counts
-        self.homeless: dict[Element, Dot] = {}  # element that is its own slot in ``moved``: the move that counts
+        self.slots: dict[Element, Element] = {}  # the original of each slot
+        self.moved: dict[Element, AppliedMove] = {}  # the winning move of each original
+        # If the winning slot is purged, the value returns to its original, which becomes its own slot in ``moved``.
+        # That move must still win against the same others, so this keeps its dot, by original.
+        self.slotless: dict[Element, Dot] = {}
 
-    def move(self, dot: Dot, hook: Hook, element: Element, turn: int) -> None:
-        """Operation ``dot`` puts a slot in at ``hook``, for ``element`` if there is such a one."""
+    def move(self, dot: Dot, hook: Hook, original: Element, turn: int) -> None:
+        """Insert the slot of operation ``dot``. Even a move that loses needs one, since it may get children."""
         actor = dot & INDEX_MASK
-        what = 0 if element in self.slots else element  # a slot may be forgotten, so it cannot stand for its value
         author = self.authors.setdefault(actor, Author())
-        slot = author.begin(dot >> INDEX_BITS, 1) << INDEX_BITS | actor
-        held, raw = None, None
-        if what:
-            held = self.moved.get(what)
-            if held is None or self._order((turn, slot)) > self._order(held):
-                raw = self.raw(held[1] if held else what)
+        slot = author.record(dot >> INDEX_BITS, 1) << INDEX_BITS | actor
+        content = None
+        if original:
+            move = AppliedMove(turn, slot)
+            winner = self.moved.get(original)
+            if winner is None or self._priority(move) > self._priority(winner):
+                source = original if winner is None else winner.slot
+                raw = self.content_at(source)
                 if raw is not None:
-                    self.conceal(held[1] if held else what)
-                self.moved[what] = turn, slot
-            self.slots[slot] = what
-        self.attach(Span(slot, 1, None if raw is None else [raw], hook, raw is not None), author)
+                    self.hide_one(source)
+                    content = [raw]
+                self.moved[original] = move
+            self.slots[slot] = original
+        self.attach(Span(slot, 1, content, hook, content is not None), author)
 
-    def _order(self, move: tuple[int, Element]) -> tuple[int, bytes, int]:
-        turn, slot = move
-        dot = self.homeless.get(slot) or self._dot(slot)
-        return turn, self.names.names[dot & INDEX_MASK].encode(), dot >> INDEX_BITS
+    def next_turn(self, original: Element) -> int:
+        """Return the turn for a new move of this element."""
+        winner = self.moved.get(original)
+        return 1 if winner is None else winner.turn + 1
 
-    def _dot(self, slot: Element) -> Dot:
-        actor, seq, _ = self.outside(slot)
+    def _priority(self, move: AppliedMove) -> tuple[int, bytes, int]:
+        dot = self.slotless.get(move.slot) or self._dot_of(move.slot)
+        return move.turn, self.names.names[dot & INDEX_MASK].encode(), dot >> INDEX_BITS
+
+    def _dot_of(self, slot: Element) -> Dot:
+        actor, seq, _ = self.id_of(slot)
         return seq << INDEX_BITS | actor
 
-    def raw(self, element: Element) -> bytes | None:
-        """What shows in this very place."""
-        span, offset = self.span(element)
+    def content_at(self, place: Element) -> bytes | None:
+        """Return what is visible at exactly this element, without following moves."""
+        span, offset = self.span(place)
         return span.content[offset] if span.live else None
 
-    def conceal(self, element: Element) -> None:
-        number = element >> INDEX_BITS
-        self.hide(element & INDEX_MASK, number, number)
+    def hide_one(self, place: Element) -> None:
+        number = place >> INDEX_BITS
+        self.hide(place & INDEX_MASK, number, number)
 
-    def where(self, element: Element) -> Element:
-        """The place that shows ``element``, if it shows."""
-        held = self.moved.get(element)
-        return element if held is None else held[1]
+    def show_one(self, place: Element, raw: bytes) -> None:
+        number = place >> INDEX_BITS
+        self.show(place & INDEX_MASK, number, number, [raw])
 
-    def named(self, span: Span, offset: int, count: int) -> list[tuple[int, int, int]]:
-        if not self.slots:
-            return super().named(span, offset, count)
-        first = span.first + (offset << INDEX_BITS)
-        elements = (first + (at << INDEX_BITS) for at in range(count))
-        values = [self.slots.get(each, each) for each in elements]
-        return [(each & INDEX_MASK, each >> INDEX_BITS, each >> INDEX_BITS) for each in values]
+    # -- values and their places -------------------------------------------------------------------------------------
 
-    def places(self, actor: int, low: int, high: int) -> Iterator[tuple[int, int, int]]:
-        for each in self._special(actor, low, high) if self.slots else ():
-            number = each >> INDEX_BITS
-            if low < number:
-                yield actor, low, number - 1
-            held = self.moved.get(each)
-            if held is not None:  # slots are no values: only with their value do they go
-                where = held[1]
-                yield where & INDEX_MASK, where >> INDEX_BITS, where >> INDEX_BITS
-            low = number + 1
+    def place_of(self, element: Element) -> Element:
+        winner = self.moved.get(element)
+        return element if winner is None else winner.slot
+
+    def places(self, actor: int, low: int, high: int) -> Iterator[Range]:
+        if self.slots:
+            for element in self._slots_and_moved(actor, low, high):
+                number = element >> INDEX_BITS
+                if low < number:
+                    yield actor, low, number - 1
+                if element in self.moved:  # a slot is skipped: only a removal of its original hides it
+                    slot = self.moved[element].slot
+                    yield slot & INDEX_MASK, slot >> INDEX_BITS, slot >> INDEX_BITS
+                low = number + 1
         if low <= high:
             yield actor, low, high
 
-    def _special(self, actor: int, low: int, high: int) -> list[Element]:
-        """Slots, and values that were moved, among these elements, in order. O(the fewer: elements or slots)."""
+    def values_in(self, span: Span, offset: int, count: int) -> list[Range]:
+        if not self.slots:
+            return super().values_in(span, offset, count)
+        first = span.first + offset * ONE
+        originals = [self.slots.get(place, place) for place in range(first, first + count * ONE, ONE)]
+        return [(original & INDEX_MASK, original >> INDEX_BITS, original >> INDEX_BITS) for original in originals]
+
+    def _slots_and_moved(self, actor: int, low: int, high: int) -> list[Element]:
+        """Return the slots and moved originals in a range, sorted. It scans the range or the slots, if fewer."""
+        elements = range(low << INDEX_BITS | actor, (high + 1) << INDEX_BITS, ONE)
         if high - low < len(self.slots):
-            every: Iterable[Element] = range(low << INDEX_BITS | actor, high + 1 << INDEX_BITS, ONE)
-            return [each for each in every if each in self.slots or each in self.moved]
-        marked = [each for each in {**self.slots, **self.moved} if each & INDEX_MASK == actor]
-        return sorted(each for each in marked if low <= each >> INDEX_BITS <= high)
+            return [element for element in elements if element in self.slots or element in self.moved]
+        return sorted(element for element in {**self.slots, **self.moved} if element in elements)
 
-    def unite(self, other: SequenceStore) -> bool:
-        assert isinstance(other, MovableStore)
-        if not (self._agrees(other) and other._agrees(self)):
-            return False
-        fates: dict[Element, tuple[bytes | None, tuple[int, Element], list[Element]]] = {}
-        homeless: dict[Element, Dot] = {}
-        for what in {**self.moved, **other.moved}:
-            here, there = self._fate(what), other._fate(what)
-            raw = here[1] if here[0] and (here[1] is None or not there[0]) else there[1]
-            sides = {store._order(store.moved[what]): store for store in (other, self) if what in store.moved}
-            last = sides[max(sides)]
-            fates[what] = raw, last.moved[what], [what, self.where(what), other.where(what)]
-            if last.where(what) == what:
-                homeless[what] = last.homeless[what]
-        if not super().unite(other):
-            return False
-        self.slots.update(other.slots)
-        self.homeless = homeless
-        for what, (raw, move, places) in fates.items():
-            for each in places:
-                self.conceal(each)
-            self.moved[what] = move
-            if raw is not None:
-                number = move[1] >> INDEX_BITS
-                self.show(move[1] & INDEX_MASK, number, number, [raw])
-        return True
-
-    def join(self, other: Any, mine: Clock, theirs: Clock) -> None:
-        other.names = self.names  # it lacks them if it is empty
-        level(self, other, mine, theirs)
-        for one, two in ((self, other), (other, self)):
-            one._settle_slots(two)
-        self.unite(other)
-
-    def _settle_slots(self, other: MovableStore) -> None:
-        """Slots of a removed value are slots no more where the other side has forgotten that."""
-        for slot, what in list(self.slots.items()):
-            author = other.authors.get(slot & INDEX_MASK)
-            if author is None or slot >> INDEX_BITS > author.count or slot in other.slots:
-                continue
-            known, raw = other._fate(what)
-            if known and raw is None:
-                self.conceal(self.where(what))
-                self.moved.pop(what, None)
-                del self.slots[slot]
-        for what in self.homeless:
-            if self.where(what) == what and other._fate(what) == (True, None) and what not in other.moved:
-                self.moved.pop(what, None)
-        self.slots = {slot: what for slot, what in self.slots.items() if what in self.moved}
-
-    def referred(self, actor: int, low: int, high: int) -> Iterable[int]:
-        moved = [each for each in self._special(actor, low, high) if each in self.moved] if self.moved else ()
-        return [each >> INDEX_BITS for each in moved if self.raw(self.moved[each][1]) is not None]
-
-    def forget_moves(self, gone: Iterable[tuple[int, int, int]]) -> None:
-        count = len(self.moved)
-        for each in [each for among in gone for each in self._special(*among)] if self.moved else ():
-            what = self.slots.pop(each, each)
-            if what == each or self.where(what) == each:
-                self.moved.pop(what, None)
-        if len(self.moved) < count:
-            self.homeless = {what: dot for what, dot in self.homeless.items() if what in self.moved}
-            self.slots = {slot: what for slot, what in self.slots.items() if what in self.moved}
-
-    def withdraw(self, actor: int, low: int, high: int) -> bool:
-        slots = [each for each in self._special(actor, low, high) if each in self.slots] if self.slots else []
-        shown = [(slot, raw) for slot in slots if (raw := self.raw(slot)) is not None]
-        for slot, raw in shown:
-            what = self.slots[slot]
-            self.conceal(slot)
-            self.moved[what], self.homeless[what] = (self.moved[what][0], what), self._dot(slot)
-            self.show(what & INDEX_MASK, what >> INDEX_BITS, what >> INDEX_BITS, [raw])
-        return super().withdraw(actor, low, high) or bool(shown)
-
-    def exchange(self, other: Any) -> None:
-        super().exchange(other)
-        self.slots, other.slots = other.slots, self.slots
-        self.moved, other.moved = other.moved, self.moved
-        self.homeless, other.homeless = other.homeless, self.homeless
-
-    def renamed(self, name: Callable[[Element], Element]) -> None:
-        self.homeless = {name(what): self.homeless[what] for what, (_, slot) in self.moved.items() if slot == what}
-        self.moved = {name(what): (turn, name(slot)) for what, (turn, slot) in self.moved.items()}
-        self.slots = {name(slot): name(what) for slot, what in self.slots.items()}
-
-    def _agrees(self, other: MovableStore) -> bool:
-        """Whether ``other`` says the same of all slots here that it has."""
-        for slot, what in self.slots.items():
-            author = other.authors.get(slot & INDEX_MASK)
-            if author is not None and slot >> INDEX_BITS <= author.count and other.slots.get(slot) != what:
-                return False
-        return True
-
-    def _fate(self, element: Element) -> tuple[bool, bytes | None]:
-        """Whether it was ever here, and its value if it still is."""
-        author = self.authors.get(element & INDEX_MASK)
-        number = element >> INDEX_BITS
-        if author is None or author.count < number or (author.has_gaps and not author.has(number)):
-            return False, None
-        return True, self.raw(self.where(element))
-
-    def copy(self) -> Any:
-        twin = super().copy()
-        twin.slots, twin.moved, twin.homeless = dict(self.slots), dict(self.moved), dict(self.homeless)
-        return twin
-
-    def coder(self, names: Ranks) -> Callable[[Element], int]:
-        """What an element is called in the columns of a snapshot."""
-        order = sorted(self.authors, key=names.ranks.__getitem__)
-        place, width = {actor: at for at, actor in enumerate(order)}, len(order)
-        return lambda element: (element >> INDEX_BITS) * width + place[element & INDEX_MASK]
-
-    def decoder(self, actors: Sequence[int]) -> Callable[[int], Element]:
-        """Back from ``coder``; ``actors`` in the order of the columns. What it returns raises ``InvalidBytes``."""
-
-        def known(code: int) -> Element:
-            number, at = divmod(code, len(actors))
-            author = self.authors[actors[at]]
-            if not 0 < number <= author.count or (author.has_gaps and not author.has(number)):
-                raise InvalidBytes("an element that is not there")
-            return number << INDEX_BITS | actors[at]
-
-        return known
-
-    def freeze_moves(self, code: Callable[[Element], int], names: Ranks) -> list[tuple[int, int, int]]:
-        """What was moved, for a snapshot: slot, element, and the turn of the move that counts. For a homeless element
-        the complement of that move's dot stands in place of the slot."""
-        moves = []
-        for what, (turn, slot) in self.moved.items() if self.homeless else ():
-            if slot == what:
-                dot = self.homeless[what]
-                moves.append((~(dot & ~INDEX_MASK | names.ranks[dot & INDEX_MASK]), code(what), turn))
-        for slot, what in self.slots.items():
-            turn, winner = self.moved[what]
-            moves.append((code(slot), code(what), turn if winner == slot else 0))
-        return sorted(moves)
-
-    def thaw_moves(self, plain: Iterable[tuple[int, int, int]], known: Callable[[int], Element], names: Thaw) -> None:
-        """Back from ``freeze_moves``. Raises ``InvalidBytes``."""
-        for slot_code, code, turn in plain:
-            what = known(code)
-            slot = known(slot_code) if slot_code >= 0 else what
-            if slot in self.slots or not 0 <= turn <= TURN_MAX or (turn and what in self.moved):
-                raise InvalidBytes("a move that is there twice")
-            if slot_code >= 0:
-                self.slots[slot] = what
-            else:
-                self.homeless[what] = names.dot(~slot_code & INDEX_MASK, ~slot_code >> INDEX_BITS)
-            if turn:
-                self.moved[what] = turn, slot
-        for slot, what in self.slots.items():
-            if what in self.slots or slot in self.homeless or what not in self.moved:
-                raise InvalidBytes("a value that shows twice")
-            if self.where(what) != what and self.raw(what) is not None:
-                raise InvalidBytes("a value that shows twice")
-            if self.moved[what][1] != slot and self.raw(slot) is not None:
-                raise InvalidBytes("a value that shows twice")
+    # -- undoing -----------------------------------------------------------------------------------------------------
 
     def memento(self, op: Any, dot: Dot, refs: Sequence[int]) -> Any:
-        below = super().memento(op, dot, refs)
+        memento = super().memento(op, dot, refs)
         if not isinstance(op, Move):
-            return below
-        what = op.what(self, dot, refs)
-        what = 0 if what in self.slots else what
-        where = self.where(what)
-        raw = self.raw(where) if what else None
-        return below, what, self.moved.get(what), where, raw
+            return memento
+        original = op.original(self, dot, refs)
+        content = self.content_at(self.place_of(original)) if original else None
+        return _MoveMemento(memento, original, self.moved.get(original), content)
 
     def restore(self, memento: Any) -> None:
-        if len(memento) != 5 or isinstance(memento, list):
+        if not isinstance(memento, _MoveMemento):
             super().restore(memento)
             return
-        below, what, held, where, raw = memento
-        actor, count = below
+        actor, count = memento.insertion
         self.slots.pop((count + 1) << INDEX_BITS | actor, None)
-        if held is None:
-            self.moved.pop(what, None)
+        if memento.winner is None:
+            self.moved.pop(memento.original, None)
         else:
-            self.moved[what] = held
-        self.cut(actor, count)
-        if raw is not None and self.raw(where) is None:
-            number = where >> INDEX_BITS
-            self.show(where & INDEX_MASK, number, number, [raw])
+            self.moved[memento.original] = memento.winner
+        self.truncate(actor, count)
+        place = self.place_of(memento.original)
+        if memento.content is not None and self.content_at(place) is None:
+            self.show_one(place, memento.content)
+
+    # -- joining -----------------------------------------------------------------------------------------------------
+
+    def join(self, other: Any, mine: Clock, theirs: Clock) -> None:
+        other.names = self.names  # an empty stand-in for an absent list has none
+        align_purges(self, other, mine, theirs)
+        self._drop_moves_purged_by(other)
+        other._drop_moves_purged_by(self)
+        if self._has_same_slots(other) and other._has_same_slots(self):
+            self._unite(other)
+
+    def _unite(self, other: MovableStore) -> None:
+        # The union of the trees takes a place that a value has left for a removal. So decide the outcome for each moved
+        # value first, and set it afterwards.
+        outcomes: list[tuple[Element, AppliedMove, bytes | None]] = []
+        slotless: dict[Element, Dot] = {}
+        for original in {**self.moved, **other.moved}:
+            holder = other if other._has(original) else self
+            raw = None if self._is_removed(original) else holder.content_at(holder.place_of(original))
+            sides = {side._priority(side.moved[original]): side for side in (other, self) if original in side.moved}
+            winning_side = sides[max(sides)]
+            winner = winning_side.moved[original]
+            outcomes.append((original, winner, raw))
+            if winner.slot == original:
+                slotless[original] = winning_side.slotless[original]
+        if not unite(self, other):
+            return
+        self.slots.update(other.slots)
+        self.slotless = slotless
+        for original, winner, raw in outcomes:
+            for place in (original, self.place_of(original), other.place_of(original)):
+                self.hide_one(place)
+            self.moved[original] = winner
+            if raw is not None:
+                self.show_one(winner.slot, raw)
+
+    def _drop_moves_purged_by(self, other: MovableStore) -> None:
+        """Drop the moves of removed values if ``other`` has dropped them. Their slots become plain tombstones."""
+        for slot, original in list(self.slots.items()):
+            if other._has_seen(slot) and slot not in other.slots and other._is_removed(original):
+                self.hide_one(self.place_of(original))
+                self.moved.pop(original, None)
+                del self.slots[slot]
+        for original in self.slotless:
+            if self.place_of(original) == original and other._is_removed(original) and original not in other.moved:
+                self.moved.pop(original, None)
+        self.slots = {slot: original for slot, original in self.slots.items() if original in self.moved}
+
+    def _has_same_slots(self, other: MovableStore) -> bool:
+        """Whether each of our slots that ``other`` has seen has the same original there."""
+        return all(other.slots.get(slot) == original for slot, original in self.slots.items() if other._has_seen(slot))
+
+    def _has_seen(self, element: Element) -> bool:
+        author = self.authors.get(element & INDEX_MASK)
+        return author is not None and element >> INDEX_BITS <= author.count
+
+    def _has(self, element: Element) -> bool:
+        """Whether the element was inserted here, and not purged."""
+        if not self._has_seen(element):
+            return False
+        author = self.authors[element & INDEX_MASK]
+        return not author.has_gaps or author.has(element >> INDEX_BITS)
+
+    def _is_removed(self, original: Element) -> bool:
+        return self._has(original) and self.content_at(self.place_of(original)) is None
+
+    def swap(self, other: Any) -> None:
+        super().swap(other)
+        self.slots, other.slots = other.slots, self.slots
+        self.moved, other.moved = other.moved, self.moved
+        self.slotless, other.slotless = other.slotless, self.slotless
+
+    def copy(self) -> Any:
+        copy = super().copy()
+        copy.slots = dict(self.slots)
+        copy.moved = dict(self.moved)
+        copy.slotless = dict(self.slotless)
+        return copy
+
+    # -- purging -----------------------------------------------------------------------------------------------------
+
+    def moved_away(self, actor: int, low: int, high: int) -> Iterable[int]:
+        if not self.moved:
+            return ()
+        return [
+            element >> INDEX_BITS
+            for element in self._slots_and_moved(actor, low, high)
+            if element in self.moved and self.content_at(self.moved[element].slot) is not None
+        ]
+
+    def prepare_purge(self, actor: int, low: int, high: int) -> bool:
+        has_returned = False
+        for slot in self._slots_and_moved(actor, low, high) if self.slots else ():
+            raw = self.content_at(slot) if slot in self.slots else None
+            if raw is None:
+                continue
+            # The purge names this slot and not its value, so the value returns to its original.
+            original = self.slots[slot]
+            self.hide_one(slot)
+            self.moved[original] = AppliedMove(self.moved[original].turn, original)
+            self.slotless[original] = self._dot_of(slot)
+            self.show_one(original, raw)
+            has_returned = True
+        return super().prepare_purge(actor, low, high) or has_returned
+
+    def on_purged(self, ranges: Iterable[Range]) -> None:
+        if not self.moved:
+            return
+        count = len(self.moved)
+        purged = [element for bounds in ranges for element in self._slots_and_moved(*bounds)]
+        for element in purged:
+            original = self.slots.pop(element, element)
+            if element in (original, self.place_of(original)):
+                self.moved.pop(original, None)
+        if len(self.moved) < count:
+            self.slotless = {original: dot for original, dot in self.slotless.items() if original in self.moved}
+            self.slots = {slot: original for slot, original in self.slots.items() if original in self.moved}
+
+    def on_renumbered(self, translate: Callable[[Element], Element]) -> None:
+        moved = {}
+        slotless = {}
+        for original, winner in self.moved.items():
+            moved[translate(original)] = AppliedMove(winner.turn, translate(winner.slot))
+            if winner.slot == original:
+                slotless[translate(original)] = self.slotless[original]
+        self.moved = moved
+        self.slotless = slotless
+        self.slots = {translate(slot): translate(original) for slot, original in self.slots.items()}
+
+    # -- snapshots ---------------------------------------------------------------------------------------------------
+
+    def element_encoder(self, names: Ranks) -> Callable[[Element], int]:
+        """Return a function that encodes an element as in the column ``firsts`` of a snapshot."""
+        actors = sorted(self.authors, key=names.ranks.__getitem__)
+        positions = {actor: position for position, actor in enumerate(actors)}
+        return lambda element: (element >> INDEX_BITS) * len(actors) + positions[element & INDEX_MASK]
+
+    def element_decoder(self, actors: Sequence[int]) -> Callable[[int], Element]:
+        """Return the inverse of ``element_encoder``, which raises ``InvalidBytes`` for an absent element."""
+
+        def decode(code: int) -> Element:
+            number, position = divmod(code, len(actors))
+            author = self.authors[actors[position]]
+            if not 0 < number <= author.count or (author.has_gaps and not author.has(number)):
+                raise InvalidBytes("an element that is not there")
+            return number << INDEX_BITS | actors[position]
+
+        return decode
+
+    def freeze_moves(self, encode: Callable[[Element], int], names: Ranks) -> list[tuple[int, int, int]]:
+        """Return each move as its slot, its original, and its turn, which is 0 if it has lost.
+
+        A move whose slot was purged has the complement of its dot instead, with a rank for the actor.
+        """
+        moves = []
+        for original, winner in self.moved.items():
+            if winner.slot == original:
+                dot = self.slotless[original]
+                ranked_dot = dot & ~INDEX_MASK | names.ranks[dot & INDEX_MASK]
+                moves.append((~ranked_dot, encode(original), winner.turn))
+        for slot, original in self.slots.items():
+            winner = self.moved[original]
+            turn = winner.turn if winner.slot == slot else 0
+            moves.append((encode(slot), encode(original), turn))
+        return sorted(moves)
+
+    def thaw_moves(self, plain: Iterable[tuple[int, int, int]], decode: Callable[[int], Element], names: Thaw) -> None:
+        """Read the result of ``freeze_moves``. Raises ``InvalidBytes`` unless each value has at most one place."""
+        for slot_code, original_code, turn in plain:
+            original = decode(original_code)
+            slot = decode(slot_code) if slot_code >= 0 else original
+            if slot in self.slots or not 0 <= turn <= TURN_MAX or (turn and original in self.moved):
+                raise InvalidBytes("a move that is there twice")
+            if slot_code >= 0:
+                self.slots[slot] = original
+            else:
+                ranked_dot = ~slot_code
+                self.slotless[original] = names.dot(ranked_dot & INDEX_MASK, ranked_dot >> INDEX_BITS)
+            if turn:
+                self.moved[original] = AppliedMove(turn, slot)
+        for slot, original in self.slots.items():
+            if original in self.slots or slot in self.slotless or original not in self.moved:
+                raise InvalidBytes("a value that shows twice")
+            for place in (original, slot):
+                if place != self.moved[original].slot and self.content_at(place) is not None:
+                    raise InvalidBytes("a value that shows twice")

@@ -1,71 +1,67 @@
-"""Deletes removed elements of a sequence for good.
+"""Discards the tombstones of a sequence, so that its size depends on its content and not on its history.
 
-Removed elements are there for whoever might still hang something on them. Whoever has seen a ``Mark`` does not: from
-then on a place is chosen as if they were not there (``Fugue.hook``). Who had not may have done so, but that is here
-once everybody has answered (``garbage``). So what was removed at the census will never be named again, and may go.
+A tombstone stays while a concurrent insertion may name it as its parent. A replica that has seen a ``Mark`` no longer
+chooses tombstones as parents (``Fugue.hook``). Once all replicas have answered that mark, their earlier insertions have
+arrived too (``engine.garbage``). So the tombstones from before the mark will not be named again, and can be purged.
 
-What hangs on it takes its place: it hangs where that hung, in the order it had. For what will still come to hang beside
-it, it *stands for* the actor of what was there, so that a late neighbour gets to the same side of it on every replica,
-whether that one has forgotten yet or not. The actor is enough: whoever hangs something there later, under any name, has
-either another actor, or wrote after all that this one had put in there. So what is kept is decided by what shows.
+The children of a purged element take its place in the tree, in their order. They then sort by the actor of that element
+(``Fugue.sorts_as``), so that a later sibling lands on the same side of them on all replicas, before or after the purge.
+The actor suffices as a key: a later sibling either has another actor, or is newer than all that this one put there.
 
-What is left looks as if an operation of which nothing is left had never put anything in here: numbers close up behind
-it (``renumbering``), so that they are the same whether a later operation came before the purge or after it.
+A writer that no replica knew of was not asked, and may have inserted at a purged element. Such a *stray* moves to the
+root, whether it arrives before the purge or after it. It is misplaced, but equally so on all replicas. To recognise
+strays, a purge lists how much its author had seen of each actor that has children there.
 
-One writer may not have seen it: who had never been heard of, with an old copy of the state. What it hangs on a
-forgotten element is read as if put into an empty sequence, whichever came first: misplaced, but the same for all. So
-an operation that forgets names the actors that have something hanging there, and up to where it has seen them.
-
-A dishonest author may not have asked at all. So what a purge names goes even if it still shows, and all that its
-author had not seen there is such a stray. Two concurrent purges do not commute: the first deletes the element by which
-the second would find its strays. Replicas that differ after that find it by their ``fingerprint``.
+A dishonest author may not have asked at all. So a purge removes all that it names, even visible elements. Two
+concurrent purges do not commute, since the first discards the elements by which the second would find its strays.
+Replicas that differ for that reason detect it by their fingerprints (``engine.fingerprint``).
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias
+from typing import Any, ClassVar, TypeAlias
 
 from crdt.core.causal import Needs, check_limits, read_limits
-from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.sequence.author import Element
-from crdt.sequence.edits import Erase
-from crdt.sequence.fugue import ROOT, Hook
-from crdt.sequence.linking import in_order
-from crdt.sequence.renumbering import close_up, is_worth_closing
-from crdt.sequence.spans import Span, Spans
+from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
+from crdt.sequence.author import Author, Element, Range, first_of
+from crdt.sequence.edits import Erase, merge_adjacent
+from crdt.sequence.fugue import RIGHT, ROOT, Fugue, Hook, in_order
+from crdt.sequence.spans import SPAN_LONG, Span, Spans
 
-if TYPE_CHECKING:
-    from crdt.sequence.sequence import SequenceStore
+RUNS_PER_SPAN = 10  # a span takes as much memory as this many runs of an ``Author``
+SMALL_RUNS = 10_000  # a sequence with no more memory than this many runs is renumbered at once, in about 10 ms
 
-Range: TypeAlias = tuple[int, int, int]  # actor, number of the first and of the last
-IsStray: TypeAlias = Callable[[Span, bool], bool]  # of a span, and whether it would take a place of its own actor
+IsStray: TypeAlias = Callable[[Span, bool], bool]  # receives a child, and whether it would sort by its own actor
 
 
 class Purge(Erase):
-    """Forget removed elements, for good. ``known``: who has something hanging on them, and its latest operation, as
-    who, seq, who, seq, …; who as in ``targets``."""
+    """Discard the elements in ``targets``.
+
+    ``known`` has the latest insertion that the author had seen of each actor with children there (``read_limits``).
+    """
 
     shows: ClassVar[bool] = False
     known: list[int]
 
     def perform(self, store: Any, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         known = read_limits(self.known, dot, refs)
+        author_name = store.names.names[dot & INDEX_MASK]
         if known.get(dot & INDEX_MASK, 0) >= dot >> INDEX_BITS:
-            store.names.skipped.add(store.names.names[dot & INDEX_MASK])  # it claims to have seen its own future
+            store.names.skipped.add(author_name)  # it is forged: it claims to have seen its own future
             return not store.authors
 
-        def is_stray(span: Span, is_own: bool) -> bool:
-            author = store.authors[span.first & INDEX_MASK]
-            return author.outside(span.first >> INDEX_BITS)[0] > known.get(span.first & INDEX_MASK, 0)  # type: ignore[no-any-return]
+        def is_stray(span: Span, keeps_actor: bool) -> bool:
+            actor, seq, _ = store.id_of(span.first)
+            return seq > known.get(actor, 0)  # type: ignore[no-any-return]
 
         ranges = list(self.ranges(store, dot, refs))
-        shown = [store.withdraw(*each) for each in ranges]
+        was_visible = [store.prepare_purge(actor, low, high) for actor, low, high in ranges]
         if purge(store, ranges, is_stray):
             store.displaced = dot >> INDEX_BITS
-        if any(shown):
-            store.names.unasked.add(store.names.names[dot & INDEX_MASK])
+        if any(was_visible):
+            store.names.unasked.add(author_name)
         return not store.authors
 
     def check(self, needs: Needs) -> None:
@@ -73,138 +69,252 @@ class Purge(Erase):
         check_limits(self.known, needs)
 
 
-def removable(store: SequenceStore, among: Iterable[Range]) -> list[Range]:
-    """What of these sorted ranges may go once everybody has seen it as it is here: sorted ranges that do not touch."""
+# -- preparing a purge -----------------------------------------------------------------------------------------------
+
+
+def purgeable(store: Fugue, ranges: Iterable[Range]) -> list[Range]:
+    """Return the tombstones in the sorted ``ranges``, except those whose values were only moved."""
     found: list[Range] = []
-    for actor, low, high in among:
+    for actor, low, high in ranges:
         for span, begin, end in store.spans_among(actor, low, high):
-            for kept in () if span.live else (*store.referred(actor, begin, end), end + 1):
-                if begin < kept and found and found[-1][0] == actor and found[-1][2] + 1 >= begin:
-                    found[-1] = actor, found[-1][1], max(kept - 1, found[-1][2])
-                elif begin < kept:
+            if span.live:
+                continue
+            for kept in (*store.moved_away(actor, begin, end), end + 1):
+                if begin < kept:
                     found.append((actor, begin, kept - 1))
                 begin = kept + 1
-    return found
+    return merge_adjacent(found)
 
 
-def hangers(store: SequenceStore, ranges: list[Range]) -> dict[int, int]:
-    """Who has something hanging on what is in these ranges, that is not in them, and its latest operation."""
-    ends: dict[int, list[tuple[int, int]]] = {}
+def known_children(store: Fugue, ranges: list[Range]) -> dict[int, int]:
+    """Return the latest insertion of each actor that has a surviving child of an element in ``ranges``."""
+    bounds_by_actor: dict[int, list[tuple[int, int]]] = {}
     for actor, low, high in sorted(ranges):
-        ends.setdefault(actor, []).append((high, low))
+        bounds_by_actor.setdefault(actor, []).append((high, low))
 
-    def goes(element: Element) -> bool:
-        of, number = ends.get(element & INDEX_MASK, ()), element >> INDEX_BITS
-        at = bisect_left(of, (number, 0))
-        return at < len(of) and of[at][1] <= number
+    def is_purged(element: Element) -> bool:
+        bounds = bounds_by_actor.get(element & INDEX_MASK, ())
+        number = element >> INDEX_BITS
+        at = bisect_left(bounds, (number, 0))
+        if at == len(bounds):
+            return False
+        _, low = bounds[at]
+        return low <= number
 
-    found: dict[int, None] = {}
+    actors: dict[int, None] = {}
     for actor, low, high in ranges:
         for span, _, end in store.spans_among(actor, low, high):
-            for hook in _hooks(span):
-                if goes(hook >> 1):
-                    below = _listed(store.hooked.get(hook))
-                    found.update((each.first & INDEX_MASK, None) for each in below if not goes(each.first))
+            for hook in _hooks_of(span):
+                if is_purged(hook >> 1):
+                    for child in _as_list(store.children_at.get(hook)):
+                        if not is_purged(child.first):
+                            actors[child.first & INDEX_MASK] = None
             if end + 1 < (span.first >> INDEX_BITS) + span.size:
-                found[actor] = None  # the next one of its span
-    return {actor: store.authors[actor].last for actor in found}
+                actors[actor] = None  # the rest of the span is a child too
+    return {actor: store.authors[actor].last for actor in actors}
 
 
-def purge(store: SequenceStore, ranges: Iterable[Range], is_stray: IsStray) -> bool:
-    """Forget those elements in ``ranges`` that do not show. ``is_stray``: whether a span that hangs on one was hung
-    there by one who could not know. Returns whether there was such a one.
+# -- applying it -----------------------------------------------------------------------------------------------------
 
-    Cost   O(what goes, and what hangs on or beside it); O(spans) if there is a stray.
+
+def purge(store: Fugue, ranges: Iterable[Range], is_stray: IsStray) -> bool:
+    """Discard the tombstones in ``ranges``. Returns whether a stray has moved to the root.
+
+    It visits only the purged spans, their children and their siblings, unless there is a stray or it renumbers.
     """
-    gone = _gone(store, ranges)
-    below = {hook for span in gone for hook in _hooks(span)}
+    purged = _split_off_tombstones(store, ranges)
+    purged_hooks = {hook for span in purged for hook in _hooks_of(span)}
+    surviving_hooks = dict.fromkeys(span.parent for span in purged if span.parent not in purged_hooks)
     strays: set[Span] = set()
-    for hook in dict.fromkeys(span.parent for span in gone if span.parent not in below):
-        _take_places(store, hook, gone, is_stray, strays)
-    store.forget_moves(map(_range_of, gone))
-    for span in gone:
+    for hook in surviving_hooks:
+        _promote_children(store, hook, purged, is_stray, strays)
+    store.on_purged(map(_range_of, purged))
+    for span in purged:
         _drop(store, span)
     if strays:
-        _put_at_beginning(store, [span for span in store.spans if span in strays])
-    if gone and is_worth_closing(store):
-        close_up(store)
+        _move_to_root(store, [span for span in store.spans if span in strays])
+    if purged and is_worth_renumbering(store):
+        renumber(store)
     return bool(strays)
 
 
-def _gone(store: SequenceStore, ranges: Iterable[Range]) -> dict[Span, None]:
-    """The hidden spans in ``ranges``, cut out of what they are part of."""
-    found: dict[Span, None] = {}
-    for each in ranges:
-        for span, begin, end in store.spans_among(*each):
-            if not span.live:
-                if before := begin - (span.first >> INDEX_BITS):
-                    span = store.split(span, before)
-                if span.size > end - begin + 1:
-                    store.split(span, end - begin + 1)
-                found[span] = None
-    return found
-
-
-def _take_places(
-    store: SequenceStore, hook: Hook, gone: dict[Span, None], is_stray: IsStray, strays: set[Span]
-) -> None:  # fmt: skip
-    """Of the spans at ``hook``, replace each that goes by what hangs on it. Those that go elsewhere are added to
-    ``strays``."""
-    placed: list[Span] = []
-    for top in _listed(store.hooked.pop(hook)):
-        if top not in gone:
-            placed.append(top)
-            continue
-        actor, left = store.standing.get(top.first, top.first & INDEX_MASK), [top]
-        while left:
-            span = left.pop()
-            if span in gone:
-                left += reversed([each for at in _hooks(span) for each in _listed(store.hooked.pop(at, None))])
+def _split_off_tombstones(store: Fugue, ranges: Iterable[Range]) -> dict[Span, None]:
+    """Return the tombstones in ``ranges`` as whole spans."""
+    spans: dict[Span, None] = {}
+    for actor, low, high in ranges:
+        for span, begin, end in store.spans_among(actor, low, high):
+            if span.live:
                 continue
-            store.standing.pop(span.first, None)
-            is_own = actor == span.first & INDEX_MASK
-            if is_stray(span, is_own):
+            offset = begin - (span.first >> INDEX_BITS)
+            if offset:
+                span = store.split(span, offset)
+            if span.size > end - begin + 1:
+                store.split(span, end - begin + 1)
+            spans[span] = None
+    return spans
+
+
+def _promote_children(store: Fugue, hook: Hook, purged: dict[Span, None], is_stray: IsStray, strays: set[Span]) -> None:
+    """Replace each purged span at ``hook`` by its nearest surviving descendants. Strays go to ``strays`` instead."""
+    siblings: list[Span] = []
+    for top in _as_list(store.children_at.pop(hook)):
+        if top not in purged:
+            siblings.append(top)
+            continue
+        actor = store.sorts_as.get(top.first, top.first & INDEX_MASK)
+        stack = [top]
+        while stack:
+            span = stack.pop()
+            if span in purged:
+                for side in reversed(_hooks_of(span)):
+                    stack += reversed(_as_list(store.children_at.pop(side, None)))
+                continue
+            store.sorts_as.pop(span.first, None)
+            keeps_actor = actor == span.first & INDEX_MASK
+            if is_stray(span, keeps_actor):
                 strays.add(span)
                 continue
-            if not is_own:
-                store.standing[span.first] = actor
+            if not keeps_actor:
+                store.sorts_as[span.first] = actor
             span.parent = hook
-            placed.append(span)
-    if placed:
-        store.hooked[hook] = placed if len(placed) > 1 else placed[0]
+            siblings.append(span)
+    if siblings:
+        store.children_at[hook] = siblings if len(siblings) > 1 else siblings[0]
 
 
-def _drop(store: SequenceStore, span: Span) -> None:
-    """Take out a span on which nothing hangs any more."""
+def _drop(store: Fugue, span: Span) -> None:
+    """Remove a span, which has already left the tree, from the indexes."""
     actor = span.first & INDEX_MASK
-    store.standing.pop(span.first, None)
+    store.sorts_as.pop(span.first, None)
     store.spans.remove(span)
     author = store.authors[actor]
-    author.forget(span)
+    author.purge(span)
     if not author.blocks:
         del store.authors[actor]
 
 
-def _put_at_beginning(store: SequenceStore, strays: list[Span]) -> None:
-    beginning = _listed(store.hooked.get(ROOT))
-    ranked = sorted(map(store.seniority, beginning))
+def _move_to_root(store: Fugue, strays: list[Span]) -> None:
+    siblings = _as_list(store.children_at.get(ROOT))
+    keys = sorted(map(store.seniority, siblings))
     for span in strays:
         span.parent = ROOT
-        at = bisect_left(ranked, store.seniority(span))
-        ranked.insert(at, store.seniority(span))
-        beginning.insert(at, span)
-    store.hooked[ROOT] = beginning if len(beginning) > 1 else beginning[0]
-    store.spans = Spans(in_order(store.hooked))
+        key = store.seniority(span)
+        at = bisect_left(keys, key)
+        keys.insert(at, key)
+        siblings.insert(at, span)
+    store.children_at[ROOT] = siblings if len(siblings) > 1 else siblings[0]
+    store.spans = Spans(in_order(store.children_at))
 
 
 def _range_of(span: Span) -> Range:
-    return span.first & INDEX_MASK, span.first >> INDEX_BITS, (span.first >> INDEX_BITS) + span.size - 1
+    low = span.first >> INDEX_BITS
+    return span.first & INDEX_MASK, low, low + span.size - 1
 
 
-def _hooks(span: Span) -> tuple[Hook, Hook]:
-    """To the left of its first element, and to the right of its last. Nothing hangs elsewhere on a span."""
-    return span.first << 1, span.first + (span.size - 1 << INDEX_BITS) << 1 | 1
+def _hooks_of(span: Span) -> tuple[Hook, Hook]:
+    """Return the hooks of the span's left and right children."""
+    last_element = span.first + (span.size - 1) * ONE
+    return span.first << 1, last_element << 1 | RIGHT
 
 
-def _listed(held: Span | list[Span] | None) -> list[Span]:
-    return held if isinstance(held, list) else [] if held is None else [held]
+def _as_list(children: Span | list[Span] | None) -> list[Span]:
+    if children is None:
+        return []
+    return children if isinstance(children, list) else [children]
+
+
+# -- renumbering -----------------------------------------------------------------------------------------------------
+
+
+def is_worth_renumbering(store: Fugue) -> bool:
+    """Whether ``store`` is small, or half of its memory is for purged operations.
+
+    Renumbering a large list takes seconds. It can wait, since operations name elements by id and not by number.
+    """
+    authors = store.authors.values()
+    size = sum(len(author.seqs) + RUNS_PER_SPAN * sum(map(len, author.blocks)) for author in authors)
+    purged = sum(author.purged_runs for author in authors)
+    return size <= max(SMALL_RUNS, 2 * purged)
+
+
+def finish_renumbering(store: Fugue) -> None:
+    """Renumber now if that was put off. Snapshots, digests and joins need the same numbers on all replicas."""
+    if any(author.purged_runs for author in store.authors.values()):
+        renumber(store)
+
+
+def renumber(store: Fugue) -> None:
+    """Number the elements as if the insertions of which nothing is left had never happened. O(spans).
+
+    The result is the same whether a later insertion has arrived before the purge or after it.
+    """
+    spans = list(store.spans)
+    translate = _rebuild_authors(store)
+    by_hook: dict[Hook, list[Span]] = {}
+    for span in spans:
+        span.first = translate(span.first)
+        if span.parent != ROOT:
+            span.parent = translate(span.parent >> 1) << 1 | span.parent & RIGHT
+        by_hook.setdefault(span.parent, []).append(span)
+    store.children_at = {hook: siblings[0] if len(siblings) == 1 else siblings for hook, siblings in by_hook.items()}
+    store.sorts_as = {translate(first): actor for first, actor in store.sorts_as.items()}
+    store.on_renumbered(translate)
+    store.spans = Spans(_merge_spans(store, spans))
+    for author in store.authors.values():
+        author.blocks = []
+        author.tail = None
+    for span in sorted(store.spans, key=first_of):
+        store.authors[span.first & INDEX_MASK].add(span)
+
+
+def _rebuild_authors(store: Fugue) -> Callable[[Element], Element]:
+    """Replace the authors that have purged elements. Returns a function from old elements to new ones."""
+    old_authors = {actor: author for actor, author in store.authors.items() if author.purged_runs}
+    for actor, old in old_authors.items():
+        author = Author()
+        count = 0
+        for span in old.spans():
+            low = span.first >> INDEX_BITS
+            author.record_new(old.runs_between(low, low + span.size - 1))
+            count += span.size
+        author.has_gaps = count < author.count  # an insertion that was purged in part keeps all its numbers
+        store.authors[actor] = author
+
+    def translate(element: Element) -> Element:
+        actor = element & INDEX_MASK
+        if actor not in old_authors:
+            return element
+        seq, offset, _ = old_authors[actor].origin(element >> INDEX_BITS)
+        return store.authors[actor].number_of(seq, offset) << INDEX_BITS | actor
+
+    return translate
+
+
+def _merge_spans(store: Fugue, spans: list[Span]) -> list[Span]:
+    """Merge the spans that continue each other, visible ones only up to ``SPAN_LONG``."""
+    merged: list[Span] = []
+    pieces: list[Any] = []  # the content of the last one, which is joined once
+    for span in spans:
+        if merged:
+            last = merged[-1]
+            fits = not span.live or last.size + span.size <= SPAN_LONG
+            if span.live is last.live and fits and store.can_merge(last, span):
+                del store.children_at[span.parent]
+                last.size += span.size
+                pieces.append(span.content)
+                continue
+            _set_content(last, pieces)
+        merged.append(span)
+        pieces = [span.content]
+    if merged:
+        _set_content(merged[-1], pieces)
+    return merged
+
+
+def _set_content(span: Span, pieces: list[Any]) -> None:
+    if not span.live or len(pieces) == 1:
+        return
+    if type(span.content) is str:
+        span.content = "".join(pieces)
+    else:
+        span.content = [value for piece in pieces for value in piece]

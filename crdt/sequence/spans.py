@@ -1,4 +1,8 @@
-"""Spans of a sequence in a counted balanced tree: from an index to a place and back in O(log n)."""
+"""Finds the element at an index of a sequence, and the index of an element, in O(log n).
+
+A plain list would take O(n), since tombstones lie between the visible elements. So runs of elements (*spans*) are the
+entries of a B-tree, in which each node counts the visible elements below it. ``fugue`` decides their order.
+"""
 
 from __future__ import annotations
 
@@ -7,157 +11,151 @@ from typing import Any
 
 import msgspec
 
-SPAN_MAX = 1024  # elements: putting one more at the end copies the span
-SPAN_LONG = 4096  # elements that show: no span is loaded or melted longer, since an edit inside copies it
-NODE_MAX = 32  # entries of a node; measured: 16 to 64 are the same, more makes ``list.index`` felt
-NODE_LOADED = 24  # entries of a node when a whole tree is made at once: room to grow
+SPAN_MAX = 1024  # elements up to which typing extends a span, since each append copies its text
+SPAN_LONG = 4096  # elements of a visible span that is loaded or merged, since an edit inside copies it
+NODE_MAX = 32  # children of a node. Measured: 16 to 64 are equally fast, and with more ``list.index`` dominates
+NODE_LOADED = 24  # children of a node in a tree that is built at once, so that the next insertion need not split it
 
 
-class Span(msgspec.Struct, eq=False, gc=False):  # made in C, and no work for the collector: there are many
-    """A run of elements that one actor put in one after the other: ``first``, ``first`` + 1, … side by side.
+class Span(msgspec.Struct, eq=False, gc=False):  # there are many, so the garbage collector must not track them
+    """Adjacent elements of one actor with consecutive numbers. Each is the right child of the one before it."""
 
-    ``parent`` says where the first one hangs in the tree of ``fugue``; each other one hangs to the right of the one
-    before it. ``content`` is a slice of what was put in; ``None`` once nothing of it shows, and then ``live`` is false.
-    """
-
-    first: int
+    first: int  # an ``Element``
     size: int
-    content: Any
-    parent: int
-    live: bool = True
-    leaf: int = 0  # number of the node that holds it: itself would be a cycle, which only the collector could free
+    content: Any  # a str or a list; None for tombstones
+    parent: int  # the ``Hook`` of the first element
+    live: bool = True  # false for tombstones
+    leaf: int = 0  # the number of its leaf. A reference would form a cycle, which is never freed without the collector
 
 
-class Node:
-    """A node of the tree: spans at the bottom, nodes above. ``live`` counts the elements below that show. ``number`` is
-    that of a leaf, 0 for others."""
+class TreeNode:
+    """A leaf, whose children are spans, or an inner node, whose children are nodes."""
 
-    __slots__ = ("above", "below", "live", "number")
+    __slots__ = ("children", "leaf_number", "live", "parent")
 
-    def __init__(self, below: list[Any], number: int) -> None:
-        self.below, self.number = below, number
-        self.above: Node | None = None
-        self.live = 0
-        if number:
-            for span in below:
-                span.leaf = number
+    def __init__(self, children: list[Any], leaf_number: int = 0) -> None:
+        self.children = children
+        self.leaf_number = leaf_number  # 0 for an inner node
+        self.parent: TreeNode | None = None
+        self.live = 0  # visible elements in this subtree
+        if leaf_number:
+            for span in children:
+                span.leaf = leaf_number
                 if span.live:
                     self.live += span.size
         else:
-            for node in below:
-                node.above = self
+            for node in children:
+                node.parent = self
                 self.live += node.live
 
 
 class Spans:
-    """All spans of one sequence, in order, those that do not show too.
+    """All spans of one sequence in document order, including tombstones."""
 
-    Cost   find, position, insert, remove O(log n); where the last edit was, find is O(1).
-    """
-
-    __slots__ = ("_at", "_hot", "_leaves", "_made", "_root")
+    __slots__ = ("_cached", "_cached_index", "_last_leaf_number", "_leaves", "_root")
 
     def __init__(self, spans: Sequence[Span] = ()) -> None:
-        self._leaves: dict[int, Node] = {}  # by number
-        self._made = 0
-        nodes = [self._leaf(list(spans[at : at + NODE_LOADED])) for at in range(0, len(spans), NODE_LOADED)]
+        self._leaves: dict[int, TreeNode] = {}  # by number
+        self._last_leaf_number = 0
+        nodes = [self._new_leaf(list(spans[at : at + NODE_LOADED])) for at in range(0, len(spans), NODE_LOADED)]
         while len(nodes) > 1:
-            nodes = [Node(nodes[at : at + NODE_LOADED], 0) for at in range(0, len(nodes), NODE_LOADED)]
-        self._root = nodes[0] if nodes else self._leaf([])
-        self._hot: Span | None = None  # a live span, and the index of its first element: where the last edit was
-        self._at = 0
+            nodes = [TreeNode(nodes[at : at + NODE_LOADED]) for at in range(0, len(nodes), NODE_LOADED)]
+        self._root = nodes[0] if nodes else self._new_leaf([])
+        # The visible span that was found last, and the index of its first element: the next edit is usually there.
+        # A change to any other span may shift that index, so it clears the cache.
+        self._cached: Span | None = None
+        self._cached_index = 0
 
-    def _leaf(self, below: list[Span]) -> Node:
-        self._made += 1
-        leaf = self._leaves[self._made] = Node(below, self._made)
+    def _new_leaf(self, spans: list[Span]) -> TreeNode:
+        self._last_leaf_number += 1
+        leaf = TreeNode(spans, self._last_leaf_number)
+        self._leaves[leaf.leaf_number] = leaf
         return leaf
 
     @property
     def live(self) -> int:
-        """How many elements show."""
+        """The number of visible elements."""
         return self._root.live
 
     def __iter__(self) -> Iterator[Span]:
         stack = [self._root]
         while stack:
             node = stack.pop()
-            if node.number:
-                yield from node.below
+            if node.leaf_number:
+                yield from node.children
             else:
-                stack += reversed(node.below)
+                stack += reversed(node.children)
 
     def find(self, index: int) -> tuple[Span, int]:
-        """The span that shows element ``index`` of those that show, and its offset in it. ``index`` is in range."""
-        hot = self._hot
-        if hot is not None:
-            offset = index - self._at
-            if 0 <= offset < hot.size:
-                return hot, offset
-        node, left = self._root, index
-        while not node.number:
-            for below in node.below:
-                if left < below.live:
-                    node = below
+        """Return the span of the visible element at ``index``, and its offset there. ``index`` must be in range."""
+        cached = self._cached
+        if cached is not None:
+            offset = index - self._cached_index
+            if 0 <= offset < cached.size:
+                return cached, offset
+        node = self._root
+        offset = index
+        while not node.leaf_number:
+            for child in node.children:
+                if offset < child.live:
+                    node = child
                     break
-                left -= below.live
-        for span in node.below:
+                offset -= child.live
+        for span in node.children:
             if span.live:
-                if left < span.size:
-                    self._hot, self._at = span, index - left
-                    return span, left
-                left -= span.size
+                if offset < span.size:
+                    self._cached = span
+                    self._cached_index = index - offset
+                    return span, offset
+                offset -= span.size
         raise IndexError(index)
 
     def is_end_of(self, span: Span | None, index: int) -> bool:
         """Whether the last edit was in ``span``, and that span ends right before ``index``."""
-        return span is not None and span is self._hot and self._at + span.size == index
+        return span is not None and span is self._cached and self._cached_index + span.size == index
 
     def position(self, span: Span) -> int:
-        """How many elements show before ``span``."""
+        """Return the number of visible elements before ``span``."""
         index = 0
-        leaf = self._leaves[span.leaf]
-        for each in leaf.below:
-            if each is span:
+        node = self._leaves[span.leaf]
+        for earlier in node.children:
+            if earlier is span:
                 break
-            if each.live:
-                index += each.size
-        node: Node = leaf
-        while node.above is not None:
-            for sibling in node.above.below:
+            if earlier.live:
+                index += earlier.size
+        while node.parent is not None:
+            for sibling in node.parent.children:
                 if sibling is node:
                     break
                 index += sibling.live
-            node = node.above
+            node = node.parent
         return index
 
     def after(self, span: Span) -> Span | None:
-        """The span that follows."""
-        leaf = self._leaves[span.leaf]
-        below = leaf.below
-        at = below.index(span) + 1
-        if at < len(below):
-            return below[at]  # type: ignore[no-any-return]
-        node: Node = leaf
-        while node.above is not None:
-            siblings = node.above.below
+        """Return the next span, visible or not."""
+        node = self._leaves[span.leaf]
+        spans: list[Span] = node.children
+        at = spans.index(span) + 1
+        if at < len(spans):
+            return spans[at]
+        while node.parent is not None:
+            siblings = node.parent.children
             at = siblings.index(node) + 1
             if at < len(siblings):
                 return self._leftmost(siblings[at])
-            node = node.above
+            node = node.parent
         return None
 
     def first(self) -> Span | None:
-        """The span all others follow."""
-        return self._leftmost(self._root) if self._root.below else None
+        return self._leftmost(self._root) if self._root.children else None
 
     @staticmethod
-    def _leftmost(node: Node) -> Span:
-        while not node.number:
-            node = node.below[0]
-        return node.below[0]  # type: ignore[no-any-return]
+    def _leftmost(node: TreeNode) -> Span:
+        while not node.leaf_number:
+            node = node.children[0]
+        return node.children[0]  # type: ignore[no-any-return]
 
     def insert_first(self, new: Span) -> None:
-        """Put ``new`` before all others."""
         first = self.first()
         if first is None:
             self._insert(self._root, 0, new)
@@ -165,120 +163,118 @@ class Spans:
             self.insert_before(first, new)
 
     def insert_after(self, span: Span, new: Span) -> None:
-        """Put ``new`` right behind ``span``."""
-        hot = self._hot
-        if hot is not None:
-            if hot is not span:
-                self._hot = None
-            elif new.live:
-                self._hot, self._at = new, self._at + span.size
+        if self._cached is not span:
+            self._cached = None
+        elif new.live:
+            self._cached = new
+            self._cached_index += span.size
         leaf = self._leaves[span.leaf]
-        self._insert(leaf, leaf.below.index(span) + 1, new)
+        self._insert(leaf, leaf.children.index(span) + 1, new)
 
     def insert_before(self, span: Span, new: Span) -> None:
-        """Put ``new`` right before ``span``."""
-        self._hot = None
+        self._cached = None
         leaf = self._leaves[span.leaf]
-        self._insert(leaf, leaf.below.index(span), new)
+        self._insert(leaf, leaf.children.index(span), new)
 
     def split(self, span: Span, right: Span, content: Any) -> None:
-        """Cut ``right`` off the end of ``span``, which keeps ``content``."""
+        """Cut ``right`` off the end of ``span``, which keeps ``content``. No index changes."""
         span.content = content
         span.size -= right.size
         leaf = self._leaves[span.leaf]
-        below = leaf.below
-        below.insert(below.index(span) + 1, right)
-        right.leaf = leaf.number
-        if len(below) > NODE_MAX:
-            self._halve(leaf)
+        spans = leaf.children
+        spans.insert(spans.index(span) + 1, right)
+        right.leaf = leaf.leaf_number
+        if len(spans) > NODE_MAX:
+            self._split_node(leaf)
 
     def grow(self, span: Span, content: Any, size: int) -> None:
-        """Put more at the end of a live ``span``."""
-        held = more = span.content
-        more += content
-        if more is not held:  # a text; to write an attribute of a struct takes as long as all the rest here
-            span.content = more
+        """Append ``content``, which has ``size`` elements, to a visible span."""
+        extended = span.content
+        extended += content
+        if extended is not span.content:  # a list grows in place, and assigning to a field of a struct is slow
+            span.content = extended
         span.size += size
-        if self._hot is not span:
-            self._hot = None
-        node: Any = self._leaves[span.leaf]
+        if self._cached is not span:
+            self._cached = None
+        node: TreeNode | None = self._leaves[span.leaf]
         while node is not None:
             node.live += size
-            node = node.above
+            node = node.parent
 
     def trim(self, span: Span, content: Any) -> None:
-        """Leave no more than ``content`` of a live ``span``."""
-        by = len(content) - span.size
+        """Reduce a visible span to ``content``."""
+        delta = len(content) - span.size
         span.content = content
-        span.size += by
-        self._count(span, by)
+        span.size += delta
+        self._add_live(span, delta)
 
     def shrink(self, span: Span, size: int) -> None:
-        """Take ``size`` elements off the end of ``span``, not all of them."""
+        """Take ``size`` elements off the end of ``span``. At least one must remain."""
         span.size -= size
         if span.live:
             span.content = span.content[: span.size]
-            self._count(span, -size)
+            self._add_live(span, -size)
 
     def hide(self, span: Span) -> None:
-        """Let ``span`` show no more; drops its content."""
+        """Turn a visible span into tombstones."""
         span.content = None
         span.live = False
-        self._count(span, -span.size)
+        self._add_live(span, -span.size)
 
     def show(self, span: Span, content: Any) -> None:
-        """Let a hidden ``span`` show ``content``."""
+        """Make a span of tombstones visible again."""
         span.content = content
         span.live = True
-        self._count(span, span.size)
+        self._add_live(span, span.size)
 
     def remove(self, span: Span) -> None:
-        """Forget ``span``."""
+        """Take ``span`` out of the tree. Empty nodes are removed too, but small ones are not merged."""
         if span.live:
-            self._count(span, -span.size)
-            self._hot = None
+            self._add_live(span, -span.size)
+            self._cached = None
         node = self._leaves[span.leaf]
-        node.below.remove(span)
-        while not node.below and node.above is not None:
-            if node.number:
-                del self._leaves[node.number]
-            node.above.below.remove(node)
-            node = node.above
-        if not node.below and not node.number:
-            self._root = self._leaf([])
+        node.children.remove(span)
+        while not node.children and node.parent is not None:
+            if node.leaf_number:
+                del self._leaves[node.leaf_number]
+            node.parent.children.remove(node)
+            node = node.parent
+        if not node.children and not node.leaf_number:
+            self._root = self._new_leaf([])
 
-    def _count(self, span: Span, by: int) -> None:
-        """``by`` more elements of ``span`` show. Where it begins is the same as before."""
-        if self._hot is not span or not span.live:
-            self._hot = None
-        node: Node | None = self._leaves[span.leaf]
+    def _add_live(self, span: Span, delta: int) -> None:
+        """Update the counts above ``span``, which has ``delta`` more visible elements."""
+        if self._cached is not span or not span.live:
+            self._cached = None
+        node: TreeNode | None = self._leaves[span.leaf]
         while node is not None:
-            node.live += by
-            node = node.above
+            node.live += delta
+            node = node.parent
 
-    def _insert(self, leaf: Node, at: int, new: Span) -> None:
-        leaf.below.insert(at, new)
-        new.leaf = leaf.number
+    def _insert(self, leaf: TreeNode, at: int, new: Span) -> None:
+        leaf.children.insert(at, new)
+        new.leaf = leaf.leaf_number
         if new.live:
             size = new.size
-            node: Node | None = leaf
+            node: TreeNode | None = leaf
             while node is not None:
                 node.live += size
-                node = node.above
-        if len(leaf.below) > NODE_MAX:
-            self._halve(leaf)
+                node = node.parent
+        if len(leaf.children) > NODE_MAX:
+            self._split_node(leaf)
 
-    def _halve(self, node: Node) -> None:
-        """Cut a full node in two, and those above it at need."""
-        while len(node.below) > NODE_MAX:
-            half = len(node.below) // 2
-            right = self._leaf(node.below[half:]) if node.number else Node(node.below[half:], 0)
-            del node.below[half:]
+    def _split_node(self, node: TreeNode) -> None:
+        """Halve an overfull node, and each ancestor that becomes overfull in turn."""
+        while len(node.children) > NODE_MAX:
+            half = len(node.children) // 2
+            moved = node.children[half:]
+            right = self._new_leaf(moved) if node.leaf_number else TreeNode(moved)
+            del node.children[half:]
             node.live -= right.live
-            above = node.above
-            if above is None:
-                self._root = Node([node, right], 0)
+            parent = node.parent
+            if parent is None:
+                self._root = TreeNode([node, right])
                 return
-            above.below.insert(above.below.index(node) + 1, right)
-            right.above = above
-            node = above
+            parent.children.insert(parent.children.index(node) + 1, right)
+            right.parent = parent
+            node = parent

@@ -10,16 +10,16 @@ from typing import NamedTuple
 
 from crdt.core.clock import INDEX_BITS
 from crdt.sequence.author import Element
-from crdt.sequence.sequence import SequenceStore
+from crdt.sequence.sequence import Edges, SequenceStore
 
 ADJACENT_RUNS = 8  # guess: covers a sentence with a few corrections
 
 
 class ElementRun(NamedTuple):
-    """Consecutive elements of one actor. ``edges``: the operation and offset of the first, and of the last."""
+    """Consecutive elements of one actor."""
 
     actor: str
-    edges: tuple[int, int, int, int]
+    edges: Edges
 
 
 def runs_from(store: SequenceStore, index: int) -> Iterator[ElementRun]:
@@ -32,7 +32,7 @@ def runs_from(store: SequenceStore, index: int) -> Iterator[ElementRun]:
     count = 0
     while index + distance < store.size():
         span, offset = store.spans.find(index + distance)
-        actor, low, high = store.named(span, offset, span.size - offset)[0]
+        actor, low, high = store.values_in(span, offset, span.size - offset)[0]
         yield ElementRun(store.names.names[actor], store.edges(actor, low, high))
         distance += high - low + 1
         count += 1

@@ -1,157 +1,183 @@
-"""Joins two sequences: first each deletes what the other has deleted, then their trees are joined."""
+"""Joins two states of one sequence, for a replica that receives a snapshot instead of changes.
+
+Without purges this would be the union of two trees. But an element that one side lacks may be new, or that side may
+have purged it. Its clock decides: what it has seen and lacks, it has purged. So ``align_purges`` first repeats each
+side's purges on the other, which also gives both the same numbers, and then ``unite`` takes the union.
+"""
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, NamedTuple
 
 from crdt.core.causal import Clock
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
-from crdt.sequence.author import Author, Element
-from crdt.sequence.fugue import ROOT, Hook
-from crdt.sequence.purge import IsStray, Range, purge
+from crdt.sequence.author import Author, Element, Range, first_of
+from crdt.sequence.fugue import RIGHT, ROOT, Fugue, Hook
+from crdt.sequence.purge import finish_renumbering, purge
 from crdt.sequence.spans import Span
 
-if TYPE_CHECKING:
-    from crdt.sequence.sequence import SequenceStore
 
-Piece: TypeAlias = tuple[int, int, int, int]  # of operations from one to another: elements from one offset to another
+class Piece(NamedTuple):
+    """Elements of one actor by id: the same offsets in each of some consecutive operations."""
+
+    first_seq: int
+    last_seq: int
+    first_offset: int
+    last_offset: int
 
 
-# -- what one side has forgotten -------------------------------------------------------------------------------------
+# -- what one side has purged ----------------------------------------------------------------------------------------
 
 
-def level(mine: SequenceStore, other: SequenceStore, my_clock: Clock, their_clock: Clock) -> None:
-    """Forget on each side what the other one has forgotten: what it has seen, and has no more."""
-    mine.close_up()
-    other.close_up()
-    here: list[Range] = []
-    there: list[Range] = []
+def align_purges(mine: Fugue, other: Fugue, my_clock: Clock, their_clock: Clock) -> None:
+    """Purge on each side what the other has purged."""
+    finish_renumbering(mine)
+    finish_renumbering(other)
+    to_purge_here: list[Range] = []
+    to_purge_there: list[Range] = []
     for actor in dict.fromkeys((*mine.authors, *other.authors)):
-        one, two = mine.authors.get(actor), other.authors.get(actor)
-        seen_here = my_clock[actor] if actor < len(my_clock) else 0
-        seen_there = their_clock[actor] if actor < len(their_clock) else 0
-        if not _is_level(one, two, seen_here, seen_there):
-            ours, theirs = _pieces(one), _pieces(two)
-            here += _ranges(mine, actor, lacking(ours, theirs, seen_there))
-            there += _ranges(other, actor, lacking(theirs, ours, seen_here))
-    before = mine.copy() if here and there else mine
-    for store, lost, model, clock in ((mine, here, other, their_clock), (other, there, before, my_clock)):
-        if lost:
-            for each in lost:
-                store.withdraw(*each)
-            purge(store, lost, _strays(store, model, clock))
-            store.close_up()
-    if here and not there:
-        mine.exchange(other)  # only the side that has applied the purges knows for sure where they put what is left
+        my_author = mine.authors.get(actor)
+        their_author = other.authors.get(actor)
+        seen_here = _count_in(my_clock, actor)
+        seen_there = _count_in(their_clock, actor)
+        if not _is_aligned(my_author, their_author, seen_here, seen_there):
+            ours = _pieces_of(my_author)
+            theirs = _pieces_of(their_author)
+            to_purge_here += _ranges_of(mine, actor, lacking(ours, theirs, seen_there))
+            to_purge_there += _ranges_of(other, actor, lacking(theirs, ours, seen_here))
+    mine_before = mine.copy() if to_purge_here and to_purge_there else mine
+    if to_purge_here:
+        _repeat_purge(mine, to_purge_here, other, their_clock)
+    if to_purge_there:
+        _repeat_purge(other, to_purge_there, mine_before, my_clock)
+    if to_purge_here and not to_purge_there:
+        # Continue from the tree that the real purges have made. Repeating them only infers where the survivors went.
+        mine.swap(other)
 
 
-def _strays(store: SequenceStore, model: SequenceStore, clock: Clock) -> IsStray:
-    """What was hung by one who could not know on what ``model``, under ``clock``, has forgotten: it does not know that,
-    or has it at the beginning, in its own name."""
+def _count_in(clock: Clock, actor: int) -> int:
+    return clock[actor] if actor < len(clock) else 0
 
-    def is_stray(span: Span, is_own: bool) -> bool:
-        author, seq, offset = store.outside(span.first)
-        if seq > (clock[author] if author < len(clock) else 0):
+
+def _repeat_purge(store: Fugue, ranges: list[Range], model: Fugue, model_clock: Clock) -> None:
+    """Purge ``ranges`` as ``model`` has done. A child is a stray if that has not seen it, or has treated it as one."""
+
+    def is_stray(span: Span, keeps_actor: bool) -> bool:
+        actor, seq, offset = store.id_of(span.first)
+        if seq > _count_in(model_clock, actor):
             return True
-        element = model.element(author, seq, offset)
-        if is_own or not element:
+        element = model.element(actor, seq, offset)
+        if keeps_actor or not element:
             return False
-        twin, at = model.span(element)
-        return not at and twin.parent == ROOT and element not in model.standing
+        counterpart, offset_in_span = model.span(element)
+        return not offset_in_span and counterpart.parent == ROOT and element not in model.sorts_as
 
-    return is_stray
+    for actor, low, high in ranges:
+        store.prepare_purge(actor, low, high)
+    purge(store, ranges, is_stray)
+    finish_renumbering(store)
 
 
-def _is_level(one: Author | None, two: Author | None, seen_by_one: int, seen_by_two: int) -> bool:
-    """Whether it is plain that neither has forgotten anything that the other has."""
-    if one is None or two is None:
-        author, seen = (two, seen_by_one) if one is None else (one, seen_by_two)
-        return author is None or author.seqs[0] > seen
-    if one.has_gaps or two.has_gaps:
+def _is_aligned(one: Author | None, other: Author | None, seen_by_one: int, seen_by_other: int) -> bool:
+    """Whether a quick test shows that neither side has purged an element that the other has."""
+    if one is None:
+        return other is None or other.seqs[0] > seen_by_one
+    if other is None or one.count > other.count:
+        return _is_aligned(other, one, seen_by_other, seen_by_one)
+    if one.has_gaps or other.has_gaps or not one.is_prefix_of(other):
         return False
-    longer, shorter, seen = (one, two, seen_by_two) if one.count > two.count else (two, one, seen_by_one)
-    return shorter.is_prefix_of(longer) and (
-        shorter.count == longer.count or longer.outside(shorter.count + 1)[0] > seen
-    )
+    if one.count == other.count:
+        return True
+    first_lacking, _, _ = other.origin(one.count + 1)
+    return first_lacking > seen_by_one
 
 
-def _pieces(author: Author | None) -> list[Piece]:
-    """All elements there are, in order."""
-    found: list[Piece] = []
-    for span in () if author is None else author.spans():
+def _pieces_of(author: Author | None) -> list[Piece]:
+    """Return all its elements, sorted by id."""
+    if author is None:
+        return []
+    pieces: list[Piece] = []
+    for span in author.spans():
         low = span.first >> INDEX_BITS
         high = low + span.size - 1
-        for seq, width, times in author.operations(low, high):  # type: ignore[union-attr]
-            last = seq + times - 1
-            begin = max(0, low - author.number_of(seq, 0))  # type: ignore[union-attr]
-            end = min(width - 1, high - author.number_of(last, 0))  # type: ignore[union-attr]
-            if begin and seq < last:  # only a part of the first operation
-                found.append((seq, seq, begin, width - 1))
-                seq, begin = seq + 1, 0
-            if end < width - 1 and seq < last:
-                found += (seq, last - 1, begin, width - 1), (last, last, 0, end)
-            else:
-                found.append((seq, last, begin, end))
-    return found
+        for first_seq, width, times in author.runs_between(low, high):
+            last_seq = first_seq + times - 1
+            first_offset = max(0, low - author.number_of(first_seq, 0))
+            last_offset = min(width - 1, high - author.number_of(last_seq, 0))
+            # A span may have only a part of its first or last operation, which then needs a piece of its own.
+            if first_offset and first_seq < last_seq:
+                pieces.append(Piece(first_seq, first_seq, first_offset, width - 1))
+                first_seq += 1
+                first_offset = 0
+            if last_offset < width - 1 and first_seq < last_seq:
+                pieces.append(Piece(first_seq, last_seq - 1, first_offset, width - 1))
+                first_seq = last_seq
+            pieces.append(Piece(first_seq, last_seq, first_offset, last_offset))
+    return pieces
 
 
 def lacking(ours: Iterable[Piece], theirs: Sequence[Piece], seen: int) -> Iterator[Piece]:
-    """What of ``ours``, up to operation ``seen``, is not in ``theirs``. O(pieces), however much is in them."""
-    left, at = list(ours)[::-1], 0
-    while left:
-        seq, last, begin, end = left.pop()
-        last = min(last, seen)
-        while at < len(theirs) and theirs[at][1] < seq:
+    """Yield the parts of ``ours``, up to operation ``seen``, that are not in ``theirs``. O(pieces)."""
+    stack = list(ours)[::-1]
+    at = 0
+    while stack:
+        first_seq, last_seq, first_offset, last_offset = stack.pop()
+        last_seq = min(last_seq, seen)
+        while at < len(theirs) and theirs[at].last_seq < first_seq:
             at += 1
-        if seq > last:
+        if first_seq > last_seq:
             continue
-        if at == len(theirs) or theirs[at][0] > last:
-            yield seq, last, begin, end
+        if at == len(theirs) or theirs[at].first_seq > last_seq:
+            yield Piece(first_seq, last_seq, first_offset, last_offset)
             continue
-        first, until, low, high = theirs[at]
-        if seq < first:
-            yield seq, first - 1, begin, end
-            seq = first
-        if last > until:
-            left.append((until + 1, last, begin, end))
-            last = until
-        if begin < low:
-            yield seq, last, begin, min(end, low - 1)
-        if end > high:
-            rest = seq, last, max(begin, high + 1), end
-            if first == until and at + 1 < len(theirs) and theirs[at + 1][0] == first:
-                at += 1
-                left.append(rest)  # there is more of that operation
+        # Narrow our piece to the operations that both have, and then compare the offsets.
+        their = theirs[at]
+        if first_seq < their.first_seq:
+            yield Piece(first_seq, their.first_seq - 1, first_offset, last_offset)
+            first_seq = their.first_seq
+        if last_seq > their.last_seq:
+            stack.append(Piece(their.last_seq + 1, last_seq, first_offset, last_offset))
+            last_seq = their.last_seq
+        if first_offset < their.first_offset:
+            yield Piece(first_seq, last_seq, first_offset, min(last_offset, their.first_offset - 1))
+        if last_offset > their.last_offset:
+            rest = Piece(first_seq, last_seq, max(first_offset, their.last_offset + 1), last_offset)
+            if at + 1 < len(theirs) and their.first_seq == their.last_seq == theirs[at + 1].first_seq:
+                at += 1  # their next piece has more of the same operation
+                stack.append(rest)
             else:
                 yield rest
 
 
-def _ranges(store: SequenceStore, actor: int, pieces: Iterable[Piece]) -> Iterator[Range]:
-    """Their numbers: at once where they follow each other."""
-    author = store.authors.get(actor)
-    for seq, last, begin, end in pieces:
-        assert author is not None, "what is lacking there is here"
-        low, high = author.number_of(seq, begin), author.number_of(last, end)
-        if high - low + 1 == (last - seq + 1) * (end - begin + 1):
+def _ranges_of(store: Fugue, actor: int, pieces: Iterable[Piece]) -> Iterator[Range]:
+    for first_seq, last_seq, first_offset, last_offset in pieces:
+        author = store.authors[actor]
+        low = author.number_of(first_seq, first_offset)
+        high = author.number_of(last_seq, last_offset)
+        size = (last_seq - first_seq + 1) * (last_offset - first_offset + 1)
+        if high - low + 1 == size:
             yield actor, low, high
         else:
-            for each in range(seq, last + 1):
-                yield actor, author.number_of(each, begin), author.number_of(each, end)
+            for seq in range(first_seq, last_seq + 1):
+                yield actor, author.number_of(seq, first_offset), author.number_of(seq, last_offset)
 
 
-# -- the trees -------------------------------------------------------------------------------------------------------
+# -- the union of the trees ------------------------------------------------------------------------------------------
 
 
-def unite(mine: SequenceStore, other: SequenceStore) -> bool:
-    """Take in the elements of ``other``, and hide what it hides. False, and nothing done, if both tell different
-    histories of one actor."""
-    missing: dict[int, tuple[list[Element], list[Span]]] = {}
+def unite(mine: Fugue, other: Fugue) -> bool:
+    """Add the elements of ``other`` to ``mine``, and hide those that it has removed.
+
+    Returns False, and changes nothing, if they have different histories of one actor. One number would then stand for
+    two elements.
+    """
     for actor, author in other.authors.items():
         own = mine.authors.get(actor) or Author()
         if not (own.is_prefix_of(author) or author.is_prefix_of(own)):
             return False
+    missing: dict[int, list[Span]] = {}
     for actor, author in other.authors.items():
         own = mine.authors.get(actor) or Author()
         known = own.count
@@ -162,79 +188,96 @@ def unite(mine: SequenceStore, other: SequenceStore) -> bool:
             if not span.live:
                 mine.hide(actor, start, min(known, start + span.size - 1))
         if author.count > known:
-            missing[actor] = _missing(author, actor, known)
-            own.follow(author)
+            missing[actor] = _spans_after(author, actor, known)
+            own.record_new(author.runs())
+            own.has_gaps |= author.has_gaps
+            own.tail = None
             mine.authors[actor] = own
-    placed: dict[Element, None] = {}
-    orders: dict[Hook, Order] = {}
 
-    def among(here: list[Span], new: Span) -> int:
-        order = orders.get(new.parent)
-        if order is None:
-            there = other.hooked.get(new.parent, new)
-            order = orders[new.parent] = Order(there if type(there) is list else [new], mine.seniority)
-        return order.enter(here, new)
+    orders: dict[Hook, SiblingOrder] = {}
 
-    for _, spans in missing.values():
-        for span in spans:
-            chain = [span]
-            while True:  # what it hangs on comes first
-                on = chain[-1].parent >> 1
-                lacking = missing.get(on & INDEX_MASK) if on else None
-                if lacking is None or on < lacking[0][0]:
-                    break
-                chain.append(lacking[1][bisect_right(lacking[0], on) - 1])
-                if chain[-1].first in placed:
-                    break
-            for new in reversed(chain):
-                if new.first not in placed:
-                    placed[new.first] = None
-                    twin = Span(new.first, new.size, new.content, new.parent, new.live)
-                    if new.first in other.standing:
-                        mine.standing[new.first] = other.standing[new.first]
-                    mine.attach(twin, mine.authors[new.first & INDEX_MASK], among)
+    def index_among(siblings: list[Span], new: Span) -> int:
+        if new.parent not in orders:
+            theirs = other.children_at.get(new.parent)
+            orders[new.parent] = SiblingOrder(theirs if type(theirs) is list else [new], mine.seniority)
+        return orders[new.parent].index_among(siblings, new)
+
+    for span in _parents_first(missing):
+        if span.first in other.sorts_as:
+            mine.sorts_as[span.first] = other.sorts_as[span.first]
+        copy = Span(span.first, span.size, span.content, span.parent, span.live)
+        mine.attach(copy, mine.authors[span.first & INDEX_MASK], index_among)
     return True
 
 
-class Order:
-    """What hangs at one place in the other sequence, in order, while it is put in among what hangs there here.
-
-    Cost   O(1) a span while they come in that order, as they mostly do: thousands may hang at one place.
-    """
-
-    __slots__ = ("_at", "_last", "_places", "_seniority")
-
-    def __init__(self, there: list[Span], seniority: Callable[[Span], Any]) -> None:
-        self._places = {span.first: at for at, span in enumerate(there)}
-        self._seniority = seniority
-        self._last: tuple[int, Any] | None = None  # place there and seniority of the latest that was put in
-        self._at = 0  # and its place here
-
-    def enter(self, here: list[Span], new: Span) -> int:
-        """How many of ``here`` come before ``new``, which is put in next: by the other's order, where it knows both."""
-        places, seniority = self._places, self._seniority
-        place, own = places[new.first], seniority(new)
-        # What came before the latest one comes before whatever follows that in both ways.
-        at = self._at + 1 if self._last is not None and self._last[0] < place and self._last[1] <= own else 0
-        while at < len(here):
-            other, theirs = places.get(here[at].first), seniority(here[at])
-            if other > place if other is not None and theirs[0] == own[0] else theirs > own:
-                break
-            at += 1
-        self._at, self._last = at, (place, own)
-        return at
-
-
-def _missing(author: Author, actor: int, known: int) -> tuple[list[Element], list[Span]]:
-    """The spans of ``author`` past ``known``; the first may be a part of one."""
+def _spans_after(author: Author, actor: int, known: int) -> list[Span]:
+    """Return the author's elements after the number ``known``, as spans."""
     spans = []
     for span in author.spans():
         start = span.first >> INDEX_BITS
         if start > known:
             spans.append(span)
         elif start + span.size - 1 > known:
-            held = known - start + 1
-            first = (known + 1) << INDEX_BITS | actor
-            content = span.content[held:] if span.live else None
-            spans.append(Span(first, span.size - held, content, (first - ONE) << 1 | 1, span.live))
-    return [span.first for span in spans], spans
+            skipped = known - start + 1
+            last_known = known << INDEX_BITS | actor
+            content = span.content[skipped:] if span.live else None
+            spans.append(Span(last_known + ONE, span.size - skipped, content, last_known << 1 | RIGHT, span.live))
+    return spans
+
+
+def _parents_first(by_actor: dict[int, list[Span]]) -> Iterator[Span]:
+    """Yield each of these sorted spans once, after its parent if that is among them."""
+    done: set[Element] = set()
+    for spans in by_actor.values():
+        for span in spans:
+            chain = []
+            while span.first not in done:
+                chain.append(span)
+                parent = span.parent >> 1
+                candidates = by_actor.get(parent & INDEX_MASK) if parent else None
+                if candidates is None or parent < candidates[0].first:
+                    break
+                span = candidates[bisect_right(candidates, parent, key=first_of) - 1]
+            for ancestor in reversed(chain):
+                done.add(ancestor.first)
+                yield ancestor
+
+
+class SiblingOrder:
+    """Merges the other side's siblings at one hook into ours.
+
+    After a purge, siblings of equal rank can be in an order that no key gives, so the other side's order is kept. There
+    may be thousands. They usually arrive in that order, and then each search continues where the last one ended.
+    """
+
+    __slots__ = ("_last_index", "_last_position", "_last_seniority", "_positions", "_seniority")
+
+    def __init__(self, theirs: list[Span], seniority: Callable[[Span], Any]) -> None:
+        self._positions = {span.first: position for position, span in enumerate(theirs)}
+        self._seniority = seniority
+        # Of the span that was added last: its position on their side, its seniority, and its index on ours.
+        self._last_position = len(theirs)
+        self._last_seniority: Any = None
+        self._last_index = 0
+
+    def index_among(self, siblings: list[Span], new: Span) -> int:
+        """Return where ``new`` belongs in ``siblings``. The caller must insert it there."""
+        position = self._positions[new.first]
+        seniority = self._seniority(new)
+        rank, _, _ = seniority
+        follows_last = self._last_position < position and self._last_seniority <= seniority
+        index = self._last_index + 1 if follows_last else 0
+        while index < len(siblings):
+            sibling_position = self._positions.get(siblings[index].first)
+            sibling_seniority = self._seniority(siblings[index])
+            sibling_rank, _, _ = sibling_seniority
+            if sibling_position is not None and sibling_rank == rank:
+                if sibling_position > position:
+                    break
+            elif sibling_seniority > seniority:
+                break
+            index += 1
+        self._last_position = position
+        self._last_seniority = seniority
+        self._last_index = index
+        return index

@@ -32,8 +32,7 @@ from crdt.core.value import Value, pack, unpack
 from crdt.defaults.copies import excess
 from crdt.defaults.marks import Keys
 from crdt.engine.writer import DocumentWriter
-from crdt.sequence.entries import LEFT
-from crdt.sequence.nested import ListStore
+from crdt.sequence.nested import REVIVED, ListStore
 from crdt.types.counter import CounterStore
 from crdt.types.elements import names_in
 from crdt.types.map import MapStore
@@ -162,7 +161,7 @@ class Stored:
         """The indices in a list or text of what was replaced, or was edited and removed at the same time."""
         found: set[int] = set()
         if type(store) is ListStore and store.objects is not None:
-            found.update(index for index, raw in enumerate(store.content()) if raw == LEFT)
+            found.update(index for index, raw in enumerate(store.content()) if raw == REVIVED)
         if path in self._replaced and type(store) in (ListStore, TextStore):
             ends = {self.doc.actors.names[dot & INDEX_MASK]: dot >> INDEX_BITS for dot in self._replaced[path]}
             found.update(index for index, (actor, seq, _) in enumerate(names_in(store)) if seq <= ends.get(actor, 0))

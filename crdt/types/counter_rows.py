@@ -7,10 +7,9 @@ from typing import Any, ClassVar, TypeAlias
 
 import msgspec
 
-from crdt.core.causal import Clock, Needs, Op, Rows, Seen, Store, check_limits, covers, read_limits, write_limits
+from crdt.core.causal import Clock, Needs, Op, Owner, Rows, Seen, Store, check_limits, covers, read_limits, write_limits
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
-from crdt.core.owner import Owner
 from crdt.core.path import Path
 
 Sums: TypeAlias = tuple[int, int, Mapping[int, int]]  # as of which operation; the total; handed over, by receiver

@@ -8,7 +8,7 @@ from typing import Annotated, Any, ClassVar
 import msgspec
 
 from crdt.core.errors import InvalidValue
-from crdt.sequence.edits import RANGES_MAX, Erase, Place
+from crdt.sequence.edits import RANGES_MAX, Erase, Place, write_place, write_targets
 from crdt.sequence.sequence import SequenceStore
 from crdt.sequence.successors import ElementRun, first_kept, runs_from
 from crdt.types.handle import Container
@@ -68,7 +68,7 @@ class SequenceHandle(Container):
         author = store.authors.get(doc.index)
         if author is not None and store.spans.is_end_of(author.tail, index):
             return doc.upcoming - author.last  # right after this actor's latest element, as when typing
-        return store.place(store.hook(index, doc.forgets), doc)
+        return write_place(store, store.hook(index, doc.forgets), doc)
 
     def _checked(self, index: int) -> int:
         size, index = len(self), operator.index(index)
@@ -99,11 +99,11 @@ class SequenceHandle(Container):
         if len(ranges) > 1:
             ranges.sort(key=lambda each: (each[0] != doc.index, each))
         if len(ranges) <= RANGES_MAX:
-            doc.write(self._erase(self._wire, store.targets(ranges, doc)), True, store)
+            doc.write(self._erase(self._wire, write_targets(store, ranges, doc)), True, store)
             return
         with self._doc.together():
             for at in range(0, len(ranges), RANGES_MAX):
-                doc.write(self._erase(self._wire, store.targets(ranges[at : at + RANGES_MAX], doc)))
+                doc.write(self._erase(self._wire, write_targets(store, ranges[at : at + RANGES_MAX], doc)))
 
 
 class Cursor:
@@ -137,7 +137,7 @@ class Cursor:
         index = self._handle._doc.actors.find(actor)
         element = 0 if index is None else store.element(index, seq, offset)
         element = element or first_kept(store, self._runs)
-        return store.index_of(store.where(element)) if element else len(self._handle)
+        return store.index_of(store.place_of(element)) if element else len(self._handle)
 
     @property
     def anchor(self) -> str:

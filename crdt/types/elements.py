@@ -18,7 +18,7 @@ def names_in(store: SequenceStore) -> list[Name]:
     places = [span.first + (offset << INDEX_BITS) for span in spans for offset in range(len(span.content))]
     if isinstance(store, ListStore):
         return [store.name(place) for place in places]
-    return [(store.names.names[actor], seq, offset) for actor, seq, offset in map(store.outside, places)]
+    return [(store.names.names[actor], seq, offset) for actor, seq, offset in map(store.id_of, places)]
 
 
 def remove_at(handle: SequenceHandle, indices: Iterable[int]) -> None:

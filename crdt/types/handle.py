@@ -6,8 +6,7 @@ import operator
 from collections.abc import Callable, Iterator
 from typing import Any, ClassVar
 
-from crdt.core.causal import Store
-from crdt.core.owner import Owner
+from crdt.core.causal import Owner, Store
 from crdt.core.path import Path, Step, as_wire
 
 HANDLES: dict[str, type[Handle]] = {}  # by name of type

@@ -14,11 +14,10 @@ from crdt.core.path import Name, Step
 from crdt.core.removal import latest, write_totals
 from crdt.core.value import VALUE_BYTES_MAX, Value, pack, unpack
 from crdt.sequence.arranging import moves
-from crdt.sequence.edits import RANGES_MAX
-from crdt.sequence.entries import OBJECT, EraseObjects, EraseValues, InsertObjects, InsertValues, mark_of
+from crdt.sequence.edits import RANGES_MAX, write_targets
 from crdt.sequence.fugue import ROOT
 from crdt.sequence.moves import Move
-from crdt.sequence.nested import ListStore
+from crdt.sequence.nested import OBJECT, EraseObjects, EraseValues, InsertObjects, InsertValues, ListStore, mark_of
 from crdt.types.cursor import SequenceHandle
 from crdt.types.handle import HANDLES, Handle, shown
 from crdt.types.map import MapStore
@@ -94,9 +93,9 @@ class List(SequenceHandle, Places[int]):
         element = store.element_at(source)
         element = store.slots.get(element, element)
         place = self._place(store, to if to < source else to + 1)
-        actor, seq, offset = store.outside(element)
+        actor, seq, offset = store.id_of(element)
         who = 0 if actor == doc.index else doc.refer(doc.actors.names[actor]) + 1
-        turn = store.moved.get(element, (0,))[0] + 1
+        turn = store.next_turn(element)
         doc.write(Move(self._wire, place, [who, seq if who else doc.upcoming - seq, offset], turn), True)
 
     def pop(self, index: int = -1) -> Value:
@@ -308,9 +307,12 @@ class List(SequenceHandle, Places[int]):
             for at in range(0, len(ranges), RANGES_MAX):
                 chunk = ranges[at : at + RANGES_MAX]
                 removed = [
-                    ((name,), each) for part in chunk for name in store.among(*part) for each in store.objects.at(name)
+                    ((name,), each)
+                    for part in chunk
+                    for name in store.objects_in(*part)
+                    for each in store.objects.at(name)
                 ]
-                targets = store.targets(chunk, doc)
+                targets = write_targets(store, chunk, doc)
                 if removed:
                     seen = doc.seen(latest(each for _, each in removed))
                     doc.write(EraseObjects(self._wire, targets, seen, write_totals(removed, doc)))

@@ -9,11 +9,10 @@ import msgspec
 
 from crdt.core.actors import ActorTable
 from crdt.core.array_parts import PORTION, array_header, fields, runs
-from crdt.core.causal import Clock, Needs, Op, Ranks, Seen, Store, Thaw, enter_operation, register, resolve
+from crdt.core.causal import Clock, Needs, Op, Owner, Ranks, Seen, Store, Thaw, enter_operation, register, resolve
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes, InvalidValue
 from crdt.core.hlc import HLC_MAX
-from crdt.core.owner import Owner
 from crdt.core.paged import Paged, in_steps
 from crdt.core.path import SHORT_KEY, Step, as_wire, check_path
 from crdt.core.removal import Totals, TotalsPlain, check_totals, latest, read_totals, write_totals

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from crdt.compat import Renamed
+from crdt.core.causal import Owner
 from crdt.core.errors import InvalidValue
-from crdt.core.owner import Owner
 from crdt.core.path import SHORT_KEY, Step, below
 from crdt.core.value import DEPTH_MAX, Value, check_key
 from crdt.types.handle import HANDLES, Container, Handle, shown

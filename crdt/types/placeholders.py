@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from crdt.core.actors import ActorTable, is_genesis
-from crdt.core.causal import Store
-from crdt.core.owner import Owner
+from crdt.core.causal import Owner, Store
 from crdt.core.path import Step
 from crdt.core.value import Value, pack
 from crdt.types.map import MapStore

@@ -8,11 +8,24 @@ from typing import Any
 import msgspec
 
 from crdt.core.actors import ActorTable
-from crdt.core.causal import Clock, Needs, Op, Ranks, Rows, Seen, Store, Thaw, is_seen, join_dots, register, resolve
+from crdt.core.causal import (
+    Clock,
+    Needs,
+    Op,
+    Owner,
+    Ranks,
+    Rows,
+    Seen,
+    Store,
+    Thaw,
+    is_seen,
+    join_dots,
+    register,
+    resolve,
+)
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
 from crdt.core.hlc import DEFAULT_STAMPS, HLC_MAX, WEAK_STAMPS
-from crdt.core.owner import Owner
 from crdt.core.path import SHORT_KEY, Path, check_path
 from crdt.core.value import Value, check_packed, pack, unpack
 from crdt.types.handle import Handle

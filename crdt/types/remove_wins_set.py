@@ -10,6 +10,7 @@ from crdt.core.causal import (
     Clock,
     Needs,
     Op,
+    Owner,
     Ranks,
     Rows,
     Seen,
@@ -26,7 +27,6 @@ from crdt.core.causal import (
     write_limits,
 )
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.owner import Owner
 from crdt.core.path import Path
 from crdt.core.value import Value, check_packed, pack
 from crdt.types import set_elements

@@ -17,7 +17,8 @@ from crdt import Document
 from crdt.core.causal import STORES, more_limits, write_limits
 from crdt.core.clock import INDEX_BITS, INDEX_MASK
 from crdt.core.hlc import HLC_MAX
-from crdt.sequence.entries import PurgeValues
+from crdt.sequence.edits import write_targets
+from crdt.sequence.nested import PurgeValues
 from crdt.types.bounded import ForgetBounded
 from crdt.types.counter import Forget
 from crdt.types.text import PurgeText
@@ -414,7 +415,7 @@ def forge_purge(rng: Random, doc: Document, key: str, kind: str) -> bool:
         return True
     every = [(s.first & INDEX_MASK, (s.first >> INDEX_BITS) + at) for s in store.spans for at in range(s.size)]
     chosen = sorted(rng.sample(every, min(len(every), rng.randint(1, 3))))
-    targets = store.targets([(actor, number, number) for actor, number in chosen], doc)
+    targets = write_targets(store, [(actor, number, number) for actor, number in chosen], doc)
     known = {actor: rng.choice((each.last, 1)) for actor, each in store.authors.items() if rng.random() < 0.8}
     doc.write(PURGE[kind](key, targets, more_limits(known, doc)), True)
     return True

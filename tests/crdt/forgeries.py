@@ -8,7 +8,8 @@ from typing import Any
 
 from crdt import Counter, Document
 from crdt.core.causal import STORES, more_limits
-from crdt.sequence.entries import PurgeValues
+from crdt.sequence.edits import write_targets
+from crdt.sequence.nested import PurgeValues
 from sim.chaos.byzantine import FORGET, forge_purge
 
 COMMUTING = [("text", 1), ("list", 1), ("objects", 1)]  # what is at the key, and how many actors forge purges
@@ -44,7 +45,7 @@ def purge(rng: Random, doc: Document, kind: str) -> None:
 
 def purge_of(doc: Document, actor: str, number: int, known: dict[int, int]) -> None:
     """Forget the element of the list that ``actor`` has inserted as its ``number``-th."""
-    targets = doc.find(("k",), STORES["list"]).targets([(doc.actors.indices[actor], number, number)], doc)
+    targets = write_targets(doc.find(("k",), STORES["list"]), [(doc.actors.indices[actor], number, number)], doc)
     doc.write(PurgeValues("k", targets, more_limits(known, doc)), True)
 
 

@@ -80,8 +80,8 @@ def all_is_large():
         patched.setattr("crdt.types.set_elements.PORTION", 2)
         patched.setattr("crdt.sequence.columns.RUNS_TOGETHER", 2)
         patched.setattr("crdt.sequence.columns.SPAN_LONG", 2)
-        patched.setattr("crdt.sequence.linking.SORTED_TOGETHER", 2)
-        patched.setattr("crdt.sequence.numbered.BLOCK_MAX", 2)
+        patched.setattr("crdt.sequence.columns.SORTED_TOGETHER", 2)
+        patched.setattr("crdt.sequence.author.BLOCK_MAX", 2)
         yield
 
 

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from crdt import Change, CrdtError, Document, InvalidBytes
 from crdt.engine.change import Item
-from crdt.sequence.entries import EraseObjects, EraseValues, InsertObjects, InsertValues
 from crdt.sequence.moves import Move
+from crdt.sequence.nested import EraseObjects, EraseValues, InsertObjects, InsertValues
 from crdt.types.counter import Increment
 from crdt.types.map import Delete
 from crdt.types.register import Write

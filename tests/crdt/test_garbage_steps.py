@@ -26,8 +26,8 @@ def all_is_large():
     with (
         mock.patch("crdt.engine.garbage.STEP_WORK", 1),
         mock.patch("crdt.sequence.sequence.PURGED_MAX", 1),
-        mock.patch("crdt.sequence.numbered.BLOCK_MAX", 2),
-        mock.patch.object(purge, "is_worth_closing", lambda store: False),
+        mock.patch("crdt.sequence.author.BLOCK_MAX", 2),
+        mock.patch.object(purge, "is_worth_renumbering", lambda store: False),
     ):
         yield
 
@@ -144,8 +144,8 @@ def test_a_large_list_keeps_no_memory_for_what_it_forgot_long_ago():
     doc = Document("a", keep_history=False)
     queue = doc.list("queue")
     with (
-        mock.patch("crdt.sequence.renumbering.SMALL_ENTRIES", 0),
-        mock.patch.object(purge, "close_up", wraps=purge.close_up) as close_up,
+        mock.patch("crdt.sequence.purge.SMALL_RUNS", 0),
+        mock.patch.object(purge, "renumber", wraps=purge.renumber) as renumber,
     ):
         for at in range(2000):
             queue.append(at)
@@ -154,7 +154,7 @@ def test_a_large_list_keeps_no_memory_for_what_it_forgot_long_ago():
                 queue.pop(0)
             if at % 20 == 0:
                 doc.collect_garbage()
-    assert 5 < close_up.call_count < 15  # whenever as many were forgotten as are left
+    assert 5 < renumber.call_count < 15  # whenever as many were forgotten as are left
 
 
 def test_no_step_is_taken_in_a_transaction():

@@ -16,7 +16,7 @@ from crdt import Change, CrdtError, Document
 from crdt.core.causal import Ranks, Thaw
 from crdt.engine import change as changes
 from crdt.engine.change import Item
-from crdt.sequence import columns, linking
+from crdt.sequence import columns
 from crdt.types.counter import Increment
 from crdt.types.text import TextStore
 from tests import inside
@@ -173,8 +173,8 @@ def test_columns_are_read_alike_or_refused_alike(seed: int, damages: list[tuple[
             column[at % len(column)], column[other] = column[other], column[at % len(column)]
     plain[4] = msgspec.msgpack.encode(plain[4])
     seen: list[Any] = []
-    for most in (linking.TABLE_MAX, 0):
-        with mock.patch.object(linking, "TABLE_MAX", most):
+    for most in (columns.TABLE_MAX, 0):
+        with mock.patch.object(columns, "TABLE_MAX", most):
             store = TextStore()
             store.names = table
             try:

@@ -19,7 +19,7 @@ INPUT_BYTES_MAX = 16_384
 # Whose branches guide it: those that read bytes. A traced step costs fifty plain ones, and to check a state that was
 # let in takes a thousand times as many as to read it.
 GUIDES = [
-    "crdt.engine.change", "crdt.sequence.columns", "crdt.sequence.linking", "crdt.engine.packing", "crdt.core.path",
+    "crdt.engine.change", "crdt.sequence.columns", "crdt.engine.packing", "crdt.core.path",
     "crdt.engine.json_values", "crdt.engine.retirement", "crdt.types.counter_rows", "crdt.engine.snapshot",
     "crdt.core.value", "crdt.core.array_parts", "mesh", "transport",
 ]  # fmt: skip

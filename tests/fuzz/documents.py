@@ -260,7 +260,7 @@ def forgotten(kind: str) -> bytes:
         del (docs[0].list(kind) if kind == "list" else docs[0].text(kind))[at]
     tell(docs[0], *docs)
     assert collected(*docs) == 3
-    assert docs[0].find((kind,), {"list": ListStore, "text": TextStore}[kind]).standing
+    assert docs[0].find((kind,), {"list": ListStore, "text": TextStore}[kind]).sorts_as
     return docs[0].snapshot()
 
 
