@@ -11,12 +11,13 @@ import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from mesh.base.errors import NotAdmitted
 from mesh.base.messages import STATEMENTS_MAX, Statements
 from mesh.base.wire import encode
 from mesh.core.enrolment import CHARTER, SETTLED, STATEMENTS, UNCONFIRMED, is_unconfirmed
+from mesh.core.node_parts import NodeParts
 from mesh.core.replicas import VACANCY_S, Replicas
 from mesh.protocol.effects import Expel
 from mesh.protocol.facts import CertificateExpiring, InvitationReused, MemberRevoked
@@ -33,10 +34,9 @@ from mesh.trust.statements import STATEMENT_BYTES_MAX, Acceptance, Certificate, 
 from mesh.trust.trust import Trust
 from mesh.trust.witnesses import better_witness
 
-if TYPE_CHECKING:
-    from mesh.core.runtime import Runtime
-
-TICK_MS_MIN, TICK_MS_MAX = 100, 60_000  # between looks at the ends of certificates: a sixteenth of their life
+# Certificates are checked 16 times in their lifetime, at an interval within these bounds.
+TICK_MS_MIN = 100
+TICK_MS_MAX = 60_000
 WARN_EVERY_MS = 3_600_000
 
 log = logging.getLogger("gossamer.node")
@@ -50,35 +50,53 @@ class OtherMeshId(Exception):
 
 
 class Admission:
-    """See the module. ``local_seed`` is the key of clients on this machine, which act as this node."""
+    """Connects ``Trust``, which only judges statements, to the links, the members and the disk of a node.
 
-    def __init__(self, runtime: Runtime, trust: Trust) -> None:
-        self._runtime, self._env, self._me, self.trust = runtime, runtime.env, runtime.identity.id, trust
-        self.gate = Gate(runtime.identity, trust, runtime.mesh.id, lambda: self._env.now() // MILLISECOND)
-        self._settled_id = runtime.storage.get(META, SETTLED)
-        self.gate.is_settled, self.gate.is_joining = bool(self._settled_id), not self._settled_id
-        self.gate.on_refused, self.gate.on_other_id = self._on_refused, self._on_other_id
-        self.gate.ahead_ms, self.gate.age_ms = self._ahead_ms, self._age_ms
+    The dialer needs the ``gate``, so this is created before most other parts. It uses those from ``open`` on.
+    """
+
+    def __init__(self, runtime: NodeParts, trust: Trust) -> None:
+        self._runtime = runtime
+        self._env = runtime.env
+        self._me = runtime.identity.id
+        self.trust = trust
         self._replicas = Replicas(runtime, trust)
-        self.gate.replica_objection = self._replicas.objection
-        self._issuer_time = 0, 0  # how far this clock was ahead of an issuer's, and the issuer's of the monotonic one
-        self._held_since: dict[NodeId, tuple[bytes, int]] = {}  # by key: its certificate's id, and monotonic ms
-        self.local_seed = self._env.entropy(KEY_BYTES)
-        self.gate.local_client = Identity(self.local_seed, self._env.suite).id
-        self._stored = {id for id, _ in runtime.storage.scan(STATEMENTS, b"")}
+        self._settled_id = runtime.storage.get(META, SETTLED)  # the id of the mesh at the last link to a member
+        self.local_seed = self._env.entropy(KEY_BYTES)  # the key of clients on this machine, which act as this node
+        self.gate = self._create_gate()
+
+        self._stored = {id for id, _ in runtime.storage.scan(STATEMENTS, b"")}  # the statements that are on disk
+        self._revoked = {key for key, standing in trust.standings.items() if standing.is_revoked}  # already reported
+        self._source: NodeId | None = None  # the peer whose statements are being added
+
         self.is_new_replica = trust.standings[self._me].is_replica and not self._stored
-        self._revoked = {key for key, each in trust.standings.items() if each.is_revoked}
-        self._expired: set[NodeId] = set()  # peers, at the last tick
-        self._source: NodeId | None = None  # of the statements that are being added
-        self._is_answered = asyncio.Event()
+        self._is_answered = asyncio.Event()  # a member has accepted or refused this node
         self._is_admitted = asyncio.Event()
         self._is_confirmed = asyncio.Event()  # unset from a change of invitation until a member has accepted it
         if not is_unconfirmed(runtime.storage, trust.standings[self._me].ticket):
             self._is_confirmed.set()
-        self._failure: Exception | None = None
+        self._failure: Exception | None = None  # the latest refusal
+        self._has_joined = False  # ``join`` has succeeded, so statements may be stored
+
+        self._ahead_of_issuer_ms = 0  # this wall clock minus an issuer's, at its last message
+        self._issuer_offset_ms = 0  # that issuer's wall clock minus this monotonic clock
+        self._held_since: dict[NodeId, tuple[bytes, int]] = {}  # by key: its certificate's id, and monotonic ms
+        self._expired: set[NodeId] = set()  # the peers whose certificates had ended at the last tick
         self._timer: Timer | None = None
-        self._warn_at = 0
-        self._is_kept = False
+        self._warn_at = 0  # the earliest time of the next ``CertificateExpiring``
+
+    def _create_gate(self) -> Gate:
+        runtime = self._runtime
+        gate = Gate(runtime.identity, self.trust, runtime.mesh.id, lambda: self._env.now() // MILLISECOND)
+        gate.is_settled = bool(self._settled_id)
+        gate.is_joining = not self._settled_id
+        gate.on_refused = self._on_refused
+        gate.on_other_id = self._on_other_id
+        gate.ahead_ms = self._ahead_ms
+        gate.age_ms = self._age_ms
+        gate.replica_objection = self._replicas.objection
+        gate.local_client = Identity(self.local_seed, self._env.suite).id
+        return gate
 
     # -- start and stop ----------------------------------------------------------------------------------------------
 
@@ -91,8 +109,10 @@ class Admission:
         self._tick()
 
     async def join(self, name: str, wait_s: float, *, may_restart: bool) -> None:
-        """Until its first link with an invitation, a node waits for the answer of a member. Only then does it store
-        the invitation, so one that is refused can try another. Raises ``NotAdmitted`` and ``OtherMeshId``."""
+        """Wait up to ``wait_s`` for a member's answer to a new invitation. Raises ``NotAdmitted`` and ``OtherMeshId``.
+
+        The invitation is stored only after that, so a node that is refused can try another one.
+        """
         if not self._is_confirmed.is_set():
             await self._wait_for_confirmation(wait_s)
         if self.gate.is_joining:
@@ -110,7 +130,8 @@ class Admission:
                 self._settle()
         if self.is_new_replica and self._neighbours():
             await self._replicas.check_own_start(name)
-        self.gate.is_joining, self._is_kept = False, True
+        self.gate.is_joining = False
+        self._has_joined = True
         self._store()
         unconfirmed = b"" if self._is_confirmed.is_set() else self.trust.standings[self._me].ticket
         self._runtime.spaces.keep([(META, CHARTER, self.trust.root.raw), (META, UNCONFIRMED, unconfirmed)])
@@ -123,7 +144,7 @@ class Admission:
             remedy = "start the node with its former invitation, or ask for a new one: gossamer invite"
             if self._failure.reason == NeedsUpgrade.reason:
                 remedy = self._failure.remedy
-            elif self._failure.reason == Revoked.reason:  # the refusal does not say which of the two
+            elif self._failure.reason == Revoked.reason:  # this may mean the node or the invitation
                 remedy = f"if this node was revoked, use a new data directory. If only the invitation was, {remedy}"
             raise NotAdmitted(self._failure.reason, why, remedy)
 
@@ -154,26 +175,28 @@ class Admission:
     # -- statements --------------------------------------------------------------------------------------------------
 
     def linked(self, link: EstablishedLink) -> None:
-        """A link to a member or a client is up, and nothing was sent on it yet."""
+        """Exchange statements on a new link to a member or a client, before anything else is sent on it."""
         if not link.is_client:
             self._shut_out(False)
         if not link.is_client and not link.credential:
             self._is_answered.set()
         if link.credential:
             shown = read_credential(link.credential)
-            # Two nodes that start together say nothing about the mesh that both want to join.
+            # Two nodes that start together prove nothing about the mesh that both want to join.
             if not link.is_client and not (shown.is_joining and self.gate.is_joining):
                 self._settle()
             self._add(link.peer, shown.chain)
-        if not self._is_welcome(link):  # the news came during the handshake
+        if not self._is_welcome(link):  # such as after a revocation that arrived during the handshake
             link.close("banned")
         elif link.credential and not link.is_client:
             self._send([link], [] if shown.digest == self.trust.digest() else self.trust.statements())
 
     def _settle(self) -> None:
+        """Record that a member has admitted this node, which fixes the id of its mesh."""
         self._is_answered.set()
         self._is_admitted.set()
-        self.gate.is_settled, self.gate.is_joining = True, False
+        self.gate.is_settled = True
+        self.gate.is_joining = False
         if self._settled_id != self._runtime.mesh.id:
             self._settled_id = self._runtime.mesh.id
             self._runtime.spaces.keep([(META, CHARTER, self.trust.root.raw), (META, SETTLED, self._settled_id)])
@@ -183,12 +206,13 @@ class Admission:
             return
         if not self._is_confirmed.is_set():  # a link alone is no proof: the side that dials checks last
             self._is_confirmed.set()
-            if self._is_kept:
+            if self._has_joined:
                 self._runtime.spaces.keep([(META, UNCONFIRMED, b"")])
         self._add(peer, message.statements)
         self._witness(peer)
         if peer in self.trust.issuers:
-            self._issuer_time = self._env.now() // MILLISECOND - message.now_ms, message.now_ms - self._mono_ms()
+            self._ahead_of_issuer_ms = self._env.now() // MILLISECOND - message.now_ms
+            self._issuer_offset_ms = message.now_ms - self._mono_ms()
 
     def _witness(self, peer: NodeId) -> None:
         trust = self.trust
@@ -202,21 +226,28 @@ class Admission:
         self._source = None
 
     def _on_change(self, added: list[Signed]) -> None:
-        runtime, trust, source, self._source = self._runtime, self.trust, self._source, None
+        """Store and forward new statements, and enforce those that change rights."""
+        runtime = self._runtime
+        trust = self.trust
+        source = self._source
+        self._source = None  # the certificates that ``_renew`` adds below have to go to that peer too
         self._store()
-        self._note_certificates([NodeId(it.key) for each in added if isinstance(it := each.statement, Certificate)])
-        self._send([each for each in self._neighbours() if each.peer != source], [each.raw for each in added])
-        if not any(each.changes_rights for each in added):
+        certificates = [signed.statement for signed in added if isinstance(signed.statement, Certificate)]
+        self._note_certificates([NodeId(certificate.key) for certificate in certificates])
+        self._send([link for link in self._neighbours() if link.peer != source], [signed.raw for signed in added])
+        if not any(signed.changes_rights for signed in added):
             return
-        for ticket in dict.fromkeys(each.signer for each in added if isinstance(each.statement, Acceptance)):
-            invitation, keys = trust.invitation(ticket), trust.users(ticket)
+        for ticket in dict.fromkeys(signed.signer for signed in added if isinstance(signed.statement, Acceptance)):
+            invitation = trust.invitation(ticket)
+            keys = trust.users(ticket)
             if len(keys) > 1 and not isinstance(invitation, ReplicaInvitation) and not trust.cuts(invitation):
                 runtime.emit(InvitationReused(invitation.name, tuple(keys)))
         for key, standing in trust.standings.items():
             if standing.is_revoked and key not in self._revoked:
                 self._revoked.add(key)
                 runtime.emit(MemberRevoked(key, standing.name))
-        for key in [each.record.node for each in runtime.stack.swim.table if not trust.is_member(each.record.node)]:
+        removed = [member.record.node for member in runtime.stack.swim.table if not trust.is_member(member.record.node)]
+        for key in removed:
             runtime.feed(Expel(key))
         for link in self._links():
             if not self._is_welcome(link):
@@ -225,9 +256,10 @@ class Admission:
 
     def _store(self) -> None:
         held = self.trust.held
-        if self._is_kept and held.keys() != self._stored:
+        if self._has_joined and held.keys() != self._stored:
             puts = [(STATEMENTS, id, held[id].raw) for id in sorted(held.keys() - self._stored)]
-            self._runtime.spaces.keep(puts, [(STATEMENTS, id, id + b"\0") for id in sorted(self._stored - held.keys())])
+            cuts = [(STATEMENTS, id, id + b"\0") for id in sorted(self._stored - held.keys())]
+            self._runtime.spaces.keep(puts, cuts)
             self._stored = set(held)
 
     async def flush(self) -> None:
@@ -240,7 +272,7 @@ class Admission:
         return cuts.positions(cuts.authors() - self._writers() if keys is None else keys, asker)
 
     def _writers(self) -> set[NodeId]:
-        return {key for key, each in self.trust.standings.items() if each.role != "reader"}
+        return {key for key, standing in self.trust.standings.items() if standing.role != "reader"}
 
     def cut_of_namespace(
         self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]
@@ -249,7 +281,8 @@ class Admission:
         return self._runtime.spaces.cuts.of_namespace(namespace, heard)
 
     def _send(self, links: Sequence[EstablishedLink], statements: Sequence[bytes]) -> None:
-        size = sum(len(each.raw) for each in self.trust.held.values()) if statements else 0
+        # A link closes when its control lane overflows, so the lane has to hold all statements at once.
+        size = sum(len(signed.raw) for signed in self.trust.held.values()) if statements else 0
         for link in links:
             link.widen_control(size)
         for batch in _batches(statements):
@@ -263,8 +296,8 @@ class Admission:
         return [*self._runtime.dialer.links.values(), *self._runtime.dialer.clients]
 
     def _neighbours(self) -> list[EstablishedLink]:
-        """The links to invited members. One that has only the secret would not know the message."""
-        return [each for each in self._runtime.dialer.links.values() if each.credential]
+        """Return the links to invited members. A member that has only the secret cannot use statements."""
+        return [link for link in self._runtime.dialer.links.values() if link.credential]
 
     def _is_welcome(self, link: EstablishedLink) -> bool:
         is_proven = bool(link.credential) or self.trust.is_mixed
@@ -281,35 +314,44 @@ class Admission:
         return self._env.mono() // MILLISECOND
 
     def _ahead_ms(self) -> int:
-        """It shrinks when this clock is set back, so that a corrected clock counts without an issuer in reach."""
-        ahead_ms, offset_ms = (0, 0) if self._me in self.trust.issuers else self._issuer_time
-        return max(0, min(ahead_ms, self._env.now() // MILLISECOND - self._mono_ms() - offset_ms))
+        """Return how far this clock is ahead of an issuer's."""
+        if self._me in self.trust.issuers:
+            return 0
+        # The result shrinks when this clock is set back, so a correction counts even without an issuer in reach.
+        ahead_now_ms = self._env.now() // MILLISECOND - self._mono_ms() - self._issuer_offset_ms
+        return max(0, min(self._ahead_of_issuer_ms, ahead_now_ms))
 
     def _note_certificates(self, keys: Iterable[NodeId]) -> None:
         for key in keys:
             self._age_ms(key)
 
     def _age_ms(self, key: NodeId) -> int:
-        """Counted from the first call for that certificate."""
-        if (certificate := self.trust.certificate(key)) is None:
+        """Return how long this node has held the certificate of ``key``, counted from the first call for it."""
+        certificate = self.trust.certificate(key)
+        if certificate is None:
             return 0
-        if key not in self._held_since or self._held_since[key][0] != certificate.id:
-            self._held_since[key] = certificate.id, self._mono_ms()
-        return self._mono_ms() - self._held_since[key][1]
+        held_id, since_ms = self._held_since.get(key, (None, 0))
+        if held_id != certificate.id:
+            since_ms = self._mono_ms()
+            self._held_since[key] = certificate.id, since_ms
+        return self._mono_ms() - since_ms
 
     def _tick(self) -> None:
-        mono, tick_ms = self._env.mono(), min(max(self.trust.charter.lifetime_ms // 16, TICK_MS_MIN), TICK_MS_MAX)
+        mono = self._env.mono()
+        tick_ms = min(max(self.trust.charter.lifetime_ms // 16, TICK_MS_MIN), TICK_MS_MAX)
         self._timer = self._env.call_at(mono + tick_ms * MILLISECOND, UpkeepCall(self._tick).until(self._due_in))
         if self._me in self.trust.issuers:
             self._renew()
-            self._send(self._neighbours(), [])  # its time
-        # Only what has ended at two ticks counts. A renewal, or the issuer's time after a jump, arrives in between.
-        expired = {each.peer for each in self._links() if self.gate.is_expired(each.peer)}
+            self._send(self._neighbours(), [])  # even an empty message carries the issuer's time
+        # A link is closed only at the second tick after its certificate has ended. A renewal, or the issuer's time
+        # after a jump of the clock, may arrive in between.
+        expired = {link.peer for link in self._links() if self.gate.is_expired(link.peer)}
         for link in self._links():
             if link.peer in expired and link.peer in self._expired:
                 link.close("banned")
         self._expired = expired
-        if (left_s := self._overdue_s()) is None or not self._is_kept:
+        left_s = self._overdue_s()
+        if left_s is None or not self._has_joined:
             self._warn_at = mono + 2 * tick_ms * MILLISECOND
         elif mono >= self._warn_at:
             self._warn_at = mono + WARN_EVERY_MS * MILLISECOND
@@ -334,7 +376,7 @@ class Admission:
         return min(due_ms) / 1000
 
     def has_certificate_ended(self, key: NodeId) -> bool:
-        """Whether members other than issuers refuse ``key`` for that."""
+        """Whether the certificate of ``key`` has ended, so that only issuers admit it."""
         return (self.gate.left_ms(key) or 0) < 0
 
     def arrival_left_s(self) -> int | None:
@@ -346,7 +388,8 @@ class Admission:
 
     def _overdue_s(self) -> int | None:
         """The seconds that this node's certificate has left, if that is less than half of its life."""
-        if (left_ms := self.gate.left_ms(self._me)) is None or self.trust.is_revoked(self._me):
+        left_ms = self.gate.left_ms(self._me)
+        if left_ms is None or self.trust.is_revoked(self._me):
             return None
         return max(0, left_ms // 1000) if left_ms < self.trust.charter.lifetime_ms // 2 else None
 
@@ -356,37 +399,39 @@ class Admission:
 
         A date that lies too far ahead grows by a millisecond: this clock may be the wrong one, so it is not shortened.
         """
-        trust, now_ms = self.trust, max(0, self._env.now() // MILLISECOND)
+        trust = self.trust
+        now_ms = max(0, self._env.now() // MILLISECOND)
         if self._me not in trust.issuers:
             return
-        life_ms, renewed = trust.charter.lifetime_ms, []
+        life_ms = trust.charter.lifetime_ms
+        renewed = []
         for key, standing in trust.standings.items():
-            if standing.is_revoked or (end_ms := trust.end_ms(key)) is None:
+            end_ms = None if standing.is_revoked else trust.end_ms(key)
+            if end_ms is None:
                 continue
             is_due = not trust.is_certified(key) or (self.gate.left_ms(key) or 0) < life_ms * 3 // 4
             if trust.certificate(key) is None:
                 renewed.append(Certificate(key, now_ms + life_ms, standing.ticket))
             elif is_due or (is_starting and end_ms > now_ms + life_ms):
                 renewed.append(Certificate(key, max(now_ms + life_ms, end_ms + 1), standing.ticket))
-        trust.add([sign(self._runtime.identity, trust.id, each) for each in renewed])
+        trust.add([sign(self._runtime.identity, trust.id, certificate) for certificate in renewed])
 
     def explain(self) -> dict[str, Any]:
         """A row of ``node.explain()``."""
-        trust, stack = self.trust, self._runtime.stack
-        valid = [each for each in trust.standings.values() if not each.is_revoked]
-        present = [each.record for each in stack.swim.table.by_name() if each.state.is_present]
+        trust = self.trust
+        stack = self._runtime.stack
+        single = [standing for standing in trust.standings.values() if not (standing.is_revoked or standing.is_replica)]
+        present = [member.record for member in stack.swim.table.by_name() if member.state.is_present]
         return {
             "kind": "trust",
             "is_revoked": not trust.is_member(self._me),
-            "issuers": sorted({trust.standings[each].name for each in trust.issuers}),
+            "issuers": sorted({trust.standings[key].name for key in trust.issuers}),
             "has_issuer_online": any(map(stack.is_present, trust.issuers)),
             "overdue_s": self._overdue_s(),
             "ahead_s": self._ahead_ms() // 1000,
             "is_mixed": trust.is_mixed,
-            "uninvited": [each.name for each in present if each.node not in trust.standings],
-            "reused": sorted(
-                {each.name for each in valid if not each.is_replica and len(trust.users(each.ticket)) > 1}
-            ),
+            "uninvited": [record.name for record in present if record.node not in trust.standings],
+            "reused": sorted({standing.name for standing in single if len(trust.users(standing.ticket)) > 1}),
             "replicas": [*self._replicas.explain(self.gate.now_ms())],
             "arrival_left_s": self.arrival_left_s(),
         }
@@ -399,12 +444,14 @@ async def _wait_for(event: asyncio.Event, timeout_s: float) -> None:
 
 
 def _batches(statements: Sequence[bytes]) -> Iterator[list[bytes]]:
-    """At least one list, and each fits into a message."""
-    batch, size = list[bytes](), 0
+    """Split ``statements`` into lists that each fit into a message. It yields at least one list."""
+    batch: list[bytes] = []
+    size = 0
     for raw in statements:
         if len(batch) == STATEMENTS_MAX or size + len(raw) > STATEMENT_BYTES_MAX:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append(raw)
         size += len(raw)
     yield batch

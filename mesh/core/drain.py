@@ -1,35 +1,39 @@
-"""The last moment of a node that stops: what it has sent gets time to arrive, and what may be lost is reported."""
+"""Gives the last messages and writes of a stopping node time to arrive, and reports those that may be lost.
+
+Sending only queues a message. Without this wait, a script that publishes and exits would close its links first.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from mesh.core.node_parts import NodeParts
 from mesh.core.timers import STALL_NS, Timers
+from mesh.protocol.effects import Slot
 from mesh.protocol.members import LEFT
 from mesh.state.holders.directory import may_be_partial
 from mesh.transport.base import MILLISECOND, SECOND, Lane
 
-if TYPE_CHECKING:
-    from mesh.core.runtime import Runtime
-    from mesh.protocol.effects import Slot
-
-LOOK_S = 0.005  # how often it looks whether all has arrived
-RELINK_NS = 10 * SECOND  # for so long after a stall of its loop, a node that stops checks that it was heard
-CLOSING_NS = 250 * MILLISECOND  # after a stall, it learns within this time of the links that others have closed
+POLL_S = 0.005  # between checks whether all has arrived
+RELINK_NS = 10 * SECOND  # a node that stops within this time after a stall checks that its neighbours have its data
+CLOSING_NS = 250 * MILLISECOND  # after a stall, a node learns within this time of the links that others have closed
 
 
 class Drain:
-    """Each of its two waits lasts ``limit_s`` at most."""
+    """Tracks what may not have reached a neighbour. Each of its two waits lasts at most ``limit_s``."""
 
-    def __init__(self, runtime: Runtime, timers: Timers, limit_s: float) -> None:
-        self._runtime, self._env, self._timers, self._limit_ns = runtime, runtime.env, timers, int(limit_s * SECOND)
+    def __init__(self, runtime: NodeParts, timers: Timers, limit_s: float) -> None:
+        self._runtime = runtime
+        self._env = runtime.env
+        self._timers = timers
+        self._limit_ns = int(limit_s * SECOND)
         never = self._env.mono() - RELINK_NS
-        self._unlinked_at = self._heard_at = never  # when a neighbour was last lost, and a lost one last heard
-        self._published_at = self._written_at = never
+        self._unlinked_at = never  # when a neighbour was last lost
+        self._heard_at = never  # when a lost neighbour was last heard
+        self._published_at = never
+        self._written_at = never
         self._is_cut = False  # the neighbour that was lost last fell silent, so it may still run
-        self._has_reported = False
+        self._has_reported = False  # ``after_stall`` has warned of a loss
         self._expects_disk = False  # it has met a member with a disk, or a script that relies on the mesh
-        self._sees_disk = False
+        self._sees_disk = False  # a member with a disk is present
         self._stored: dict[Slot, int] = {}  # the heads of the logs when the last member with a disk went away
 
     def on_members(self) -> None:
@@ -46,7 +50,8 @@ class Drain:
 
     def on_unlinked(self, cause: str, heard_at: int) -> None:
         self._is_cut = cause == "timeout"
-        self._unlinked_at, self._heard_at = self._env.mono(), max(self._heard_at, heard_at)
+        self._unlinked_at = self._env.mono()
+        self._heard_at = max(self._heard_at, heard_at)
 
     def on_own_frame(self, slot: Slot) -> None:
         if self._runtime.topics.holds(slot):
@@ -55,25 +60,32 @@ class Drain:
             self._written_at = self._env.mono()
 
     async def after_stall(self) -> None:
-        """While the loop stood still, neighbours closed their links, and what was sent on those is lost. Wait until a
-        neighbour has this node's messages and writes."""
-        runtime, env, logs = self._runtime, self._env, self._runtime.stack.logs
-        written, neighbours = runtime.spaces.holders.written(), runtime.neighbours
+        """After a recent stall of the event loop, wait until a neighbour has this node's messages and writes.
+
+        Neighbours may have closed their links during the stall, and what was sent on those links is lost.
+        """
+        runtime = self._runtime
+        env = self._env
+        logs = runtime.stack.logs
+        neighbours = runtime.neighbours
+        written = runtime.spaces.holders.written()
         if runtime.spaces.journal.is_closed or not runtime.stack.swim.table.others:
             return
         if not (written or runtime.topics.published):
             return
         if self._timers.may_be_stalled:
-            await env.sleep(LOOK_S)
-        if (stalled_at := self._timers.stalled_at) is None or env.mono() > stalled_at + RELINK_NS:
+            await env.sleep(POLL_S)
+        stalled_at = self._timers.stalled_at
+        if stalled_at is None or env.mono() > stalled_at + RELINK_NS:
             return
-        for each in written:
-            each.writer.seal()
-        slots = [runtime.topics.own_slot, *(each.writer.own.slot for each in written)]
+        for replica in written:
+            replica.writer.seal()
+        slots = [runtime.topics.own_slot, *(replica.writer.own.slot for replica in written)]
         until = env.mono() + self._limit_ns
         while self._do_others_stay():
-            await env.sleep(LOOK_S)
-            is_heard = self._unlinked_at < stalled_at - STALL_NS or all(
+            await env.sleep(POLL_S)
+            has_kept_links = self._unlinked_at < stalled_at - STALL_NS
+            is_heard = has_kept_links or all(
                 any(logs.knows(peer, slot) >= logs.head(slot).seq for peer in neighbours) for slot in slots
             )
             if is_heard and env.mono() >= min(until, stalled_at + CLOSING_NS):
@@ -88,16 +100,19 @@ class Drain:
                 return
 
     async def lanes(self) -> None:
-        """Let the lanes take what was queued for them: a program that publishes and ends is heard."""
-        runtime, topics, began = self._runtime, self._runtime.topics, self._env.mono()
-        lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # what was refused there goes out here
+        """Wait until the links have sent what is queued, and report what has reached no member."""
+        runtime = self._runtime
+        topics = runtime.topics
+        began = self._env.mono()
+        lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # frames that a full broadcast lane has refused go by SYNC
         while self._env.mono() < began + self._limit_ns and (
             runtime.stack.tree.routes.is_behind
             or (topics.is_unheard and (runtime.neighbours or runtime.joining.awaits("writes")))
-            or runtime.delivery.out.retransmission.is_draining(began)  # the news that it has left would overtake them
+            # The news that this node has left must not overtake relayed messages.
+            or runtime.delivery.out.retransmission.is_draining(began)
             or any(link.queued(lane) for link in runtime.dialer.links.values() for lane in lanes)
         ):
-            await self._env.sleep(LOOK_S)
+            await self._env.sleep(POLL_S)
         if topics.is_unheard and len(runtime.stack.swim.table) == 1 and runtime.joining.awaits("first member"):
             runtime.left_behind.append(
                 "it has not met a member: no other node gets what it has published. "
@@ -126,10 +141,10 @@ class Drain:
 
     def _do_others_stay(self) -> bool:
         table = self._runtime.stack.swim.table
-        return any(each.state is not LEFT and each.record.node != table.me for each in table)
+        return any(member.state is not LEFT and member.record.node != table.me for member in table)
 
     def _unheard(self) -> list[str]:
-        """What ends with this node, of all that it has sent since it last heard a neighbour."""
+        """Describe the data that only this node has, of all that it has sent since it last heard a neighbour."""
         if not self._is_cut:  # the neighbours have ended, and had what was sent before that
             runtime = self._runtime
             has_lost_mesh = runtime.joining.met_at is not None and runtime.joining.misses_mesh()

@@ -12,17 +12,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Protocol
 
 from mesh.base.messages import Disconnect, LinkMessage, Neighbour, Probe, ProbeAck
-from mesh.core.delivery import Delivery
+from mesh.core.node_parts import NodeParts
 from mesh.core.second_process import SecondProcesses
-from mesh.core.serving import Serving
-from mesh.messaging.topics.topic import Topics
 from mesh.protocol import effects as do
-from mesh.protocol.facts import Fact, MemberDown, PeerMisbehaved, PeerRefused
-from mesh.protocol.stack import Stack
-from mesh.state.spaces import Spaces
+from mesh.protocol.facts import MemberDown, PeerMisbehaved, PeerRefused
 from mesh.transport.base import SECOND, Env, Lane
 from mesh.transport.dialer import Dialer
 from mesh.transport.errors import KeyCopied, WrongVersion
@@ -34,20 +29,6 @@ COPIES_MAX = 8  # addresses of other processes with this node's key that are rem
 COMPARE_NS = 2 * SECOND  # after the first neighbour has listed its logs, a new node waits this long for the others
 
 
-class LinkUsers(Protocol):
-    """The parts of a node that depend on its links. ``Runtime`` has them."""
-
-    stack: Stack
-    spaces: Spaces
-    topics: Topics
-    delivery: Delivery
-    serving: Serving
-
-    def feed(self, event: do.Event) -> None: ...
-
-    def emit(self, fact: Fact) -> None: ...
-
-
 class Links:
     """The role of each link, when each neighbour was last heard, and which neighbours have listed their logs."""
 
@@ -56,7 +37,7 @@ class Links:
         env: Env,
         dialer: Dialer,
         neighbours: dict[NodeId, EstablishedLink],
-        users: LinkUsers,
+        parts: NodeParts,
         second_processes: SecondProcesses,
         *,
         quiet_ns: Callable[[int], int],
@@ -67,11 +48,11 @@ class Links:
         self._env = env
         self._dialer = dialer
         self._neighbours = neighbours  # only this class changes it
-        self._users = users
+        self._parts = parts
         self._send = send
         self._on_refusing = on_refusing  # ``refusing`` has gained a member
         self._on_neighbour_lost = on_neighbour_lost  # gets the cause, and when the neighbour was last heard
-        self.on_demand = users.delivery.out.link_soon
+        self.on_demand = parts.delivery.out.link_soon
         self.second_processes = second_processes
 
         self._quiet_ns = quiet_ns  # the silence after which a neighbour is probed, by the size of the mesh
@@ -95,10 +76,10 @@ class Links:
             self._enter_overlay(link)
         else:
             self.on_demand.add(peer)
-            self._users.feed(do.Reached(peer))
+            self._parts.feed(do.Reached(peer))
             if self._dialer.is_wanted(peer):
                 self.promote(peer)
-        self._users.delivery.linked(peer)
+        self._parts.delivery.linked(peer)
 
     def close_link(self, peer: NodeId, cause: str) -> None:
         """Close the link to ``peer``. An evicted link stays open on demand, so that no message on it is lost."""
@@ -107,38 +88,38 @@ class Links:
             return
         if cause == WrongVersion.reason:
             self._dialer.refuse_version(link)
-        elif cause != "evicted" or peer not in self._users.stack.swim.table:
+        elif cause != "evicted" or peer not in self._parts.stack.swim.table:
             link.close(cause)
         elif not link.is_on_demand:
             self._demote(link, cause)
 
     def on_down(self, down: MemberDown) -> None:
-        self._users.delivery.gone(down.member)
+        self._parts.delivery.gone(down.member)
         # A member that leaves in order may still be answering.
         if down.cause != "left" and down.member not in self._neighbours:
             self.close_link(down.member, "timeout")
 
     def on_lost(self, link: EstablishedLink, cause: str) -> None:
-        users = self._users
+        parts = self._parts
         if link.fault is not None:
-            users.emit(PeerMisbehaved(link.peer, link.fault.rule))
+            parts.emit(PeerMisbehaved(link.peer, link.fault.rule))
         self.second_processes.review()
-        users.serving.lost(link.peer)
-        users.spaces.holders.lost(link.peer)
+        parts.serving.lost(link.peer)
+        parts.spaces.holders.lost(link.peer)
         if link.is_on_demand:
-            users.delivery.lost(link, is_well=False)
+            parts.delivery.lost(link, is_well=False)
             return
         self._leave_overlay(link.peer, cause)
         # After an eviction the peer still runs, so other members can relay to it.
-        was_evicted = users.stack.overlay.cause(link.peer, cause) == "evicted"
-        users.delivery.lost(link, is_well=was_evicted)
-        users.feed(do.LinkClosed(link.peer, cause))
+        was_evicted = parts.stack.overlay.cause(link.peer, cause) == "evicted"
+        parts.delivery.lost(link, is_well=was_evicted)
+        parts.feed(do.LinkClosed(link.peer, cause))
 
     def on_refused(self, refusal: Refusal) -> None:
         """Report a handshake that has failed."""
         if refusal.reason == KeyCopied.reason:
             self.copies = (*self.copies, refusal.address)[-COPIES_MAX:]
-        self._users.emit(PeerRefused(refusal.address, refusal.reason, refusal.peer))
+        self._parts.emit(PeerRefused(refusal.address, refusal.reason, refusal.peer))
 
     def on_unreached(self, member: NodeId, refused: bool) -> None:
         """Note that all addresses of ``member`` have failed. If they ``refused``, no process listens there."""
@@ -146,10 +127,10 @@ class Links:
         if not refused:
             self.refusing.discard(member)
         elif member not in self.refusing:
-            table = self._users.stack.swim.table
+            table = self._parts.stack.swim.table
             self.refusing = {node for node in (*self.refusing, member) if node in table}
             self._on_refusing()
-        self._users.feed(do.DialRefused(member, refused))
+        self._parts.feed(do.DialRefused(member, refused))
 
     # -- changing roles ----------------------------------------------------------------------------------------------
 
@@ -157,7 +138,7 @@ class Links:
         """Ask to make a link on demand part of the overlay. That happens once the answer shows that it still works."""
         link = self._dialer.links.get(peer)
         if link is not None and link.is_on_demand:
-            self._users.delivery.out.try_send(peer, Neighbour(answer=False))
+            self._parts.delivery.out.try_send(peer, Neighbour(answer=False))
 
     def on_neighbour(self, peer: NodeId, message: Neighbour) -> None:
         link = self._dialer.links.get(peer)
@@ -167,16 +148,16 @@ class Links:
             self._enter_overlay(link)
 
     def _demote(self, link: EstablishedLink, cause: str) -> None:
-        users = self._users
+        parts = self._parts
         peer = link.peer
-        if users.stack.overlay.cause(peer, "closed") == "evicted":
+        if parts.stack.overlay.cause(peer, "closed") == "evicted":
             self._send(peer, Disconnect(cause))  # both ends then agree, even if a ``Neighbour`` has crossed it
         link.is_on_demand = True
-        users.serving.lost(peer)
-        users.spaces.holders.lost(peer)
+        parts.serving.lost(peer)
+        parts.spaces.holders.lost(peer)
         self._leave_overlay(peer, cause)
         self.on_demand.add(peer, is_spare=True)
-        users.feed(do.LinkClosed(peer, cause))
+        parts.feed(do.LinkClosed(peer, cause))
 
     def _enter_overlay(self, link: EstablishedLink) -> None:
         peer = link.peer
@@ -184,9 +165,9 @@ class Links:
         self._neighbours[peer] = link
         self._uncompared.add(peer)
         self._heard_due[peer] = self._env.mono() + self._heard_interval_ns
-        self._users.feed(do.LinkUp(peer, link.rtt_ns))
-        self._users.spaces.linked(peer, True)
-        self._users.topics.linked(peer)
+        self._parts.feed(do.LinkUp(peer, link.rtt_ns))
+        self._parts.spaces.linked(peer, True)
+        self._parts.topics.linked(peer)
         self.on_demand.remove(peer)
 
     def _leave_overlay(self, peer: NodeId, cause: str) -> None:
@@ -194,7 +175,7 @@ class Links:
         self._uncompared.discard(peer)
         heard_at = self._heard_due.pop(peer) - self._heard_interval_ns
         self._on_neighbour_lost(cause, heard_at)
-        self._users.spaces.linked(peer, False)
+        self._parts.spaces.linked(peer, False)
 
     # -- liveness ----------------------------------------------------------------------------------------------------
 
@@ -211,13 +192,13 @@ class Links:
         now = self._env.mono()
         if now >= due:
             self._heard_due[peer] = now + self._heard_interval_ns
-            self._users.feed(do.Heard(peer))
+            self._parts.feed(do.Heard(peer))
 
     def to_stack(self, peer: NodeId, message: LinkMessage) -> None:
         """Pass a message to the stack. That knows only neighbours, so the probes of other peers are answered here."""
         if peer in self._neighbours:
             self._heard_due[peer] = self._env.mono() + self._heard_interval_ns
-            self._users.feed(do.Received(peer, message))
+            self._parts.feed(do.Received(peer, message))
         elif isinstance(message, Probe):
             self._send(peer, ProbeAck(message.number))
 
@@ -231,8 +212,8 @@ class Links:
             self.on_heard(peer)
             return
         if lane is Lane.SYNC:
-            self._users.serving.go(peer)
-        self._users.delivery.writable(peer, lane)
+            self._parts.serving.go(peer)
+        self._parts.delivery.writable(peer, lane)
 
     # -- the first comparison of logs --------------------------------------------------------------------------------
 

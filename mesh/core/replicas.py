@@ -9,26 +9,24 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from mesh.base.errors import NotAdmitted
+from mesh.core.node_parts import NodeParts
 from mesh.transport.errors import AdmissionError, InvitationFull
 from mesh.transport.identity import NodeId
 from mesh.trust.statements import ReplicaInvitation
 from mesh.trust.trust import REPLICA_KEYS_MAX, Trust
 
-if TYPE_CHECKING:
-    from mesh.core.runtime import Runtime
-
 VACANCY_S = 45.0  # a new replica waits this long for one that stops, or whose crash is not noticed yet
 RIVALS_S = 1.0  # for the news of replicas that join through other members at the same moment
-LOOKS_MAX = 10  # one that was admitted waits less for a crash to be noticed, since members already count on it
+CHECKS_MAX = 10  # an admitted replica waits less than ``VACANCY_S``, since members already count on it
 
 
 class Replicas:
-    """See the module."""
+    """Enforces the limit of each invitation for replicas, on this node and on those that it admits."""
 
-    def __init__(self, runtime: Runtime, trust: Trust) -> None:
+    def __init__(self, runtime: NodeParts, trust: Trust) -> None:
         self._runtime = runtime
         self._trust = trust
         self._me = runtime.identity.id
@@ -46,7 +44,7 @@ class Replicas:
         trust = self._trust
         invitation = trust.invitation_of(self._me)
         assert isinstance(invitation, ReplicaInvitation)
-        for _ in range(LOOKS_MAX):
+        for _ in range(CHECKS_MAX):
             await asyncio.sleep(RIVALS_S)
             if not trust.may_be_called(self._me, name):
                 why = f"another member was invited as {name!r}"
@@ -75,6 +73,7 @@ class Replicas:
     def _running(self, invitation: ReplicaInvitation) -> list[NodeId]:
         runtime = self._runtime
         standings = (self._trust.standings[key] for key in self._trust.users(invitation.ticket))
-        keys = (each.key for each in standings if each.ticket == invitation.ticket and not each.is_revoked)
+        valid = (standing for standing in standings if not standing.is_revoked)
+        keys = (standing.key for standing in valid if standing.ticket == invitation.ticket)
         # A link comes before the record that makes its peer present.
         return [key for key in keys if runtime.stack.is_present(key) or key in runtime.dialer.links]

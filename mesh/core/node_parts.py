@@ -1,0 +1,48 @@
+"""The view of ``Runtime`` that its own helpers get.
+
+``Links``, ``Admission`` and ``Drain`` each coordinate most parts of a node, and ``Admission`` has to exist before those
+parts do. This interface lets them use the parts without importing the runtime, or reaching each other.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from mesh.core.delivery import Delivery
+from mesh.core.serving import Serving
+from mesh.messaging.content.guard import Guard
+from mesh.messaging.topics.topic import Topics
+from mesh.protocol.effects import Event
+from mesh.protocol.facts import Fact
+from mesh.protocol.joining import Joining
+from mesh.protocol.stack import Stack
+from mesh.state.spaces import Spaces
+from mesh.transport.base import Env, Storage
+from mesh.transport.dialer import Dialer
+from mesh.transport.identity import Identity, Mesh, NodeId
+from mesh.transport.link import EstablishedLink
+
+
+class NodeParts(Protocol):
+    """The parts of one run of a node."""
+
+    env: Env  # clock, network and threads, real or simulated
+    identity: Identity
+    mesh: Mesh
+    storage: Storage
+    guard: Guard | None  # checks rights, in a mesh by invitation
+    dialer: Dialer  # opens and accepts links
+    neighbours: dict[NodeId, EstablishedLink]  # the links of the overlay
+    stack: Stack  # the protocols: membership, overlay, broadcast and repair
+    joining: Joining
+    spaces: Spaces  # replicated state
+    topics: Topics  # published messages
+    delivery: Delivery  # messages and requests for one member
+    serving: Serving  # sends frames and snapshots to peers
+    left_behind: list[str]  # what the stop could not hand over
+
+    def feed(self, event: Event) -> None:
+        """Pass an event to the stack, and carry out its effects."""
+
+    def emit(self, fact: Fact) -> None:
+        """Log a fact, and pass it to the node's observers."""
