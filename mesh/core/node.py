@@ -1,4 +1,8 @@
-"""``CoreNode``: the arguments, start and stop of a node, and its extensions."""
+"""``CoreNode``: the arguments, start and stop of a node, and its extensions.
+
+A node object may be started and stopped several times. Each such *run* gets a new ``Runtime`` and a new ``Context``.
+A start pushes all that it opens on one exit stack, so a stop and a failed start share one order of closing.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,6 @@ import logging
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from datetime import timedelta
 from functools import partial
-from itertools import islice
 from os import PathLike
 from pathlib import Path
 from types import TracebackType
@@ -30,6 +33,7 @@ from mesh.core.enrolment import enrol, is_enrolled
 from mesh.core.extension import Context, Extension
 from mesh.core.hand_over import report
 from mesh.core.handles import SharedState
+from mesh.core.known_addresses import Known, KnownAddresses
 from mesh.core.listening import is_listening_at, listen
 from mesh.core.membership import Membership
 from mesh.core.messenger import Messenger
@@ -50,7 +54,7 @@ from mesh.transport.address import (
     read_addresses,
     split_address,
 )
-from mesh.transport.base import SECOND, Announcement, Discovery, Env, HasRound, Hint, Listener, Put, Storage, Thread
+from mesh.transport.base import SECOND, Announcement, Discovery, Env, HasRound, Hint, Listener, Storage, Thread
 from mesh.transport.discovery.bootstrap import Bootstrap
 from mesh.transport.identity import Identity, Mesh, NodeId, verify
 from mesh.transport.mesh_keys import admission, undo_code_page
@@ -58,13 +62,10 @@ from mesh.transport.offload import offloaded
 from mesh.transport.upkeep import Upkeep
 from mesh.trust.invite import Invite
 
-DEFAULT_MESH = type("str", (str,), {})("default")  # equal to the name, and distinct from one that was given
+DEFAULT_MESH = type("str", (str,), {})("default")  # equals "default", but ``is`` shows that no name was given
 SCOUT = b"scout"  # the purpose under which discovery's datagrams are signed
 LOOPBACK = "127.0.0.1"
-KNOWN = "known"  # a table: where others were reached
-SEEDS = b"seeds"  # in ``META``: the addresses at which this node has joined
-SLEPT_NS = 5 * SECOND  # wall time that passed beside monotonic time: the machine slept, or its clock was set
-KNOWN_MAX = 256  # peers remembered for the next start
+SLEPT_NS = 5 * SECOND  # if wall time gains this much on monotonic time, the machine has slept or its clock was set
 ADMISSION_S = 3.0  # a newly invited node waits this long for the answer of a member whose address it was given
 HAND_OVER_S = 60.0  # at most, after the grace period; it ends sooner when nothing moves
 OVERDUE_S = 12.0  # a hand-over is cancelled this long after its deadline; its last request may take 10 s
@@ -103,22 +104,20 @@ class CoreNode(SharedState, Messenger, Membership):
         secret = given_secret(secret, secret_file)
         if secret is None and invite is None and not open:
             secret = getattr(env, "default_secret", None)  # the nodes that a simulated world spawns share one
-        for what, given, kinds in (
-            ("name", name, (str,)), ("mesh", mesh, (str,)), ("secret", secret, (str, bytes)),
-            ("listen", listen, (str,)), ("data", data, (str, PathLike)), ("config", config, (NodeConfig,)),
-            ("invite", invite, (str,)),
-        ):  # fmt: skip
-            if not isinstance(given, kinds) and (given is not None or what == "mesh"):
-                wanted = " or ".join(each.__name__ for each in kinds)
-                raise TypeError(f"{what} must be {wanted}, not {type(given).__name__}")
-        for what, flag in (("alone", alone), ("keeper", keeper)):
-            if not isinstance(flag, bool):
-                raise TypeError(f"{what} must be bool, not {type(flag).__name__}")
+        _check_type("name", name, str)
+        _check_type("mesh", mesh, str, is_optional=False)
+        _check_type("secret", secret, str, bytes)
+        _check_type("listen", listen, str)
+        _check_type("data", data, str, PathLike)
+        _check_type("config", config, NodeConfig)
+        _check_type("invite", invite, str)
+        _check_type("alone", alone, bool, is_optional=False)
+        _check_type("keeper", keeper, bool, is_optional=False)
         check_machine(machine)
         if secret is not None and open:
             raise ValueError("secret=… and open=True cannot be combined")
         self._invite = None if invite is None else Invite.parse(invite, suite_of(env))
-        self._is_invited = invite is not None  # or its data directory is, which the start shows
+        self._is_invited = invite is not None  # the start also sets this if the data directory has an invitation
         if self._invite is not None:
             if open:
                 raise ValueError("invite=… and open=True cannot be combined")
@@ -128,8 +127,10 @@ class CoreNode(SharedState, Messenger, Membership):
                 name = name or self._invite.invitation.name
         if isinstance(secret, str):
             secret = undo_code_page(secret).encode()
-        if secret is not None and not (secret := secret.strip()):
-            raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
+        if secret is not None:
+            secret = secret.strip()
+            if not secret:
+                raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
         if listen is not None:
             listen = read_address(listen)
             if secret is None and invite is None and not open and not is_loopback(listen):
@@ -140,45 +141,48 @@ class CoreNode(SharedState, Messenger, Membership):
         if isinstance(data, str) and not data.strip():
             raise ValueError("data is empty: name a directory, or leave it out to keep everything in memory")
         self._given_name = name
-        self._mesh_name, self._secret, self._open = mesh, secret, open
+        self._mesh_name = mesh
+        self._secret = secret
+        self._open = open
         self._listen_at = listen
         self._bootstrap = read_addresses(bootstrap)
         ways = [*discovery] if isinstance(discovery, Iterable) else [discovery]
-        self._own_discoveries = [_checked(each) for each in ways if not isinstance(each, int | None)]
-        self._discover = any(each for each in ways if isinstance(each, int))
-        self._joins = bool(self._bootstrap or self._own_discoveries)  # also with a registry
+        self._own_discoveries = [_checked(way) for way in ways if not isinstance(way, int | None)]
+        self._discover = any(way for way in ways if isinstance(way, int))  # whether it searches the LAN
+        self._joins = bool(self._bootstrap or self._own_discoveries)  # it was pointed to a mesh; a registry counts too
         self._look_ups: list[LookUp] = []  # one for each registry
         self._may_be_alone = alone
         self._machine = machine
         self._is_keeper = keeper
-        self._advertised: tuple[tuple[str, int], ...] = ()
+        self._advertised: tuple[tuple[str, int], ...] = ()  # hosts and ports; 0 is the port at which it listens
         self._data = None if data is None else str(Path(data).expanduser())
         self._profile = profile
         self._config = with_profile(config or DEFAULT, profile)
         Messenger.__init__(self)
         Membership.__init__(self, self._config.events_max)
         self._given_env = env
-        self._env: Env | None = None  # while it runs, and before and after that as long as it is under way
+        self._known_addresses = KnownAddresses()
+
+        self._env: Env | None = None  # from the beginning of a start to the end of the stop
         self._opened: contextlib.AsyncExitStack | None = None  # what stop() closes, in reverse order
-        self._under_way: asyncio.Event | None = None  # a start, or a stop; set at its end
-        self._starting: asyncio.Timeout | None = None  # what calls off the start that is under way
-        self._known: list[Put] = []  # as last written down
-        self._seeds: list[str] = []  # the same
+        self._transition: asyncio.Event | None = None  # exists during a start or a stop, and is set at its end
+        self._starting: asyncio.Timeout | None = None  # a stop cancels the running start by letting this expire
         self._storage: Storage | None = None
         self._runtime: Runtime | None = None
         self._listener: Listener | None = None
         self._id: NodeId | None = None
         self._context: Context | None = None
-        self._extensions: dict[type[Extension], Extension] = {each: each() for each in self._EXTENSIONS}
+        self._extensions: dict[type[Extension], Extension] = {kind: kind() for kind in self._EXTENSIONS}
 
-    # -- life ------------------------------------------------------------------------------------------------------
+    # -- starting --------------------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
         await self.start()
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, wrong: BaseException | None,
-                        trace: TracebackType | None) -> None:  # fmt: skip
+    async def __aexit__(
+        self, kind: type[BaseException] | None, wrong: BaseException | None, trace: TracebackType | None
+    ) -> None:
         await self.stop()
 
     async def start(self) -> None:
@@ -189,45 +193,49 @@ class CoreNode(SharedState, Messenger, Membership):
         """
         if self._env is not None:
             check_home(self._env, "node.start()")
-        while self._under_way is not None and self._starting is None:
-            await self._under_way.wait()
+        while self._transition is not None and self._starting is None:
+            await self._transition.wait()
         if self._env is not None:
             raise RuntimeError("this node is already running")
         enable_loggers()
-        self._env = env = self._given_env or system_env(tune_interpreter=self._config.tune_interpreter)
-        self._under_way, self._starting = asyncio.Event(), asyncio.timeout(None)
+        env = self._given_env or system_env(tune_interpreter=self._config.tune_interpreter)
+        self._env = env
+        self._transition = asyncio.Event()
+        self._starting = asyncio.timeout(None)
         self._show_to_simulator(has_started=False)
         try:
-            async with self._starting as called_off, contextlib.AsyncExitStack() as opened:
+            async with self._starting as starting, contextlib.AsyncExitStack() as opened:
                 if env is not self._given_env:
                     opened.push_async_callback(env.close)
                 with outside_spans():
                     await self._start_in_mesh(env, opened)
                 self._opened = opened.pop_all()
         except TimeoutError:
-            if called_off.expired():
+            if starting.expired():
                 raise Closed("node.start()", "the node was stopped while it was starting") from None
             raise
         finally:
-            self._settle()
+            self._end_transition()
         self._show_to_simulator(has_started=True)
 
     def _show_to_simulator(self, *, has_started: bool) -> None:
         if (simulated := SIMULATED.get()) is not None:
             simulated.on_node(self, has_started=has_started)
 
-    def _settle(self) -> None:
-        """A start or a stop is over: those who wait for that go on."""
+    def _end_transition(self) -> None:
+        """Wake the callers that wait for the end of this start or stop."""
         if self._opened is None:
             self._env = None
-        if self._under_way is not None:
-            self._under_way.set()
-        self._under_way = self._starting = None
+        if self._transition is not None:
+            self._transition.set()
+        self._transition = None
+        self._starting = None
 
     async def _start_in_mesh(self, env: Env, opened: contextlib.AsyncExitStack) -> None:
-        """A node that is invited to a mesh which once had a secret learns its id from a member, and starts again.
+        """Start, and try once more in two cases.
 
-        So does one that meets a broken page in its state.
+        A node that is invited to a mesh which began with a secret learns the id of that mesh only from a member. And a
+        node that meets a broken page in its database has to open it again, which repairs it.
         """
         attempt = await opened.enter_async_context(contextlib.AsyncExitStack())
         try:
@@ -242,9 +250,10 @@ class CoreNode(SharedState, Messenger, Membership):
             await self._start(env, attempt)
 
     async def _start(self, env: Env, opened: contextlib.AsyncExitStack, learned_id: bytes = b"") -> None:
-        """Open one thing after another; what was opened closes in the reverse order, also when a later one fails."""
+        """Open the parts of the node in turn. ``opened`` closes them in reverse order, also if a later one fails."""
         self._storage = None
-        opened.push_async_callback(offloaded, env, self._close_storage, Thread.DISK)  # behind what is being written
+        # The disk has one thread, so the storage closes after all pending writes.
+        opened.push_async_callback(offloaded, env, self._close_storage, Thread.DISK)
         storage = await offloaded(env, partial(self._open_storage, env), Thread.DISK)
         if self._mesh_name is DEFAULT_MESH:
             self._mesh_name = name_of(storage) or DEFAULT_MESH
@@ -258,8 +267,11 @@ class CoreNode(SharedState, Messenger, Membership):
             name = trust.invitation_of(identity.id).node_name(self._given_name or identity.id.short)
             if name != (self._given_name or name) and not trust.standings[identity.id].is_replica:
                 log.warning("this node is called %r, as its invitation says, and not %r", name, self._given_name)
-            self._given_name, self._is_invited = name, True
+            self._given_name = name
+            self._is_invited = True
         await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
+
+        # Members ignore a record that is not newer than theirs, so each run stores a higher number before it speaks.
         incarnation = int.from_bytes(storage.get(META, b"incarnation") or b"\0", "big") + 1
         raw_name = self.name.encode(errors="replace")
         storage.commit([(META, b"incarnation", incarnation.to_bytes(8, "big")), (META, NODE_NAME, raw_name)])
@@ -270,51 +282,85 @@ class CoreNode(SharedState, Messenger, Membership):
             self._stay_alone()
         self._registry.hooks.spans = Spans(env.mono, env.now, env.rng("spans"), self._config.spans_bytes_max)
         runtime = Runtime(
-            env, identity, mesh, storage, self._config, name=self.name, incarnation=incarnation,
-            durable=self._data is not None, on_fact=self._tell, dropped=self._dropped,
-            registry=self._registry, trust=trust, may_be_alone=self._may_be_alone, restore=restore,
-            machine=self._machine or machine_from(_machine_ids(env), mesh.id), keeping=keeping,
-        )  # fmt: skip
+            env,
+            identity,
+            mesh,
+            storage,
+            self._config,
+            name=self.name,
+            incarnation=incarnation,
+            durable=self._data is not None,
+            on_fact=self._tell,
+            dropped=self._dropped,
+            registry=self._registry,
+            trust=trust,
+            may_be_alone=self._may_be_alone,
+            restore=restore,
+            machine=self._machine or machine_from(_machine_ids(env), mesh.id),
+            keeping=keeping,
+        )
         opened.callback(report, runtime.left_behind)
         opened.push_async_callback(runtime.close, leave=False)
         await runtime.open()
-        listener = self._listener = await listen(
-            env.transport, runtime.dialer.accept, address=self._listen_at, port=self._config.port,
+
+        listener = await listen(
+            env.transport,
+            runtime.dialer.accept,
+            address=self._listen_at,
+            port=self._config.port,
             host=LOOPBACK if self.is_loopback_only else ALL_INTERFACES,
-        )  # fmt: skip
+        )
+        self._listener = listener
         opened.push_async_callback(listener.close)
         if not listener.addresses:
             raise OSError(errno.ENETDOWN, "no network interface of this machine is up, not even loopback (lo)")
         runtime.start(self._for_members(listener.addresses))
-        known = [] if is_copy else self._recall(storage)
-        await self._find(opened, env, mesh, identity, runtime, known)
-        opened.push_async_callback(runtime.close)  # says goodbye, before the slow farewells of discovery
-        if runtime.admission is not None:
-            discovery_s = max(DISCOVERY_S, self._round_left_s()) if known or len(self._sources) > 1 else 0.0
-            wait_s = ADMISSION_S if self._bootstrap else discovery_s
-            with contextlib.ExitStack() as joining:
-                # Extensions start later, and a new replica has to learn before that whether it is one too many.
-                if self._look_ups and runtime.admission.is_new_replica and not is_copy:
-                    wait_s = ADMISSION_S
-                    for look_up in self._look_ups:
-                        joining.callback(env.spawn(look_up(env, mesh.name, runtime.hint), "look-up").cancel)
-                await runtime.admission.join(self.name, wait_s, may_restart=not learned_id)
-            if self._bootstrap and (left_s := runtime.admission.arrival_left_s()) is not None and left_s > 0:
-                log.warning("no member has accepted this node's invitation yet; it expires in %.1f h", left_s / 3600)
+        known = [] if is_copy else self._known_addresses.load(storage, has_new_seeds=self._joins)
+        await self._start_discovery(opened, env, mesh, identity, runtime, known)
+        # This second ``close`` runs first. It notifies the members before discovery stops, which is slow.
+        opened.push_async_callback(runtime.close)
+
+        await self._wait_for_admission(runtime, known, is_copy=is_copy, may_restart=not learned_id)
+        await self._wait_for_comparison(runtime, known)
+        opened.callback(env.spawn(self._watch_addresses(env, listener, runtime), "addresses").cancel)
+        exits = await opened.enter_async_context(contextlib.AsyncExitStack())
+        opened.callback(self._end, runtime)
+        self._runtime = runtime
+        self._start_extensions(runtime, exits, known)
+
+    async def _wait_for_admission(self, runtime: Runtime, known: Known, *, is_copy: bool, may_restart: bool) -> None:
+        """In a mesh by invitation, give a member time to accept or refuse this node."""
+        if runtime.admission is None:
+            return
+        env = runtime.env
+        can_find_members = known or len(self._sources) > 1
+        discovery_s = max(DISCOVERY_S, self._round_left_s()) if can_find_members else 0.0
+        wait_s = ADMISSION_S if self._bootstrap else discovery_s
+        with contextlib.ExitStack() as look_ups:
+            # Extensions start later, and a new replica has to learn before that whether it is one too many.
+            if self._look_ups and runtime.admission.is_new_replica and not is_copy:
+                wait_s = ADMISSION_S
+                for look_up in self._look_ups:
+                    look_ups.callback(env.spawn(look_up(env, runtime.mesh.name, runtime.hint), "look-up").cancel)
+            await runtime.admission.join(self.name, wait_s, may_restart=may_restart)
+        left_s = runtime.admission.arrival_left_s() if self._bootstrap else None
+        if left_s is not None and left_s > 0:
+            log.warning("no member has accepted this node's invitation yet; it expires in %.1f h", left_s / 3600)
+
+    async def _wait_for_comparison(self, runtime: Runtime, known: Known) -> None:
+        """Wait briefly until a peer has listed its logs, where it would be harmful to act before that."""
         if (runtime.spaces.logs.has_log_of(runtime.identity.id) or runtime.trust) and (known or self._bootstrap):
             # A restored backup that wrote at once would sign a second history of its log, and lose both.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._config.startup_peer_wait_s):
                     await runtime.links.compared.wait()
         if runtime.trust is not None and runtime.dialer.links:
-            # The statements come first on a link. Agents must not start before they tell which namespaces are private.
+            # The statements come first on a link. Agents must not start before the private namespaces are known.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(ADMISSION_S):
                     await runtime.links.compared.wait()
-        opened.callback(env.spawn(self._watch_addresses(env, listener, runtime), "addresses").cancel)
-        exits = await opened.enter_async_context(contextlib.AsyncExitStack())
-        opened.callback(self._end, runtime)
-        self._runtime = runtime
+
+    def _start_extensions(self, runtime: Runtime, exits: contextlib.AsyncExitStack, known: Known) -> None:
         search = Search(
             runtime,
             discovers=self._discover or bool(known),
@@ -330,10 +376,10 @@ class CoreNode(SharedState, Messenger, Membership):
             self._events_fill,
         )
         extensions = [*self._extensions.values()]
-        for each in extensions:
-            _open(each, self._context)
-        for each in extensions:
-            each.start()
+        for extension in extensions:
+            _open(extension, self._context)
+        for extension in extensions:
+            extension.start()
         if not self._is_keeper:
             release = Release(self._context, runtime, lambda: [*self._extensions.values()])
             exits.callback(self._context.spawn(release.run(), "release").cancel)
@@ -341,19 +387,24 @@ class CoreNode(SharedState, Messenger, Membership):
         runtime.delivery.begun.set()
 
     def _stay_alone(self) -> None:
-        """A copy is often started with the arguments of its original. It neither searches nor announces itself."""
+        """Keep a restored copy from searching or announcing itself, even if it has the arguments of its original."""
         self._bootstrap = read_addresses(())
         self._own_discoveries = []
-        self._discover = self._joins = False
+        self._discover = False
+        self._joins = False
         self._may_be_alone = True
+
+    # -- stopping --------------------------------------------------------------------------------------------------
 
     def _end(self, runtime: Runtime) -> None:
         """Close the extensions. From here on calls raise ``Closed``, and readers end."""
-        for each in reversed([*self._extensions.values()]):
-            _close(each)
+        for extension in reversed([*self._extensions.values()]):
+            _close(extension)
         self._remember(runtime)
         runtime.delivery.out.is_draining = True
-        self._runtime = self._listener = self._context = None
+        self._runtime = None
+        self._listener = None
+        self._context = None
         self._end_readers()
 
     async def stop(self, grace: float | timedelta | None = None) -> None:
@@ -375,41 +426,64 @@ class CoreNode(SharedState, Messenger, Membership):
             raise AnotherLoop("node.stop()", is_closed=True)
         check_home(self._env, "node.stop()")
         if self._starting is not None:
-            called_off, self._starting = self._starting, None
-            called_off.reschedule(0)
-        if self._under_way is not None:
-            await self._under_way.wait()
-        opened, self._opened = self._opened, None
+            starting = self._starting
+            self._starting = None
+            starting.reschedule(0)
+        if self._transition is not None:
+            await self._transition.wait()
+        # Of several callers, only the first finds something to close.
+        opened = self._opened
+        self._opened = None
         if opened is None:
             return
         self._env.release(asyncio.current_task())  # a callback that stops the node must not be cancelled by that
         if (handler := at_work.get()) is not None:
             self._env.release(handler)
-            if self._runtime is not None and isinstance(letter := handling.get(), Message):
-                self._runtime.delivery.inbox.settle(letter.id)
-        self._under_way = asyncio.Event()
+            message = handling.get()
+            if self._runtime is not None and isinstance(message, Message):
+                # Otherwise a durable message that stops the node would be delivered again at each start.
+                self._runtime.delivery.inbox.settle(message.id)
+        self._transition = asyncio.Event()
         try:
             async with opened:
                 await self._hand_over(self._config.grace_s if grace is None else to_seconds(grace))
         finally:
-            self._settle()
+            self._end_transition()
 
     async def _hand_over(self, grace_s: float) -> None:
-        """The node is about to stop, and still answers: let running work finish, and give what it holds to the members
-        that stay. All extensions drain at the same time, and then all hand over: the slowest may need the whole period,
-        and a service manager waits for each period only once."""
+        """Let running work finish, and give the node's data to the members that stay. The node still answers.
+
+        All extensions drain at the same time, and then all hand over. The slowest may need the whole period, and a
+        service manager waits for each period only once.
+        """
         assert self._context is not None
         grace_ends = self._context.clock() + grace_s
-        busy = [each for each in reversed(self._extensions.values()) if not each.is_idle]
-        await asyncio.gather(*(_contained(each, each.drain, grace_s, within_s=grace_s + HAND_OVER_S) for each in busy))
+        limit_s = grace_s + HAND_OVER_S
+        busy = [extension for extension in reversed(self._extensions.values()) if not extension.is_idle]
+        await asyncio.gather(*(_run_phase(extension, extension.drain, grace_s, limit_s) for extension in busy))
         for extension in [*self._extensions.values()]:
             await extension._after_drain(grace_ends - self._context.clock())
         deadline = self._context.clock() + HAND_OVER_S
         if self._context.joining.awaits("writes") and any(map(_has_data, self._extensions.values())):
             await self._context.catch_up()  # else it would take itself for the last member
         limit_s = deadline - self._context.clock() + OVERDUE_S
-        busy = [each for each in self._extensions.values() if not each.is_idle]
-        await asyncio.gather(*(_contained(each, each.hand_over, deadline, within_s=limit_s) for each in busy))
+        busy = [extension for extension in self._extensions.values() if not extension.is_idle]
+        await asyncio.gather(*(_run_phase(extension, extension.hand_over, deadline, limit_s) for extension in busy))
+
+    def _abandon(self) -> None:
+        """Release sockets and files after the event loop was closed, when no orderly stop is possible."""
+        from mesh.transport.system_env import SystemEnv
+
+        assert isinstance(self._env, SystemEnv)  # no other env has a loop that closes
+        self._env.abandon()
+        self._close_storage()
+        self._runtime = None
+        self._listener = None
+        self._context = None
+        self._opened = None
+        self._end_transition()
+
+    # -- extensions ------------------------------------------------------------------------------------------------
 
     def _extension(self, kind: type[E]) -> E:
         """See ``Extension.of``."""
@@ -430,7 +504,7 @@ class CoreNode(SharedState, Messenger, Membership):
         return cast(E, found)
 
     def _insert(self, extension: Extension) -> None:
-        """Add it after its loader, or else last. So the order of a stop does not depend on when it was loaded."""
+        """Add ``extension`` after its loader, or else last, so that the time of loading does not affect a stop."""
         kind = type(extension)
         ordered = {}
         for other_kind, other in self._extensions.items():
@@ -441,19 +515,11 @@ class CoreNode(SharedState, Messenger, Membership):
         self._extensions = ordered
 
     def _use(self, kind: type[E], what: str) -> E:
-        """That extension, for the public call ``what``. Raises ``Closed``, ``AnotherLoop`` and ``AnotherThread``."""
+        """Return an extension for the public call ``what``. Raises ``Closed``, ``AnotherLoop``, ``AnotherThread``."""
         self._running(what)
         return self._extension(kind)
 
-    def _abandon(self) -> None:
-        """Its loop is closed, so nothing of it can end in order: let go of what it has open."""
-        from mesh.transport.system_env import SystemEnv
-
-        assert isinstance(self._env, SystemEnv)  # no other env has a loop that closes
-        self._env.abandon()
-        self._close_storage()
-        self._runtime = self._listener = self._context = self._opened = None
-        self._settle()
+    # -- storage and addresses -------------------------------------------------------------------------------------
 
     def _open_storage(self, env: Env) -> Storage:
         try:
@@ -472,22 +538,28 @@ class CoreNode(SharedState, Messenger, Membership):
             data_in_use.unregister(self)
             self._storage.close()
 
-    async def _find(
-        self, opened: contextlib.AsyncExitStack, env: Env, mesh: Mesh, identity: Identity, runtime: Runtime,
-        known: list[tuple[NodeId | None, list[str]]],
-    ) -> None:  # fmt: skip
+    async def _start_discovery(
+        self,
+        opened: contextlib.AsyncExitStack,
+        env: Env,
+        mesh: Mesh,
+        identity: Identity,
+        runtime: Runtime,
+        known: Known,
+    ) -> None:
         self._sources = [Bootstrap(self._bootstrap, known), *self._own_discoveries]
         if self._discover:
             self._sources += env.discoveries()
         # A newly invited node knows the charter, and not yet the id of a mesh that began with a secret.
         ids = [mesh.id] if runtime.trust is None else [*dict.fromkeys((mesh.id, runtime.trust.id))]
+        _, _, port = self.addresses[0].rpartition(":")
         announcement = Announcement(
             mesh_tag=mesh.tag,
             node=identity.id,
-            port=int(self.addresses[0].rpartition(":")[2]),
+            port=int(port),
             sign=partial(identity.sign, SCOUT, mesh.id if mesh.proof_key else ids[-1]),
             verify=lambda node, datagram, signature: any(
-                verify(env.suite, node, SCOUT, each, datagram, signature) for each in ids
+                verify(env.suite, node, SCOUT, mesh_id, datagram, signature) for mesh_id in ids
             ),
             loopback_only=self.is_loopback_only,
             size=lambda: runtime.stack.overlay.size,
@@ -503,19 +575,25 @@ class CoreNode(SharedState, Messenger, Membership):
         return max((source.round_left_s() for source in self._sources if isinstance(source, HasRound)), default=0.0)
 
     def _for_members(self, listening: tuple[str, ...]) -> tuple[str, ...]:
-        """The addresses that other members receive: those to advertise, else those at which this node listens."""
-        own_port = split_address(listening[0])[1] if listening else 0
+        """Return the addresses that other members receive: those to advertise, else those at which the node listens."""
+        own_port = 0
+        if listening:
+            _, own_port = split_address(listening[0])
         return tuple(join_address(host, port or own_port) for host, port in self._advertised) or listening
 
     async def _watch_addresses(self, env: Env, listener: Listener, runtime: Runtime) -> None:
-        """Tell the others when this host's addresses change, and look around again: another Wi-Fi, sleep, resume. And
-        store the known members, which it needs after a power cut."""
-        seen, ahead = listener.addresses, env.now() - env.mono()
+        """Announce the node and search again after a change of network, or after the machine has slept.
+
+        This also stores the addresses of the members, since a power cut leaves no time for that.
+        """
+        seen = listener.addresses
+        ahead = env.now() - env.mono()
         version = 0
         while True:
             with Upkeep():
                 await env.sleep(self._config.addresses_interval_s)
-            addresses, was_ahead = listener.addresses, ahead
+            addresses = listener.addresses
+            was_ahead = ahead
             ahead = env.now() - env.mono()  # monotonic time stands still while the machine sleeps
             if addresses != seen or ahead - was_ahead > SLEPT_NS:
                 seen = addresses
@@ -526,34 +604,9 @@ class CoreNode(SharedState, Messenger, Membership):
                 version = runtime.stack.members_version
                 self._remember(runtime)
 
-    def _recall(self, storage: Storage) -> list[tuple[NodeId | None, list[str]]]:
-        """What ``_remember`` has stored. Addresses that are given now replace those of an earlier start."""
-        self._seeds = (storage.get(META, SEEDS) or b"").decode().split()
-        seeds = [] if self._joins else [(None, [address]) for address in self._seeds]
-        members = [(NodeId(key), value.decode().split("\n")) for key, value in storage.scan(KNOWN, b"")]
-        return [*seeds, *members]
-
-    def _remember_seeds(self, runtime: Runtime) -> None:
-        """Keep the given addresses that have led to the mesh. A member that has left is not dialled, but its address
-        is: a hub cannot dial the members behind NAT when it returns."""
-        proven = {*self._seeds, *runtime.dialer.seeds()}
-        seeds = [address for address in self._bootstrap if address in proven]
-        if seeds and seeds != self._seeds and self._data is not None:
-            self._seeds = seeds
-            runtime.spaces.keep([(META, SEEDS, "\n".join(seeds).encode())], [])
-
     def _remember(self, runtime: Runtime) -> None:
-        """Keep where the members were reached, for the next start. Who is alone keeps those it knew last."""
-        self._remember_seeds(runtime)
-        present = (each.record for each in runtime.stack.swim.table.by_name() if each.state.is_present)
-        others = islice((each for each in present if each.node != self._id and each.addresses), KNOWN_MAX)
-        known = [(KNOWN, bytes(each.node), "\n".join(each.addresses).encode()) for each in others]
-        if not known:
-            ended = runtime.stack.swim.table.left_for_good()
-            known = [(table, node, addresses) for table, node, addresses in self._known if node not in ended]
-        if known != self._known and self._data is not None:
-            self._known = known
-            runtime.spaces.keep(known, [(KNOWN, b"", b"\xff" * 33)])
+        if self._data is not None:
+            self._known_addresses.store(runtime, self._bootstrap)
 
     def _running(self, what: str) -> Runtime:
         if self._runtime is None:
@@ -565,10 +618,10 @@ class CoreNode(SharedState, Messenger, Membership):
     def __repr__(self) -> str:
         if self._runtime is None:
             return f"<Node {self.name!r}, not running>"
-        alive = sum(each.state == "alive" for each in self._runtime.stack.members())
+        alive = sum(member.state == "alive" for member in self._runtime.stack.members())
         return f"<Node {self.name!r} ({self.id.short}) of the mesh {self._mesh_name!r}, {alive} alive>"
 
-    # -- who it is ------------------------------------------------------------------------------------------------
+    # -- properties ------------------------------------------------------------------------------------------------
 
     @property
     def id(self) -> NodeId:
@@ -581,7 +634,7 @@ class CoreNode(SharedState, Messenger, Membership):
     def name(self) -> str:
         """The name of this node."""
         if self._given_name is None:
-            from mesh.transport.system import host_name  # late, as the whole system is (``system_env``)
+            from mesh.transport.system import host_name  # imported late, like ``system_env``
 
             self._given_name = host_name()
         return self._given_name
@@ -602,11 +655,11 @@ class CoreNode(SharedState, Messenger, Membership):
 
     @property
     def join_state(self) -> JoinState:
-        """How this node stands to its mesh. Local reads and writes work in every state.
+        """How far this node has joined its mesh. Local reads and writes work in every state.
 
         - ``searching``: it has just started, and discovery or a first connection is under way, for at most 10 s.
-        - ``syncing``: it has met a member, and fetches what that had then.
-        - ``joined``: it has that, and another member is present.
+        - ``syncing``: it has met a member, and fetches the writes that the member had then.
+        - ``joined``: it has those writes, and another member is present.
         - ``alone``: there is no sign of a mesh, so it is a mesh of one.
         - ``unreached``: there is such a sign, and no other member is present.
         """
@@ -629,13 +682,21 @@ class CoreNode(SharedState, Messenger, Membership):
         return self._listener.addresses
 
 
+def _check_type(parameter: str, given: object, *kinds: type, is_optional: bool = True) -> None:
+    if isinstance(given, kinds) or (given is None and is_optional):
+        return
+    wanted = " or ".join(kind.__name__ for kind in kinds)
+    raise TypeError(f"{parameter} must be {wanted}, not {type(given).__name__}")
+
+
 def _machine_ids(env: Env) -> Sequence[str]:
     """A program's own ``Env`` may lack the method."""
     return env.machine_ids() if hasattr(env, "machine_ids") else ()
 
 
 def _checked(discovery: Any) -> Discovery:
-    if missing := [each for each in ("name", "start", "rescan", "explain", "stop") if not hasattr(discovery, each)]:
+    missing = [name for name in ("name", "start", "rescan", "explain", "stop") if not hasattr(discovery, name)]
+    if missing:
         raise TypeError(
             f"discovery must be True, False or a Discovery, and {type(discovery).__name__} has no {missing[0]!r}. "
             "Give addresses and registries as bootstrap=[…]"
@@ -644,7 +705,7 @@ def _checked(discovery: Any) -> Discovery:
 
 
 def system_env(*, tune_interpreter: bool = False) -> Env:
-    """The real world, imported when first used: it brings aiohttp. On a simulated machine, that machine."""
+    """Return an ``Env`` for this machine, real or simulated. The real one is slow to import, so that happens here."""
     if (simulated := SIMULATED.get()) is not None:
         return simulated.new_env()
     from mesh.transport.system_env import SystemEnv
@@ -652,8 +713,8 @@ def system_env(*, tune_interpreter: bool = False) -> Env:
     return SystemEnv(open_storage, tune_interpreter=tune_interpreter)
 
 
-async def _contained(
-    extension: Extension, phase: Callable[[float], Coroutine[Any, Any, None]], argument: float, *, within_s: float
+async def _run_phase(
+    extension: Extension, phase: Callable[[float], Coroutine[Any, Any, None]], argument: float, within_s: float
 ) -> None:
     """Run one phase of a stop. An extension that fails or hangs in it is logged, and does not hold up the others."""
 
@@ -684,7 +745,7 @@ def _has_data(extension: Extension) -> bool:
 
 
 def _open(extension: Extension, context: Context) -> None:
-    Extension.open(extension, context)  # its ``context`` works also if it does not call ``super().open``
+    Extension.open(extension, context)  # in case the subclass does not call ``super().open``
     extension.open(context)
 
 
