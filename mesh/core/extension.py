@@ -1,5 +1,6 @@
 """The interface between a node and its features: ``Extension`` is a feature, and ``Context`` is what it may use.
 
+A feature that takes its clock, tasks, random numbers and storage from the context runs unchanged in the simulator.
 ``docs/extensions.md`` has an example.
 """
 
@@ -69,7 +70,7 @@ class Reports:
 class Extension:
     """A feature of a node. One object lives as long as the node, and is opened for each of its runs.
 
-    If ``drain``, ``hand_over`` or ``close`` raises, the node logs that and goes on. It cancels the first two if they
+    If ``drain``, ``hand_over`` or ``close`` raises, the node logs that and continues. It cancels the first two if they
     run far beyond their time.
 
     Subclass it, and pass the class to ``Node(extensions=[…])``. The node creates it without arguments.
@@ -78,7 +79,7 @@ class Extension:
     """
 
     control: ClassVar[tuple[str, ...]] = ()  # the modules whose ``ControlRequest`` classes the node answers
-    _loads: ClassVar[str] = ""  # the module of an extension that it loads on demand, which stops in its place
+    _loads: ClassVar[str] = ""  # the module of an extension that it loads on demand; that one is ordered next to it
     _context: Context | None = None
 
     def __init_subclass__(cls, **options: Any) -> None:
@@ -92,7 +93,7 @@ class Extension:
 
     @classmethod
     def of(cls, node: CoreNode) -> Self:
-        """This extension of ``node``. One that it does not have yet is created, and opened if the node runs."""
+        """Return this extension of ``node``. A missing one is created, and is opened if the node runs."""
         return node._extension(cls)
 
     def within(self, namespace: str) -> Self:
@@ -102,11 +103,11 @@ class Extension:
     @staticmethod
     def control_of(node: CoreNode) -> tuple[str, ...]:
         """The modules with the control requests of all extensions of ``node``."""
-        return tuple(module for each in node._extensions for module in each.control)
+        return tuple(module for kind in node._extensions for module in kind.control)
 
     @property
     def context(self) -> Context:
-        """That of the current run. Raises ``Closed`` if the node is not running."""
+        """The context of the current run. Raises ``Closed`` if the node is not running."""
         if self._context is None:
             raise Closed("this part of a node")
         return self._context
@@ -133,15 +134,17 @@ class Extension:
         """The node will stop: take no new work, and let running work finish within ``grace_s``."""
 
     async def _after_drain(self, grace_s: float) -> None:
-        """The same for what the running work of other extensions has needed, within the rest of that period."""
+        """Drain what the running work of other extensions has needed, within the rest of the grace period."""
 
     async def hand_over(self, deadline: float) -> None:
         """All extensions have drained: give what this node holds to other members, by ``deadline`` of the clock. The
         other extensions do so at the same time."""
 
     async def _release(self) -> bool:
-        """The node continues with ``keeper=False``: return whether other members have all that it has kept for them.
-        It is asked again until then."""
+        """Return whether other members now hold all that this node kept for the mesh.
+
+        A node with ``keeper=False`` calls this repeatedly until it returns True.
+        """
         return True
 
     def close(self) -> None:
@@ -158,7 +161,7 @@ class Context:
 
     Internal: ``accept_clients``, ``began``, ``dangers``, ``disk``, ``extension``, ``has_space``, ``heartbeat_clock``,
     ``hint``, ``identity``, ``is_linked``, ``is_partial``, ``joining``, ``joins``, ``left_behind``, ``listen``,
-    ``members``, ``mesh``, ``namespace``, ``private``, ``query``, ``renew_space``, ``reports``, ``require_open``,
+    ``members``, ``mesh``, ``namespace``, ``private``, ``query``, ``renew_space``, ``reports``, ``require_current``,
     ``rights``, ``root``, ``search``, ``send``, ``skipped_s``, ``spans``, ``title``, ``uptime_ms``, ``wait_for``,
     ``within``.
     """
@@ -232,7 +235,7 @@ class Context:
         self._exits.push_async_callback(release)
 
     def rng(self, stream: str) -> Random:
-        """The random numbers of that name."""
+        """Return the random generator named ``stream``. In the simulator, the seed determines its numbers."""
         return self._env.rng(stream)
 
     def entropy(self, size: int) -> bytes:
@@ -301,15 +304,15 @@ class Context:
 
     def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
         """Answer requests, as ``node.on`` does. The name begins with "mesh/". ``node.instrument`` skips them. In a
-        mesh by invitation the sender needs the role writer, unless a manifest of gossamer says otherwise."""
+        mesh by invitation the sender needs the role writer, unless a manifest of gossamer declares another."""
         self.node.on(self._hidden(name), timeout=timeout)(handler)
 
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
-        """Ask what ``serve`` has registered on a member. Raises what ``node.request`` raises."""
+        """Send a request to the handler that a member has passed to ``serve``. Raises what ``node.request`` raises."""
         return self.node.request(to, self._hidden(name), body, timeout=timeout)
 
     def stream(self, to: NodeId, name: str, body: Any) -> AsyncGenerator[Any, None]:
-        """The same for a handler that is an async generator."""
+        """Like ``request``, for a handler that is an async generator."""
         return self.node.stream(to, self._hidden(name), body)
 
     def _hidden(self, name: str) -> str:
@@ -368,10 +371,15 @@ class Context:
             raise Closed(f"the namespace {namespace!r}")
         return self.private[namespace]
 
-    def require_open(self) -> None:
-        """Raise ``AccessDenied`` if this node has lost its right to the namespace, and ``Closed`` if it regained it."""
+    def require_current(self, namespace: str | None) -> None:
+        """Check that a handle in ``namespace``, which is bound to this context, may still be used.
+
+        Raises ``AccessDenied`` on a node outside the namespace, and ``Closed`` if another context serves it now.
+        """
         if self.namespace is not None and self.within(self.namespace) is not self:
             raise Closed(f"this handle in {self.namespace!r}", "the right was withdrawn meanwhile: get a new handle")
+        if namespace is not None and self.within(namespace) is not self:
+            raise Closed(f"this handle in {namespace!r}", "the namespace has become private: get a new handle")
 
     # -- members -----------------------------------------------------------------------------------------------------
 

@@ -19,7 +19,6 @@ from mesh.base.durations import to_seconds
 from mesh.base.errors import MeshError
 from mesh.core.extension import UNREACHED
 from mesh.core.node import CoreNode
-from mesh.core.stale_handles import require_current
 from mesh.extensions.blobs.cache import BlobCache
 from mesh.extensions.blobs.chunks import Fingerprint, is_name
 from mesh.extensions.blobs.download import Download
@@ -79,9 +78,9 @@ class Blobs:
         self._taken_for: str | None = None  # a namespace
 
     async def _wait_for_mesh(self) -> None:
-        require_current(self._context, self._taken_for)
+        self._context.require_current(self._taken_for)
         await self._context.wait_for("required member")
-        require_current(self._context, self._taken_for)  # the mesh may have brought the news
+        self._context.require_current(self._taken_for)  # the mesh may have brought the news
 
     # -- putting -----------------------------------------------------------------------------------------------------
 
@@ -248,7 +247,7 @@ class Blobs:
             await self._cache.discard(id)
             raise
         except KeepersUnreachable:
-            require_current(self._context, self._taken_for)
+            self._context.require_current(self._taken_for)
             cached = await self._cache.get(id)
             if cached is None:
                 raise

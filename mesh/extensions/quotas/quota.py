@@ -24,7 +24,6 @@ from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed, MeshError
 from mesh.core.extension import Context, wait_while
 from mesh.core.node import CoreNode
-from mesh.core.stale_handles import require_current
 from mesh.extensions.agents.errors import QuotaExceeded
 from mesh.extensions.agents.waiting import without_slot
 from mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
@@ -165,7 +164,7 @@ class Quota:
         return whole(units)
 
     def _require_current(self) -> None:
-        require_current(self._context, self.key.partition("/")[0])
+        self._context.require_current(self.key.partition("/")[0])
 
     def _now(self) -> int:
         return int(self._context.clock() * SECOND)
