@@ -11,7 +11,11 @@ import signal
 import sys
 from collections.abc import Callable
 
-OK, FAILED, USAGE, INTERRUPTED = 0, 1, 2, 130  # and 3: no node (``errors.NoNode``)
+# Exit codes. 3 means that no node runs: see ``errors.NoNode``.
+OK = 0
+FAILED = 1
+USAGE = 2
+INTERRUPTED = 130
 # Errors of writing to standard output, apart from a broken pipe. Other system errors name a file.
 UNWRITABLE = frozenset((errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF))
 

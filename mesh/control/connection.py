@@ -13,7 +13,8 @@ from mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNo
 from mesh.control.session import Channel, Kind
 from mesh.control.socket_session import SocketSession
 
-MEET_LOOKS, MEET_LOOK_S = 10, 0.1  # nodes that have just started need a moment to find each other
+MEET_LOOKS = 10  # nodes that have just started need a moment to find each other
+MEET_LOOK_S = 0.1
 ANSWER_WAIT_S = 30.0  # enough for a busy node; after it, the command reports that the node hangs
 # The node itself waits for members first: 10 s after its start, 10 s for a command, and up to three times 15 s for a
 # new task. Its error names the members that are missing, so it has to come first.

@@ -22,7 +22,8 @@ class ControlError(Exception):
 
     def __init__(self, text: str, remedy: str = "") -> None:
         super().__init__(text)
-        self.text, self.remedy = text, remedy
+        self.text = text
+        self.remedy = remedy
 
 
 class Misused(ControlError):

@@ -73,7 +73,8 @@ class ClientsExtension(Extension):
             await self._server.drain(grace_s)
 
     def close(self) -> None:
-        server, self._server = self._server, None
+        server = self._server
+        self._server = None
         if server is not None:
             server.close()
         super().close()

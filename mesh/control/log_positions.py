@@ -49,7 +49,9 @@ class LogPositions:
 
     def __init__(self, context: Context) -> None:
         assert context.rights.admission is not None
-        self._context, self._admission, self._trust = context, context.rights.admission, context.rights.admission.trust
+        self._context = context
+        self._admission = context.rights.admission
+        self._trust = self._admission.trust
         self._meetings = Meetings(context, self._trust)
         context.serve(POSITIONS, self._answer)
 
@@ -74,7 +76,9 @@ class LogPositions:
         self, namespace: str, notice: bytes, *, force: bool
     ) -> tuple[bytes, list[tuple[str, int]]]:
         """See ``Cuts.of_namespace``. The members that will be inside first get a moment to fetch what others have."""
-        context, cuts, keys = self._context, self._context.node._cuts(), [*self._trust.standings]
+        context = self._context
+        cuts = context.node._cuts()
+        keys = [*self._trust.standings]
 
         def make(heard: _Heard) -> tuple[bytes, list[tuple[str, int]]]:
             try:
@@ -95,7 +99,8 @@ class LogPositions:
 
         await context.wait_for("first member")
         before = now = (await self._catch_up(keys, self._online(), b"")).positions
-        insiders, until = cuts.insiders(namespace, before), context.clock() + ASK_S
+        insiders = cuts.insiders(namespace, before)
+        until = context.clock() + ASK_S
         while insiders and not cuts.is_inside(namespace, before, now) and context.clock() < until:
             await asyncio.sleep(LOOK_S)
             now = (await self._catch_up(keys, insiders, b"")).positions
@@ -126,14 +131,16 @@ class LogPositions:
         check(first)
         if not raw:
             return first
-        notice, began = self._read(raw), context.clock()
+        notice = self._read(raw)
+        began = context.clock()
         last = await self._catch_up(keys, sorted(first.positions), raw)
         check(_Heard({each: first.positions[each] for each in last.positions}, last.met))
         context.node._cuts().hold_back(notice, round((context.clock() - began) * SECOND))
         return _Heard(first.positions | last.positions, last.met)
 
     def _check(self, authors: Collection[NodeId], heard: _Heard) -> None:
-        context, trust = self._context, self._trust
+        context = self._context
+        trust = self._trust
         for namespace in (*sorted(trust.private), PUBLIC):
             if not (writers := [each for each in authors if self._may_have_written(each, namespace)]):
                 continue
@@ -171,7 +178,8 @@ class LogPositions:
 
     def _members(self) -> set[NodeId]:
         """The nodes that are online, or may return with their data."""
-        context, trust = self._context, self._trust
+        context = self._context
+        trust = self._trust
         known = {
             *context.peers,
             *context.members.unheard(),
@@ -205,7 +213,9 @@ class LogPositions:
 
     async def _catch_up(self, keys: Sequence[NodeId] | None, online: Sequence[NodeId], notice: bytes) -> _Heard:
         """Ask the members how far they have these logs, and wait a moment for what this node lacks of that."""
-        context, slots, heard = self._context, asyncio.Semaphore(ASKED_MAX), _Heard({}, {})
+        context = self._context
+        slots = asyncio.Semaphore(ASKED_MAX)
+        heard = _Heard({}, {})
 
         async def ask(member: NodeId) -> None:
             async with slots:

@@ -26,7 +26,8 @@ class Meetings:
     """In a private namespace a meeting takes a link: an outsider reports who is online, and passes on no data."""
 
     def __init__(self, context: Context, trust: Trust) -> None:
-        self._context, self._trust = context, trust
+        self._context = context
+        self._trust = trust
         self._ends: dict[str, dict[NodeId, float]] = {}  # by namespace and member: when their last meeting ended
         context.on_members(self._look)
         context.observe(lambda event: self._look() if trust.private and isinstance(event, LinkOpened) else None)
@@ -42,11 +43,15 @@ class Meetings:
         }
 
     def _look(self) -> None:
-        context, trust, now = self._context, self._trust, self._context.clock()
-        config, has_disk = context.config.state, context.peers[context.id].has_disk
+        context = self._context
+        trust = self._trust
+        now = context.clock()
+        config = context.config.state
+        has_disk = context.peers[context.id].has_disk
         lease_s = config.lease_s if has_disk else min(config.lease_s, config.diskless_lease_s)
         alive = [id for id, each in context.peers.items() if each.state == "alive"]
-        before, self._ends = self._ends, {}
+        before = self._ends
+        self._ends = {}
         for namespace in (PUBLIC, *sorted(each for each in trust.private if may_read(trust, context.id, each))):
             ends = {id: min(end, now) for id, end in before.get(namespace, {}).items() if now - end < lease_s}
             inside = (

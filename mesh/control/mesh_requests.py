@@ -91,7 +91,8 @@ def _with_rights(context: Context, members: dict[str, Any], agents: dict[str, An
 
 def _stronger(context: Context) -> list[str]:
     """See ``Changes``. A reader as client needs a writer too, which passes on its name and what its grants allow."""
-    guard, trust = context.rights.guard, context.rights.trust
+    guard = context.rights.guard
+    trust = context.rights.trust
     if guard is None or trust is None or guard.actor == context.id:
         return []
     special = [Need(None, "serve clients", role="admin")]

@@ -73,7 +73,8 @@ class Subscribe(ControlStream, frozen=True, tag="subscribe"):
     pattern: Name
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        reported, guard = 0, Process.of(node).context.rights.guard
+        reported = 0
+        guard = Process.of(node).context.rights.guard
         async with node.subscribe(self.pattern) as messages:
             async for message in messages:
                 if messages.dropped > reported:
@@ -116,7 +117,8 @@ class Tap(ControlStream, frozen=True, tag="tap"):
                     "body": decode_value(message.body, extended=True),
                 }
                 if dropped:
-                    count, dropped = dropped, 0
+                    count = dropped
+                    dropped = 0
                     yield {"dropped": count}
         finally:
             remove()

@@ -30,7 +30,9 @@ class Process(Extension):
     """
 
     def __init__(self) -> None:
-        self.data, self.version, self.chaos = Path(), "", False
+        self.data = Path()
+        self.version = ""
+        self.chaos = False
         self.leave: Callable[[], None] = lambda: None
         self.invitation: Mapping[str, Any] = {}
         self.noticed: deque[dict[str, Any]] = deque(maxlen=NOTICED_MAX)
@@ -78,7 +80,8 @@ class Status(ControlQuery, frozen=True, tag="status"):
     """The identity and state of the node."""
 
     async def answer(self, node: CoreNode) -> Any:
-        process, members = Process.of(node), node.members()
+        process = Process.of(node)
+        members = node.members()
         states = {state: sum(each.state == state for each in members) for state in ("alive", "suspect", "down", "left")}
         spaces = node._partial_spaces()
         return {

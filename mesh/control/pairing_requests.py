@@ -81,10 +81,12 @@ class Pairing(Extension):
         if context.disk.is_copy:
             raise NotSo("this node is a copy from a backup, and admits no member; pair on a member of the mesh")
         if context.rights.trust is None:
-            grant, invited = _secret_of(context.node, invite), ""
+            grant = _secret_of(context.node, invite)
+            invited = ""
         else:
             invitation = _checked_invitation(context.rights.trust, invite)
-            grant, invited = invitation.text, invitation.invitation.name
+            grant = invitation.text
+            invited = invitation.invitation.name
         self._end_exchanges()
         mesh = str(context.mesh.name)  # the default name is of a subclass, which cannot be encoded
         self._code = Code(new_code(context.entropy), now_ms, mesh=mesh, grant=grant, invited=invited)

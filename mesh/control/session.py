@@ -108,7 +108,8 @@ class Channel:
             case Kind.READ:
                 self._credit += value
             case Kind.END:
-                self._has_ended, self.result = True, value
+                self._has_ended = True
+                self.result = value
             case Kind.ERROR:
                 self.fail(self.session.error_from(value))
             case Kind.CANCEL:
@@ -124,7 +125,8 @@ class Channel:
     def fail(self, error: Exception) -> None:
         """End it with ``error``, unless it has its result."""
         if not self._has_ended:
-            self._has_ended, self._error = True, error
+            self._has_ended = True
+            self._error = error
         self.on_change()
         self.on_cancel()
 

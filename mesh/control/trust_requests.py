@@ -30,7 +30,8 @@ class Statements(ControlQuery, frozen=True, tag="trust.statements"):
     """All statements that the node holds, the charter first, and the unreachable members, which may hold others."""
 
     async def answer(self, node: CoreNode) -> Any:
-        trust, context = _admission(node).trust, Process.of(node).context
+        trust = _admission(node).trust
+        context = Process.of(node).context
         assert context.rights.guard is not None
         if context.rights.guard.is_shut_out or not trust.is_member(node.id):  # it hears no news, and could spread none
             raise NotSo(f"{node.name} was revoked; choose another node with --data")
@@ -42,7 +43,8 @@ class Statements(ControlQuery, frozen=True, tag="trust.statements"):
 
 def _absent(context: Context, trust: Trust, states: tuple[str, ...]) -> list[str]:
     """The members in these states, and those that are not listed: a node that has just started lists no other."""
-    peers, standings = context.peers, trust.standings
+    peers = context.peers
+    standings = trust.standings
     names = {id: id.short for id in context.members.unheard()}
     unlisted = [each for id, each in standings.items() if id not in peers and not each.is_client]
     names |= {each.key: each.label for each in unlisted if not each.is_replica or context.may_return(each.key)}

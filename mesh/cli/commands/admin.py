@@ -67,7 +67,10 @@ class Ending:
     """The two steps that end a right: ask for a cut, and publish the statements that have it."""
 
     def __init__(self, client: Any, key: AdminKey, trust: Trust, force: bool) -> None:
-        self._client, self._key, self._trust, self._force = client, key, trust, force
+        self._client = client
+        self._key = key
+        self._trust = trust
+        self._force = force
         self._notice = b""
 
     def cut(

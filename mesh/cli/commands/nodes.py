@@ -251,7 +251,9 @@ def members(data: Path | None, mesh: str | None, as_json: bool) -> None:
 
 def _brief(rtt_ms: float | None) -> str | None:
     """Format a round-trip time. Only this node has 0.0."""
-    return "this node" if rtt_ms == 0 else None if rtt_ms is None else f"{rtt_ms:.1f}"
+    if rtt_ms is None:
+        return None
+    return "this node" if rtt_ms == 0 else f"{rtt_ms:.1f}"
 
 
 @command()
@@ -262,7 +264,8 @@ def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
     It also shows the leader and lag of the voters, and the holders of each partial space.
     """
     with client_of(data, mesh) as client:
-        fields, (groups, etcd) = client.ask("status"), _consensus_of(client)
+        fields = client.ask("status")
+        groups, etcd = _consensus_of(client)
     out = Output(json=as_json)
     if as_json:
         out.value(fields | {key: each for key, each in (("consensus", groups), ("etcd", etcd)) if each})
@@ -270,7 +273,8 @@ def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
     from mesh.base.escaping import escape
     from mesh.core.diagnosis import summary_of, summary_of_adapter, summary_of_etcd
 
-    adapters, spaces = fields.pop("adapters", ()), fields.pop("spaces", ())
+    adapters = fields.pop("adapters", ())
+    spaces = fields.pop("spaces", ())
     for key, value in fields.items():
         if value is not False:
             shown = [f"{name}={round(each, 2)}" for name, each in value.items()] if key == "metrics" else value
@@ -294,7 +298,9 @@ def _consensus_of(client: Any) -> tuple[list[dict[str, Any]], dict[str, Any] | N
 
 def _holders_of(space: dict[str, Any]) -> str:
     def shown(holder: dict[str, Any]) -> str:
-        note = holder["state"] if holder["state"] != "alive" else "" if holder["ready"] else "fetching"
+        note = holder["state"]
+        if note == "alive":
+            note = "" if holder["ready"] else "fetching"
         return f"{holder['name']} ({note})" if note else str(holder["name"])
 
     keepers, users = (
@@ -307,7 +313,9 @@ def _holders_of(space: dict[str, Any]) -> str:
 def _flat(value: Any) -> str:
     if isinstance(value, dict):
         return ", ".join(f"{each} {key}" for key, each in value.items() if each)
-    return ", ".join(map(str, value)) if isinstance(value, list) else "yes" if value is True else str(value)
+    if isinstance(value, list):
+        return ", ".join(map(str, value))
+    return "yes" if value is True else str(value)
 
 
 @command()
@@ -321,7 +329,9 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
     from mesh.core.diagnosis import Finding, diagnose
 
     with client_of(data, mesh) as client:
-        status_fields, listed, explained = client.ask("status"), client.ask("members"), client.ask("explain")
+        status_fields = client.ask("status")
+        listed = client.ask("members")
+        explained = client.ask("explain")
         groups, etcd = _consensus_of(client)
     findings = diagnose(status_fields, listed, explained, groups, etcd)
     rows = [{"is": each.level, "what": each.text, "remedy": each.remedy} for each in findings]

@@ -88,7 +88,8 @@ def _show(events: Any, out: Output) -> None:
 
 
 def _show_code(event: dict[str, Any], out: Output) -> None:
-    code, address = event["code"], event["addresses"][0]
+    code = event["code"]
+    address = event["addresses"][0]
     fields = {key: event[key] for key in ("event", "code", "expires_s", "addresses")}
     if event["discovery"]:
         out.value(fields, f"on the new machine, run: gossamer up --pair {code}")

@@ -47,7 +47,8 @@ class EventPrinter:
     """Prints the lines of ``gossamer up`` that follow the ready line."""
 
     def __init__(self, node: Node, lines: EventLines) -> None:
-        self._node, self._lines = node, lines
+        self._node = node
+        self._lines = lines
         self._members: dict[NodeId, tuple[str, int]] = {}  # state and incarnation as shown
         self._names: dict[NodeId, str] = {}  # a cache: asking the node would scan all members for each line
         self._refused: set[tuple[str, str]] = set()

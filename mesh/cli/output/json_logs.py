@@ -60,7 +60,8 @@ class EcsFormatter(logging.Formatter):
         if stack := fields.get("error.stack_trace"):  # a line about a task ends with it, for those who read text
             fields["message"] = fields["message"].removesuffix(f"\n{stack}")
         if record.exc_info and (error := record.exc_info[1]) is not None:
-            fields["error.type"], fields["error.message"] = type(error).__name__, _text(str, error)
+            fields["error.type"] = type(error).__name__
+            fields["error.message"] = _text(str, error)
             record.exc_text = record.exc_text or self.formatException(record.exc_info)
         if stacks := "\n".join(filter(None, (record.exc_text, record.stack_info))):  # a pickled record has only these
             fields["error.stack_trace"] = stacks
@@ -105,7 +106,10 @@ class JsonStream(io.TextIOBase):
     """
 
     def __init__(self, stream: TextIO, name: str, level: int, formatter: EcsFormatter) -> None:
-        self.stream, self._name, self.level, self.formatter = stream, name, level, formatter
+        self.stream = stream
+        self._name = name
+        self.level = level
+        self.formatter = formatter
         self.put: Callable[[str], None] = self.put_now
         self.is_repeat: Callable[[str], bool] = lambda text: False
         self._begun: dict[Printer, str] = {}  # lines without their end
@@ -113,7 +117,8 @@ class JsonStream(io.TextIOBase):
         at_fork(self._on_fork)
 
     def _on_fork(self) -> None:
-        self._begun, self._is_forked = {}, True
+        self._begun = {}
+        self._is_forked = True
 
     def put_now(self, lines: str) -> None:
         self.stream.write(lines)
@@ -128,7 +133,8 @@ class JsonStream(io.TextIOBase):
         printer = _printer()
         whole, _, rest = (self._begun.pop(printer, "") + text).rpartition("\n")
         if len(rest) > TEXT_CHARS_MAX:
-            whole, rest = f"{whole}\n{rest}".lstrip("\n"), ""
+            whole = f"{whole}\n{rest}".lstrip("\n")
+            rest = ""
         for at, each in enumerate(others := [*self._begun]):
             if len(others) - at >= BEGUN_MAX or (
                 not each.is_alive() if isinstance(each, threading.Thread) else each.done()
@@ -177,7 +183,8 @@ class _Bytes(io.BufferedIOBase):
     """Passes UTF-8 on to a ``JsonStream``."""
 
     def __init__(self, text: JsonStream) -> None:
-        self._text, self._decode = text, codecs.getincrementaldecoder("utf-8")("backslashreplace").decode
+        self._text = text
+        self._decode = codecs.getincrementaldecoder("utf-8")("backslashreplace").decode
 
     def write(self, data: Any) -> int:
         self._text.write(self._decode(bytes(data)))
@@ -199,7 +206,8 @@ def _printer() -> Printer:
 
 def _trace_fields() -> dict[str, str]:
     """A span that has ended does not count: background work that was once started in it is no part of it."""
-    parent, active = current_parent(), ACTIVE.get()
+    parent = current_parent()
+    active = ACTIVE.get()
     if parent is None and (message := handling.get()) is not None and message.trace is not None:
         is_running = (handler := at_work.get()) is not None and not handler.done()  # without a span, on a busy node
         return {"trace.id": message.trace.id} if is_running else {}

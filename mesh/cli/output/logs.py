@@ -104,7 +104,8 @@ def _show_as_json() -> None:
     formatter = EcsFormatter()
     stdout = JsonStream(sys.stdout, "stdout", logging.INFO, formatter)
     stderr = JsonStream(sys.stderr, "stderr", logging.WARNING, formatter)
-    sys.stdout, sys.stderr = stdout, stderr
+    sys.stdout = stdout
+    sys.stderr = stderr
     _install(_Json(stdout, stderr))
     _report_crashes(stderr)
     atexit.register(stdout.finish)

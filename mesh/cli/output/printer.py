@@ -23,7 +23,10 @@ class Output:
 
     def value(self, value: Any, text: str | None = None) -> None:
         """Print one value as JSON or, in text mode, print ``text`` or else the value."""
-        self._line(to_json(value) if self.json else show_lines(value) if text is None else text)
+        if self.json:
+            self._line(to_json(value))
+        else:
+            self._line(show_lines(value) if text is None else text)
 
     def piece(self, text: str) -> None:
         """Print part of a longer text, without a final newline. Control characters other than line ends are escaped."""
@@ -121,16 +124,20 @@ class EventLines:
         from mesh.cli.output.logs import json_streams
         from mesh.cli.output.thread import Errors, Writer
 
-        self.json, self._streams = json, json_streams()
+        self.json = json
+        self._streams = json_streams()
         self._stderr = sys.stderr
-        self.stdout, stderr = _file(sys.stdout, sys.__stdout__), _file(sys.stderr, sys.__stderr__)
+        self.stdout = _file(sys.stdout, sys.__stdout__)
+        stderr = _file(sys.stderr, sys.__stderr__)
         self._out = self._errors = Writer(self.stdout, self._dropped)
         if not is_same_output(self.stdout.fileno(), stderr.fileno()):  # else they stay in order
             self._errors = Writer(stderr, self._dropped)
         if self._streams is None:
             sys.stderr = Errors(stderr, self._errors)
         else:
-            self._streams[0].put, self._streams[1].put = self._out.put_and_wait, self._errors.put_and_wait
+            json_stdout, json_stderr = self._streams
+            json_stdout.put = self._out.put_and_wait
+            json_stderr.put = self._errors.put_and_wait
 
     def _dropped(self, count: int) -> str:
         if self._streams is not None and not self.json:

@@ -53,13 +53,16 @@ class Writer:
     """
 
     def __init__(self, stream: TextIO, note: Callable[[int], str]) -> None:
-        self._fd, self._encoding, self._note = stream.fileno(), stream.encoding, note
+        self._fd = stream.fileno()
+        self._encoding = stream.encoding
+        self._note = note
         self._waiting = _Backlog(BACKLOG_BYTES_MAX)
         self._missing = 0
         self._is_over = False
         self._is_torn = False  # the last line was written in part: the next begins with a line end
         self._pid = os.getpid()
-        self._credit_s, self._credited_at = WAIT_S, time.monotonic()
+        self._credit_s = WAIT_S
+        self._credited_at = time.monotonic()
         self._is_behind = False  # the last wait was in vain
         self._wait = aside(self._run)
 
@@ -105,7 +108,8 @@ class Writer:
     def _take_missing(self) -> int:
         """Return and reset the number of lost lines that were not reported yet."""
         with self._waiting.mutex:
-            count, self._missing = self._missing, 0
+            count = self._missing
+            self._missing = 0
         return count
 
     def _run(self) -> None:
@@ -141,7 +145,8 @@ class Errors(io.TextIOBase):
     """
 
     def __init__(self, stream: TextIO, writer: Writer) -> None:
-        self._stream, self._writer = stream, writer
+        self._stream = stream
+        self._writer = writer
 
     def write(self, text: str) -> int:
         self._writer.put_and_wait(escape_lines(text))

@@ -36,7 +36,8 @@ def exit_soon(code: int, report: Callable[[list[str]], object]) -> None:
     asyncio waits without a limit for tasks that ignore their cancellation, and Python for threads. ``report`` gets
     their names, on another thread. ``atexit`` functions do not run then; once they have begun, they are not cut short.
     """
-    loop, is_exiting = asyncio.get_running_loop(), threading.Event()
+    loop = asyncio.get_running_loop()
+    is_exiting = threading.Event()
     atexit.register(is_exiting.set)
 
     def watch() -> None:

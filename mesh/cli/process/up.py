@@ -504,11 +504,13 @@ def is_worth_logging(record: logging.LogRecord) -> bool:
 
 async def _then_exit(work: Coroutine[Any, Any, None], lines: EventLines) -> None:
     """Run ``work``. Afterwards the process ends, whatever the functions of its agents still do."""
-    failure, code = None, 0
+    failure = None
+    code = 0
     try:
         await work
     except Exception as failed:
-        failure, code = failed, failed.exit_code if isinstance(failed, ControlError) else 1
+        failure = failed
+        code = failed.exit_code if isinstance(failed, ControlError) else 1
         raise
     finally:
         asyncio.get_running_loop().call_later(STOP_NOTICE_S, lines.say, STILL_RUNNING)

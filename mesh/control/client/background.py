@@ -22,7 +22,8 @@ class _Shared:
         self.forget()
 
     def forget(self) -> None:
-        self.lock, self.thread = threading.Lock(), None
+        self.lock = threading.Lock()
+        self.thread = None
 
     thread: LoopThread | None
 

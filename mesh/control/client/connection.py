@@ -123,7 +123,8 @@ class Attempt:
     times. ``was_sent``: an earlier attempt may have had its effect."""
 
     def __init__(self) -> None:
-        self.was_sent, self.failures = False, 0
+        self.was_sent = False
+        self.failures = 0
 
     def __enter__(self) -> None: ...
 
@@ -132,7 +133,8 @@ class Attempt:
             raise MeshUnreachable(error.why, may_take_effect=True) from None
         if not isinstance(error, Lost):
             return False
-        self.was_sent, self.failures = self.was_sent or error.was_sent, self.failures + 1
+        self.was_sent = self.was_sent or error.was_sent
+        self.failures += 1
         if self.failures >= TRIES_MAX:
             why = f"{TRIES_MAX} members in a row failed or stopped during this request"
             raise MeshUnreachable(why, may_take_effect=self.was_sent) from None

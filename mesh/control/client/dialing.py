@@ -41,8 +41,10 @@ async def dial_any(
 ) -> None:
     """Try ``addresses`` in their order until one admits this client, and call ``on_link`` with its link."""
     gate = mesh.gate(env) if isinstance(mesh, InvitedMesh) else None
-    identity, attempts = gate.identity if gate else Identity(env.entropy(KEY_BYTES), env.suite), list[_Attempt]()
-    changed, is_linked = asyncio.Event(), False
+    identity = gate.identity if gate else Identity(env.entropy(KEY_BYTES), env.suite)
+    attempts: list[_Attempt] = []
+    changed = asyncio.Event()
+    is_linked = False
 
     def on_done(address: str, outcome: Link | Failure) -> None:
         nonlocal is_linked
@@ -86,8 +88,13 @@ class _Attempt:
         address: str,
         on_done: Callable[[str, Link | Failure], None],
     ) -> None:
-        self._env, self._identity, self._mesh, self._address, self._on_done = env, identity, mesh, address, on_done
-        self._gate, self.is_over = gate, False
+        self._env = env
+        self._identity = identity
+        self._mesh = mesh
+        self._address = address
+        self._on_done = on_done
+        self._gate = gate
+        self.is_over = False
         self._stop: Callable[[], None] = env.transport.dial(address, self._on_dialed, round(DIAL_S * SECOND)).cancel
 
     def cancel(self) -> None:

@@ -16,4 +16,5 @@ class MeshUnreachable(MayHaveHappened, ConnectionError):
     def __init__(self, why: str, *, may_take_effect: bool = False) -> None:
         outcome = "The request may have taken effect" if may_take_effect else "Nothing was sent"
         super().__init__(f"{why}. {outcome}")
-        self.why, self.may_take_effect = why, may_take_effect
+        self.why = why
+        self.may_take_effect = may_take_effect

@@ -36,8 +36,10 @@ from mesh.trust.invite import Invite
 
 TIMEOUT_S = 10.0  # how long a request waits for a member, by default
 SILENT_S = 5.0  # a member that sends nothing for this long has failed
-AGAIN_S, AGAIN_MAX_S = 0.05, 1.0  # between rounds over all addresses, doubled
-LOOK_S, LOOK_MAX_S = 2.0, 60.0  # between looks for a better member, doubled while none answers
+AGAIN_S = 0.05  # between rounds over all addresses, doubled
+AGAIN_MAX_S = 1.0
+LOOK_S = 2.0  # between searches for a better member, doubled while none answers
+LOOK_MAX_S = 60.0
 MEMBERS_TRIED_MAX = 8  # in one round, beside the addresses that were given
 FAILURES_SHOWN = 4
 
@@ -94,11 +96,16 @@ class Failover:
     """
 
     def __init__(self, env: Env | None, locate: Locate, timeout_s: float, memory: Memory) -> None:
-        self._memory, self._loop, self._owns_env = memory, asyncio.get_running_loop(), env is None
-        self.env, self._locate, self._timeout_s = env or system_env(), locate, timeout_s
+        self._memory = memory
+        self._loop = asyncio.get_running_loop()
+        self._owns_env = env is None
+        self.env = env or system_env()
+        self._locate = locate
+        self._timeout_s = timeout_s
         self.members: dict[str, Member] = {}
         self.agents: dict[str, Any] = {}  # the extension for agents decodes them
-        self.is_open, self.users = True, 0
+        self.is_open = True
+        self.users = 0
         self._given: tuple[str | Source, ...] = ()
         self._session: LinkSession | None = None  # the one for new requests, once it has listed the members
         self._sessions: dict[LinkSession, None] = {}  # also those whose member is stopping, and finishes requests
@@ -107,11 +114,15 @@ class Failover:
         self._better: list[str] = []  # the address of a member that reaches more others, or has more rights
         self._stronger: list[str] = []  # see ``Changes``
         self.is_member_revoked = False  # only a member that the program has chosen is used then
-        self._look_now, self._looks = asyncio.Event(), 0  # for a better member; how many have ended
+        self._look_now = asyncio.Event()  # starts a search for a better member
+        self._looks = 0  # how many such searches have ended
         self._used: dict[str, int] = {}  # in which round an address took this client, and sent it away at once
-        self._trouble, self._is_hopeless, self._rounds = "no member has answered", False, 0
+        self._trouble = "no member has answered"
+        self._is_hopeless = False
+        self._rounds = 0
         self._failures: dict[str, Failure] = {}  # of the latest round, by address
-        self._changed, self._is_wanted = asyncio.Event(), asyncio.Event()
+        self._changed = asyncio.Event()
+        self._is_wanted = asyncio.Event()
         keep(self)  # in a fork its sockets are closed already, and finalizers would only complain
         _LIVING.add(self)
         self._life = start_later(self._live(), "client")
@@ -250,9 +261,12 @@ class Failover:
             self._memory.mesh, self._given = await offloaded(self.env, self._locate)
         except MeshUnreachable as failed:
             if self._memory.mesh is None:
-                self._trouble, self._is_hopeless = failed.why, False
+                self._trouble = failed.why
+                self._is_hopeless = False
                 return None
-        name, addresses, failures = self._memory.mesh.name, self._addresses(), dict[str, Failure]()
+        name = self._memory.mesh.name
+        addresses = self._addresses()
+        failures: dict[str, Failure] = {}
         self._failures = failures
         registries = [each for each in self._given if not isinstance(each, str)]
         asked = [*addresses[:FAILURES_SHOWN], *(str(each.url) for each in registries)]
@@ -298,19 +312,22 @@ class Failover:
 
     def _addresses(self) -> list[str]:
         """Those that were given, then those of some other members. The one that has just failed comes last."""
-        rng, last = self.env.rng("client"), self.members.get(str(self._last))
+        rng = self.env.rng("client")
+        last = self.members.get(str(self._last))
         others = [each for each in self._memory.members if each.id != self._last and each.state != "left"]
         rng.shuffle(others)
         others.sort(key=lambda each: (each.state != "alive", each.id in self._outdated))
         known = [address for each in others[:MEMBERS_TRIED_MAX] for address in each.addresses]
         given = [each for each in self._given if isinstance(each, str)]
         found = [*given, *known] if last is None else [*known, *given, *last.addresses]
-        better, self._better = self._better, []
+        better = self._better
+        self._better = []
         return [*dict.fromkeys([*better, *sorted(found, key=lambda each: self._used.get(each, 0))])]
 
     async def _watch(self, session: LinkSession) -> bool:
         """Use ``session`` until it ends, or new requests go elsewhere. Returns whether it was ever usable."""
-        channel, self._last = session.open(msgspec.msgpack.encode(WatchMesh())), session.link.peer
+        channel = session.open(msgspec.msgpack.encode(WatchMesh()))
+        self._last = session.link.peer
         session.on_leaving = lambda: channel.fail(Lost())
         looking = start_later(self._look_for_better(session), "client looks for a better member")
         is_chosen = self._is_chosen(session)
@@ -321,13 +338,16 @@ class Failover:
                     raise MeshError(f"its release is too old: {WrongVersion.remedy}")
                 if changes.is_revoked and not is_chosen:
                     raise MeshError("it was revoked")
-                stronger, self.is_member_revoked = [] if is_chosen else changes.stronger, changes.is_revoked
+                stronger = [] if is_chosen else changes.stronger
+                self.is_member_revoked = changes.is_revoked
                 if self._session is not session:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(min(LOOK_S, self._timeout_s / 2)):
                             if await self._find_stronger(session, changes.members, stronger):
                                 break
-                    self._session, self.members, self.agents = session, {}, {}
+                    self._session = session
+                    self.members = {}
+                    self.agents = {}
                 elif _online(changes.members, stronger):
                     self._look_now.set()
                 self._stronger = stronger
@@ -397,7 +417,8 @@ class Failover:
 
     async def _find_stronger(self, session: LinkSession, members: Mapping[str, Member | None], keys: list[str]) -> bool:
         """Whether one of the members with these ``keys`` serves this client. It is then the next one to be dialed."""
-        untried, alive = _online(members, keys), _alive(members.values())
+        untried = _online(members, keys)
+        alive = _alive(members.values())
         for _ in range(MEMBERS_TRIED_MAX):
             count = len(untried)
             if found := await self._ask_any(untried):
@@ -424,7 +445,8 @@ class Failover:
         return None
 
     def _notify(self) -> None:
-        changed, self._changed = self._changed, asyncio.Event()
+        changed = self._changed
+        self._changed = asyncio.Event()
         changed.set()
 
 
