@@ -62,8 +62,10 @@ def __getattr__(name: str) -> Any:
     if name == "__all__":
         facts = import_module("mesh.protocol.facts")  # `import *` gets the old names, too, and no warning
         globals().update({old: getattr(facts, new) for old, new in facts.RENAMED.items()})
-        listed = (each for module in filter(is_module_installed, _MODULES) for each in import_module(module).__all__)
-        return sorted({*(each for each in _HOMES if is_module_installed(_HOMES[each])), *listed, *facts.RENAMED})
+        names = {public for public, home in _HOMES.items() if is_module_installed(home)}
+        for home in filter(is_module_installed, _MODULES):
+            names.update(import_module(home).__all__)
+        return sorted({*names, *facts.RENAMED})
     if name in {"LetterDied", "LoopHeld"}:
         return getattr(import_module("mesh.protocol.facts"), name)
     if name[:1].isupper():

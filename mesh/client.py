@@ -66,12 +66,18 @@ class Client(Work):
     _needs_no_loop = ("table",)  # so the blocking form opens a table at the top of a module, without connecting
 
     def __init__(
-        self, join: str | Registry | Iterable[str | Registry] | None = None, *, mesh: str | None = None,
+        self,
+        join: str | Registry | Iterable[str | Registry] | None = None,
+        *,
+        mesh: str | None = None,
         secret: str | bytes | None = None,
-        secret_file: str | PathLike[str] | None = None, data: str | PathLike[str] | None = None,
-        name: str | None = None, timeout: float | timedelta = TIMEOUT_S, env: Env | None = None,
+        secret_file: str | PathLike[str] | None = None,
+        data: str | PathLike[str] | None = None,
+        name: str | None = None,
+        timeout: float | timedelta = TIMEOUT_S,
+        env: Env | None = None,
         invite: str | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         secret = given_secret(secret, secret_file)
         invited = None if invite is None else Invite.parse(invite, suite_of(env))
         if invited is not None:
@@ -86,12 +92,16 @@ class Client(Work):
             self._locate = locate_by_address(_places(join), mesh, secret, invited)
         else:
             raise ValueError("join=… names a member anywhere, and data=… a node on this machine: give one of them")
-        self._name, self._timeout_s, self._env = name or host_name(), positive_seconds("timeout", timeout), env
+        self._name = name or host_name()
+        self._timeout_s = positive_seconds("timeout", timeout)
+        self._env = env
+        # By process id and event loop, since a socket can be shared with neither a fork nor another loop.
         self._connections: dict[tuple[int, asyncio.AbstractEventLoop], Connection] = {}
-        self._entered, self._memory = threading.local(), Memory()
+        self._entered = threading.local()  # ``stack`` has a function to end each ``with`` block of this thread
+        self._memory = Memory()  # outlasts each connection
         self._tables = TableMemory()
 
-    # -- life ---------------------------------------------------------------------------------------------------------
+    # -- connections --------------------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
         self._connection(is_entered=True).users += 1
@@ -125,12 +135,14 @@ class Client(Work):
 
     def __exit__(self, *error: object) -> None:
         if stack := getattr(self._entered, "stack", None):  # else another thread has entered the block
-            stack.pop()()
+            finish = stack.pop()
+            finish()
 
     def __del__(self) -> None:
-        for (process, _), each in [*vars(self).get("_connections", {}).items()]:
+        # The attribute is missing if the constructor has raised.
+        for (process, _), connection in [*vars(self).get("_connections", {}).items()]:
             if process == os.getpid():
-                each.drop()
+                connection.drop()
 
     def blocking(self) -> BlockingClient:
         """This client for a program without asyncio, and without a ``with`` block: ``client = Client().blocking()``.
@@ -154,20 +166,24 @@ class Client(Work):
 
     def _connection(self, *, is_entered: bool = False) -> Connection:
         here = _here()
-        if (found := self._connections.get(here)) is None or not found.is_open:
-            for (process, loop), each in [*self._connections.items()]:  # those of the parent of a fork stay untouched
-                if process == here[0] and (loop.is_closed() or not each.is_open):
+        found = self._connections.get(here)
+        if found is None or not found.is_open:
+            own_process, _ = here
+            for (process, loop), connection in [*self._connections.items()]:
+                # After a fork, the connections of the parent are still in use there.
+                if process == own_process and (loop.is_closed() or not connection.is_open):
                     self._connections.pop((process, loop), None)
-                    each.drop()
-            found = self._connections[here] = Connection(self._env, self._locate, self._timeout_s, self._memory)
-            found.users = 0 if is_entered else 1
+                    connection.drop()
+            found = Connection(self._env, self._locate, self._timeout_s, self._memory)
+            self._connections[here] = found
+            found.users = 0 if is_entered else 1  # use outside of a block counts as a user that never leaves
         return found
 
     # -- what it offers -----------------------------------------------------------------------------------------------
 
     def members(self) -> list[Member]:
         """All members that this client's member knows, including those that are down or have left."""
-        return sorted(self._connection().known("client.members()").members.values(), key=lambda each: each.name)
+        return sorted(self._connection().known("client.members()").members.values(), key=lambda member: member.name)
 
     def table(
         self,
@@ -209,7 +225,8 @@ class Client(Work):
         return self._service
 
     def _service(self) -> Service:
-        if (connection := self._connection()).consensus is None:
+        connection = self._connection()
+        if connection.consensus is None:
             from mesh.extensions.consensus.client import service_of
 
             connection.consensus = service_of(connection, self._name)

@@ -79,7 +79,7 @@ class Node(CoreNode, Work):
       17470. It also takes registries, in which the node announces itself and finds the others: a ``Registry``, or a URL
       with ``dns://``, ``etcd://``, ``consul://`` or ``zookeeper://``.
     - ``discovery``: whether to search the LAN for other nodes, or a ``Discovery`` to use instead. A list may have both.
-    - ``alone``: whether this node may act as a mesh of one. False says that the mesh exists: calls that need it,
+    - ``alone``: whether this node may act as a mesh of one. False means that the mesh exists: calls that need it,
       ``ready`` and ``confirm`` among them, wait for a member and raise at their timeout. Use that in scripts.
     - ``data``: a directory for the key and the state. None keeps both in memory.
     - ``machine``: a name for this machine, or for what fails with it, such as a rack. Copies go to different machines
@@ -191,7 +191,8 @@ class Node(CoreNode, Work):
             from mesh.extensions.registries.extension import RegistriesExtension
             from mesh.extensions.registries.source import Source
 
-            RegistriesExtension.of(self).sources, self._joins = Source.all_of(registries), True
+            RegistriesExtension.of(self).sources = Source.all_of(registries)
+            self._joins = True
             self._look_ups = [source.keep_looking_up for source in RegistriesExtension.of(self).sources]
         if consensus is not None:
             if not isinstance(consensus, str):
@@ -213,8 +214,9 @@ class Node(CoreNode, Work):
         self._blocking: Any = blocking
         return blocking
 
-    def __exit__(self, kind: type[BaseException] | None, wrong: BaseException | None,
-                 trace: TracebackType | None) -> None:  # fmt: skip
+    def __exit__(
+        self, kind: type[BaseException] | None, wrong: BaseException | None, trace: TracebackType | None
+    ) -> None:
         from mesh.core.blocking import end
 
         end(self._blocking)
@@ -282,7 +284,9 @@ class Node(CoreNode, Work):
         require("archive", "node.history()")
         from mesh.extensions.archive.extension import ArchiveExtension
 
-        states = [state] if isinstance(state, str) else [*state] if isinstance(state, Iterable) else state
+        if isinstance(state, str):
+            state = [state]
+        states = [*state] if isinstance(state, Iterable) else state  # the archive reports a value of a wrong type
         return await self._use(ArchiveExtension, "node.history()").history(
             kind=kind, id=id, name=name, states=() if states is None else states, since=since,
             limit=sys.maxsize if limit is None else limit,

@@ -34,15 +34,15 @@ class Work:
 
     @abstractmethod
     def _agents(self, method: str) -> AgentsExtension | RemoteAgents:
-        """What does the work of ``method``. Raises ``Closed``."""
+        """Return the object that carries out ``method`` for agents. Raises ``Closed``."""
 
     @abstractmethod
     def _tasks(self, method: str) -> Engine | RemoteTasks:
-        """The same for tasks."""
+        """Return the object that carries out ``method`` for tasks. Raises ``Closed``."""
 
     @abstractmethod
     def _consensus(self, method: str) -> Callable[[], Service]:
-        """The same for locks and keys, which look it up at each call: they outlast a restart or a fork."""
+        """Return a function that finds the service. Locks and keys call it each time, to outlast a restart or fork."""
 
     def agents(
         self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
@@ -174,7 +174,7 @@ class Work:
         - ``ttl``: the task fails unless an agent starts it within this many seconds after it may start.
         - ``version``: run it only on agents with this version.
         - ``about``: a small value that is stored with the task.
-        - ``delay``, ``at``: it starts after so many seconds, or at this time, which needs a time zone.
+        - ``delay``, ``at``: it starts after this many seconds, or at this time, which needs a time zone.
         - ``agent``: run it only on agents of this name.
         - ``returns``: the type of the result. The default is plain values.
 
@@ -207,8 +207,8 @@ class Work:
     ) -> TaskList:  # fmt: skip
         """Return the tasks of the mesh that match the given filters, the newest first.
 
-        ``since``: only those that were submitted after this time, or within so many seconds. ``limit``: at most so
-        many. The result says whether it is complete.
+        ``since``: only those that were submitted after this time, or within this many seconds. ``limit``: the most
+        tasks to return. The result shows whether it is complete.
         """
         return await self._tasks("tasks").list(state=state, name=name, namespace=namespace, since=since, limit=limit)
 

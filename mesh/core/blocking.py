@@ -79,7 +79,7 @@ def is_loop_bound(cls: type) -> bool:
     This holds for async iterators, async context managers, and all our classes except values: dataclasses, structs,
     errors, subclasses of built-in types, and classes that set ``_is_value``.
     """
-    if any(hasattr(cls, each) for each in _ASYNC_PROTOCOLS):
+    if any(hasattr(cls, method) for method in _ASYNC_PROTOCOLS):
         return True
     is_value = issubclass(cls, _VALUES) or dataclasses.is_dataclass(cls) or getattr(cls, "_is_value", False)
     return not is_value and any(map(is_ours, cls.__mro__))
@@ -107,8 +107,9 @@ class Blocking:
         return object.__new__(blocking_class(live.__class__))
 
     def __init__(self, live: Any, thread: LoopThread) -> None:
-        self._live, self._thread = live, thread
-        self._entered: list[ExitStack] = []
+        self._live = live  # the object behind this proxy
+        self._thread = thread
+        self._entered: list[ExitStack] = []  # one for each open transaction or edit
 
     def __class_getitem__(cls, item: Any) -> GenericAlias:
         return GenericAlias(cls, item)  # for annotations such as ``BlockingTaskHandle[int]``
@@ -139,7 +140,9 @@ class Blocking:
 
     def _do(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Call ``function`` on the node's thread, and wait for its result."""
-        call = partial(function, *map(self._unwrap, args), **{name: self._unwrap(it) for name, it in kwargs.items()})
+        live_args = [*map(self._unwrap, args)]
+        live_kwargs = {name: self._unwrap(value) for name, value in kwargs.items()}
+        call = partial(function, *live_args, **live_kwargs)
         if self._thread.is_here():
             result = call()
             return _awaited_in_handler(result, _Unawaited(result)) if inspect.iscoroutine(result) else result
@@ -317,7 +320,7 @@ def _next(self: Blocking) -> Any:
     except StopAsyncIteration:
         raise StopIteration from None
     except Closed:
-        if ends_with_node:  # any other would seem complete
+        if ends_with_node:  # any other iterator raises, or its items would seem complete
             raise StopIteration from None
         raise
 

@@ -1,4 +1,4 @@
-"""Which node of this process uses a data directory, and the likely cause if one is in use."""
+"""Tracks which node of this process uses a data directory, so that ``StorageInUse`` can name the likely cause."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def user_of(data: str | os.PathLike[str]) -> Any:
 
 
 def likely_cause(data: str) -> str | None:
-    """Why ``data`` is in use and what to do, if this process can tell."""
+    """Return why ``data`` is in use and what to do, or None if this process has no clue."""
     if user_of(data) is not None:
         return (
             "That node runs in this process, as after a notebook cell has run twice: "

@@ -43,7 +43,7 @@ IS_COPY = (
 DELAYS_SHOWN = 8  # members that delay clean-up; the others are counted
 LAG_ENTRIES = 1000  # a voter with more entries to apply is reported; a guess, above what is under way in a busy group
 
-# What a dial or a handshake ended in -> what that means, what to do. The words are the transport's.
+# For each outcome of a dial or a handshake, as the transport names it: its meaning, and the remedy.
 OUTCOMES = {
     "refused": (
         "the host is up, but nothing listens on that port",
@@ -110,13 +110,13 @@ REFUSALS = frozenset(
     )
 )
 _SILENCE = frozenset(("unreachable", "timeout"))
-_NOBODY = _SILENCE | {"refused"}
+_NO_LISTENER = _SILENCE | {"refused"}
 _WITH_DETAIL = frozenset(("tls", "invalid", "malformed", "declined", "wrong-version", "closed"))
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing that is well ("ok"), worth knowing ("note") or wrong ("bad"), and what to do."""
+    """One result of the diagnosis, with its remedy. ``level`` is "ok", "note" (worth knowing) or "bad"."""
 
     level: str
     text: str
@@ -130,32 +130,33 @@ def diagnose(
     groups: Sequence[Row] = (),
     etcd: Row | None = None,
 ) -> list[Finding]:
-    """Findings, the most telling first. All is well when none is "bad"."""
-    others = [each for each in members if each["id"] != status["id"]]
-    alive = [each for each in others if each["state"] == "alive"]
-    away = [each for each in others if each["state"] in ("down", "suspect")]
+    """Return the findings, the most important first. The node is healthy if none is "bad"."""
+    others = [member for member in members if member["id"] != status["id"]]
+    alive = [member for member in others if member["state"] == "alive"]
+    away = [member for member in others if member["state"] in ("down", "suspect")]
     restored = [row for row in explained if row["kind"] == "restored"]
     if any(row["is_copy"] for row in restored):
         return [Finding("note", IS_COPY), *_noticed(explained)]
     findings = []
     if alive:
-        names = ", ".join(each["name"] for each in alive[:8]) + (" …" if len(alive) > 8 else "")
+        names = ", ".join(member["name"] for member in alive[:8]) + (" …" if len(alive) > 8 else "")
         findings.append(Finding("ok", f"{counted(len(alive), 'other member is', 'other members are')} alive: {names}"))
     else:
         findings.append(Finding("bad", "no other member is alive", "" if away else _first_remedy(status, explained)))
-    findings += [
-        Finding(
-            "bad" if not alive else "note", f"{each['name']} is {each['state']}", "this node tries to reach it again"
-        )
-        for each in away
-    ]
-    met = _met(explained, {each["id"]: each["state"] for each in others}, status.get("addresses", ()))
-    findings += [] if alive else _permission(explained)
-    findings += _dials(met, explained, {each["id"]: each["name"] for each in others}, found_somebody=bool(alive))
-    findings += _sources(explained, found_somebody=bool(others), refused=any(key[1] in REFUSALS for key in met))
+    for member in away:
+        level = "note" if alive else "bad"
+        findings.append(Finding(level, f"{member['name']} is {member['state']}", "this node tries to reach it again"))
+    states = {member["id"]: member["state"] for member in others}
+    names_by_id = {member["id"]: member["name"] for member in others}
+    failures = _failed_contacts(explained, states, status.get("addresses", ()))
+    was_refused = any(outcome in REFUSALS for _, outcome in failures)
+    if not alive:
+        findings += _permission(explained)
+    findings += _dials(failures, explained, names_by_id, found_member=bool(alive))
+    findings += _sources(explained, found_member=bool(others), refused=was_refused)
     findings += _adapters(status.get("adapters", ()))
     findings += _noticed(explained)
-    findings += [each for row in explained if row["kind"] == "trust" for each in _trust(row)]
+    findings += [finding for row in explained if row["kind"] == "trust" for finding in _trust(row)]
     findings += _keepers(explained)
     findings += _machines(explained, members, groups)
     findings += _cleanup([row for row in explained if row["kind"] == "cleanup"])
@@ -193,74 +194,82 @@ def _first_remedy(status: Row, explained: Sequence[Row]) -> str:
 
 
 def whom(node: str | None, hosts: Sequence[str], name: str | None = None) -> str:
-    """Somebody who was dialled, or who dialled: which node, as far as that is known, and where."""
+    """Describe the other end of a connection by its hosts, and by its node if that is known."""
     return f"node {name or node[:8]} at {', '.join(hosts)}" if node else ", ".join(hosts)
 
 
 def host_of(address: str) -> str:
-    """The host of an address somebody dialled from: its port says nothing."""
+    """Return the host of ``address``. The port of an incoming connection is random, so it is of no use."""
     return address.rpartition(":")[0] or address
 
 
 @dataclass(slots=True)
-class _Meeting:
-    """One outcome with one node, wherever and however often: one cause, told once."""
+class _FailedContact:
+    """All attempts with one node that had the same outcome. They are reported as one finding."""
 
-    places: dict[str, None] = field(default_factory=dict)
+    places: dict[str, None] = field(default_factory=dict)  # addresses; those of incoming connections have no port
     detail: str = ""
-    is_dialled: bool = False
+    is_dialled: bool = False  # by this node
     is_named: bool = False  # by --join
 
 
-def _met(explained: Sequence[Row], states: Mapping[str, str], own: Sequence[str]) -> dict[tuple[str, str], _Meeting]:
-    """Whom this node met in vain, by node (or address, while it is a stranger) and outcome.
+_Failures = dict[tuple[str, str], _FailedContact]  # by node, or by address if the node is unknown, and by outcome
 
-    Not who is alive, whatever was wrong with it before; nor that nobody answers any more where somebody left; nor
-    oneself at one's ``own`` addresses, though others say they have the same (in containers they do)."""
-    met: dict[tuple[str, str], _Meeting] = {}
-    candidates = [each for each in explained if each["kind"] == "candidate"]
-    nodes = {  # by address: an entry of --join, and what was heard of the node there, are the same one
-        each["address"]: node
-        for row in candidates
-        if (node := row.get("node") or row.get("resolved"))
-        for each in row.get("addresses", ())
-    }
+
+def _failed_contacts(explained: Sequence[Row], states: Mapping[str, str], own: Sequence[str]) -> _Failures:
+    """Collect the dials and the incoming connections that have failed.
+
+    Three cases are no faults: earlier failures with a member that is alive now, silence at the address of a member that
+    has left, and reaching this node at its ``own`` addresses, which other members in containers may announce too.
+    """
+    failures: _Failures = {}
+    candidates = [row for row in explained if row["kind"] == "candidate"]
+    # An address from --join and the node that was discovered there have separate rows, but are one node.
+    node_at = {}
+    for row in candidates:
+        if node := row.get("node") or row.get("resolved"):
+            for dial in row.get("addresses", ()):
+                node_at[dial["address"]] = node
     for row in candidates:
         if row.get("linked") or row.get("denied"):
             continue
-        for each in row.get("addresses", ()):
-            who, outcome = nodes.get(each["address"], each["address"]), each["outcome"]
+        for dial in row.get("addresses", ()):
+            address = dial["address"]
+            outcome = dial["outcome"]
+            who = node_at.get(address, address)
             state = states.get(who)
-            if outcome in ("linked", "not tried") or state == "alive" or (state == "left" and outcome in _NOBODY):
+            if outcome in ("linked", "not tried") or state == "alive" or (state == "left" and outcome in _NO_LISTENER):
                 continue
-            if outcome == "selfie" and each["address"] in own:
+            if outcome == "selfie" and address in own:
                 continue
             if outcome in _SILENCE:
                 outcome = _cause_of_silence(row, state) or outcome
-            meeting = met.setdefault((who, outcome), _Meeting())
-            meeting.places[each["address"]] = None
-            meeting.detail = meeting.detail or str(each.get("detail") or "")
-            meeting.is_dialled = True
-            meeting.is_named |= "bootstrap" in row.get("sources", ())
+            contact = failures.setdefault((who, outcome), _FailedContact())
+            contact.places[address] = None
+            contact.detail = contact.detail or str(dial.get("detail") or "")
+            contact.is_dialled = True
+            contact.is_named |= "bootstrap" in row.get("sources", ())
     for row in explained:
         if row["kind"] != "refused":
             continue
         if states.get(row.get("peer") or "") == "alive" and row["reason"] != "key-in-use":
             continue
-        host, reason = host_of(str(row["address"])), str(row["reason"])
+        host = host_of(str(row["address"]))
+        reason = str(row["reason"])
         if reason == "selfie" and host in map(host_of, own):
             continue
-        if not any(key[1] == reason and host in map(host_of, meeting.places) for key, meeting in met.items()):
-            meeting = met.setdefault((row.get("peer") or host, reason), _Meeting())
-            if not meeting.is_dialled:  # where it listens says more than where it came from
-                meeting.places[f"{host}:"] = None
-    return met
+        alike = [contact for (_, outcome), contact in failures.items() if outcome == reason]
+        if not any(host in map(host_of, contact.places) for contact in alike):
+            contact = failures.setdefault((row.get("peer") or host, reason), _FailedContact())
+            if not contact.is_dialled:  # else the address at which it listens is known, which is more useful
+                contact.places[f"{host}:"] = None
+    return failures
 
 
 def _cause_of_silence(candidate: Row, state: str | None) -> str | None:
-    """A firewall and a sleeping machine fail a dial alike. ``state`` is None unless the node is a known member."""
+    """Guess whether a firewall or a sleeping machine has failed a dial. ``state`` is None for an unknown node."""
     sources = candidate.get("sources", ())
-    outcomes = {each["outcome"] for each in candidate["addresses"]} - {"not tried"}
+    outcomes = {dial["outcome"] for dial in candidate["addresses"]} - {"not tried"}
     if not outcomes <= _SILENCE:
         return None
     if state is not None:
@@ -275,64 +284,66 @@ def _permission(explained: Sequence[Row]) -> Iterator[Finding]:
     if not any(row["kind"] == "network-permission" for row in explained):
         return
     cannot_ask = any(row.get("source") == "scout" and row.get("errors") for row in explained)
-    addresses = [each for row in explained if row["kind"] == "candidate" for each in row.get("addresses", ())]
-    if cannot_ask or any(each["outcome"] == "unreachable" for each in addresses):
+    dials = [dial for row in explained if row["kind"] == "candidate" for dial in row.get("addresses", ())]
+    if cannot_ask or any(dial["outcome"] == "unreachable" for dial in dials):
         yield Finding("bad", "this program may lack the Local Network permission of macOS", ALLOW_NETWORK)
 
 
 def _dials(
-    met: Mapping[tuple[str, str], _Meeting], explained: Sequence[Row], names: Mapping[str, str], *, found_somebody: bool
+    failures: _Failures, explained: Sequence[Row], names: Mapping[str, str], *, found_member: bool
 ) -> Iterator[Finding]:
-    """Who did not answer as they should.
+    """Report the failed contacts.
 
-    Bad while nobody was found at all, or where somebody refuses who was named on purpose; strangers on the same LAN,
-    and a stale address among good ones, are worth a note.
+    They are bad while no member is alive, or if a node that the user has named refuses. Other meshes on the same LAN,
+    and a stale address among good ones, only get a note.
     """
     for row in explained:
         if row["kind"] == "candidate" and row.get("denied") and not row.get("linked"):
             node = row.get("node") or row.get("resolved") or ""
-            who = whom(node, [each["address"] for each in row.get("addresses", ())], names.get(node))
+            who = whom(node, [dial["address"] for dial in row.get("addresses", ())], names.get(node))
             yield Finding(
                 "bad", f"{who or 'a node'} is cut off on purpose (--chaos)", "start gossamer up without --chaos"
             )
-    for (who, outcome), meeting in met.items():
+    for (who, outcome), contact in failures.items():
         means, remedy = OUTCOMES.get(outcome, (outcome, ""))
-        if meeting.detail.startswith(NO_NODE):
-            means = meeting.detail
+        if contact.detail.startswith(NO_NODE):
+            means = contact.detail
             remedy = f"check the port; {PROXY_REMEDY}"
-        elif meeting.detail.startswith(UNKNOWN_NAME):
-            means, remedy = UNKNOWN_NAME, "check its spelling, or use the machine's IP address"
-        detail = f" ({meeting.detail})" if meeting.detail and outcome in _WITH_DETAIL else ""
-        named = meeting.is_named and outcome in REFUSALS
-        # one's own address that comes back as a hint is no fault, nor is a link that was not wanted twice
-        harmless = outcome in ("selfie", "declined") if meeting.is_dialled else outcome not in REFUSALS
-        is_noted = harmless or (found_somebody and not named)
+        elif contact.detail.startswith(UNKNOWN_NAME):
+            means = UNKNOWN_NAME
+            remedy = "check its spelling, or use the machine's IP address"
+        detail = f" ({contact.detail})" if contact.detail and outcome in _WITH_DETAIL else ""
+        named = contact.is_named and outcome in REFUSALS
+        # It is no fault if discovery returns this node's own address, or if a member declines a link.
+        harmless = outcome in ("selfie", "declined") if contact.is_dialled else outcome not in REFUSALS
+        is_noted = harmless or (found_member and not named)
         level = "note" if is_noted and outcome != "copied-key" else "bad"
-        places = [each.removesuffix(":") for each in meeting.places]
-        yield Finding(level, f"{whom(None if who in places else who, places, names.get(who))}: {means}{detail}", remedy)
+        places = [place.removesuffix(":") for place in contact.places]
+        described = whom(None if who in places else who, places, names.get(who))
+        yield Finding(level, f"{described}: {means}{detail}", remedy)
 
 
-def _sources(explained: Sequence[Row], *, found_somebody: bool, refused: bool) -> Iterator[Finding]:
-    """``refused``: somebody was met and said no, so it is not the network's fault."""
+def _sources(explained: Sequence[Row], *, found_member: bool, refused: bool) -> Iterator[Finding]:
+    """Report on discovery. ``refused``: a node was reached and has refused, so the network is not at fault."""
     sources = {row["source"]: row for row in explained if row["kind"] == "source"}
     bootstrap = sources.get("bootstrap", {})
     if "scout" not in sources and "mdns" not in sources:
         has_other_way = len(sources) > 1 or any(row.get("adapter") == "registry" for row in explained)
-        if not (bootstrap.get("bootstrap") or bootstrap.get("known") or has_other_way or found_somebody):
+        if not (bootstrap.get("bootstrap") or bootstrap.get("known") or has_other_way or found_member):
             yield Finding("bad", "no node can be found: discovery is off and no address was given", JOIN)
         return
     if scout := sources.get("scout"):
         others = int(scout.get("other_mesh", 0)) + int(sources.get("mdns", {}).get("other_mesh", 0))
         row = {**scout, "other_mesh": others, "mdns_hints": sources.get("mdns", {}).get("hints", 0)}
-        yield from _scout(row, found_somebody=found_somebody, refused=refused)
+        yield from _scout(row, found_member=found_member, refused=refused)
     if mdns := sources.get("mdns"):
         for error in _errors(mdns.get("errors")):
             yield Finding("note", f"mDNS: {error}", "other ways of discovery continue")
 
 
-def _scout(row: Row, *, found_somebody: bool, refused: bool) -> Iterator[Finding]:
-    """What multicast did. It only is to blame where nobody was found by any way."""
-    level = "note" if found_somebody else "bad"
+def _scout(row: Row, *, found_member: bool, refused: bool) -> Iterator[Finding]:
+    """Report on multicast. Its faults are bad only if no member was found in any way."""
+    level = "note" if found_member else "bad"
     for error in _errors(row.get("errors")):
         yield Finding(level, f"multicast cannot be sent or received: {error}", JOIN)
     if not row.get("interfaces"):
@@ -350,15 +361,16 @@ def _scout(row: Row, *, found_somebody: bool, refused: bool) -> Iterator[Finding
             "start it with --secret-file or --invite, and without a loopback address in --listen",
         ),
     ):
-        if row.get(key) and not found_somebody:
+        if row.get(key) and not found_member:
             yield Finding("bad", text, remedy)
     heard = sum(int(row.get(key, 0)) for key in ("answers_heard", "asks_heard"))
     others = heard + strangers + sum(int(row.get(key, 0)) for key in ("other_mesh", "other_version", "not_loopback"))
-    is_unanswered = bool(row.get("sent")) and not (others or found_somebody or refused)
+    is_unanswered = bool(row.get("sent")) and not (others or found_member or refused)
     interfaces = row.get("interfaces", ())
-    wide = [each for each in interfaces if not each.startswith(("fe80:", "127.", "::1"))]
+    wide = [interface for interface in interfaces if not interface.startswith(("fe80:", "127.", "::1"))]
     filtered = row.get("filtered", ())
-    is_deaf = bool(filtered) and all(each.endswith(tuple(f"({name})" for name in filtered)) for each in wide)
+    filtered_suffixes = tuple(f"({name})" for name in filtered)
+    is_deaf = bool(filtered) and all(interface.endswith(filtered_suffixes) for interface in wide)
     if filtered:
         text = f"this machine's firewall drops incoming multicast on {', '.join(filtered)}, even the node's own"
         yield Finding("bad" if is_deaf and is_unanswered else "note", text, OPEN_PORTS)
@@ -366,21 +378,19 @@ def _scout(row: Row, *, found_somebody: bool, refused: bool) -> Iterator[Finding
         where = ", ".join(wide or interfaces)
         text = f"asked {row['sent']} times by multicast on {where}; no node answered"
         own = "" if row.get("own") else ", and even its own questions did not come back"
-        yield Finding(
-            "bad", text + own, f"no other node is running, or the network drops multicast: {JOIN}",
-        )  # fmt: skip
+        yield Finding("bad", text + own, f"no other node is running, or the network drops multicast: {JOIN}")
 
 
 def summary_of_adapter(adapter: Row) -> str:
     """The URL and the state of a broker, registry or archive, in one line."""
-    notes = "; ".join(each for each in (adapter["problem"], adapter["detail"]) if each)
+    notes = "; ".join(note for note in (adapter["problem"], adapter["detail"]) if note)
     return f"{adapter['url']} is {adapter['state']}" + (f": {notes}" if notes else "")
 
 
 def _adapters(adapters: Sequence[Row]) -> Iterator[Finding]:
-    for each in adapters:
-        level = {"up": "ok", "down": "bad"}.get(each["state"], "note")
-        yield Finding(level, f"{each['kind']} {summary_of_adapter(each)}", each["remedy"])
+    for adapter in adapters:
+        level = {"up": "ok", "down": "bad"}.get(adapter["state"], "note")
+        yield Finding(level, f"{adapter['kind']} {summary_of_adapter(adapter)}", adapter["remedy"])
 
 
 def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
@@ -422,7 +432,8 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
 def _trust(row: Row) -> Iterator[Finding]:
     """What endangers the membership of this node, or weakens a mesh by invitation."""
     if row["is_revoked"]:
-        yield Finding("bad", "this node was revoked", OUTCOMES["revoked"][1])
+        _, remedy = OUTCOMES["revoked"]
+        yield Finding("bad", "this node was revoked", remedy)
         return
     issuers = ", ".join(row["issuers"])
     if not issuers:
@@ -483,7 +494,7 @@ def _keepers(explained: Sequence[Row]) -> Iterator[Finding]:
 
 
 def _machines(explained: Sequence[Row], members: Sequence[Row], groups: Sequence[Row]) -> Iterator[Finding]:
-    """Machines that would take a majority with them."""
+    """Report each machine whose failure would cost a majority."""
     for row in explained:
         if row["kind"] != "machine":
             continue
@@ -507,7 +518,7 @@ def _machines(explained: Sequence[Row], members: Sequence[Row], groups: Sequence
 
 
 def _cleanup(delays: Sequence[Row]) -> Iterator[Finding]:
-    """Members for whose sake the spaces keep more than their values."""
+    """Report the members for which the spaces keep tombstones or logs."""
     for row in delays[:DELAYS_SHOWN]:
         spaces = ", ".join(map(repr, row["spaces"])) or "internal or private data"
         text = f"{row['name']} delays the clean-up of {spaces}"
@@ -530,7 +541,7 @@ def _cleanup(delays: Sequence[Row]) -> Iterator[Finding]:
 def summary_of(group: Row) -> str:
     """The leader, the term and the lag of a group of voters, in one line."""
     leader = f"{group['leader']} leads" if group["leader"] else "no leader"
-    lags = ", ".join(f"{each['name']} {'?' if each['lag'] is None else each['lag']}" for each in group["voters"])
+    lags = ", ".join(f"{voter['name']} {'?' if voter['lag'] is None else voter['lag']}" for voter in group["voters"])
     return f"{leader} in term {group['term']}; lag: {lags}"
 
 
@@ -538,7 +549,10 @@ def summary_of_etcd(etcd: Row) -> str:
     """The endpoints of etcd with their problems, and the prefix of the keys, in one line."""
     if not etcd["endpoints"]:
         return "this node cannot use locks and keys"
-    endpoints = (each["address"] + (f" ({each['problem']})" if each["problem"] else "") for each in etcd["endpoints"])
+    endpoints = []
+    for endpoint in etcd["endpoints"]:
+        problem = f" ({endpoint['problem']})" if endpoint["problem"] else ""
+        endpoints.append(endpoint["address"] + problem)
     return f"{', '.join(endpoints)}; keys below {etcd['prefix']}" + ("; reads fail" if etcd["problem"] else "")
 
 
@@ -546,7 +560,7 @@ def _etcd(etcd: Row, groups: Sequence[Row]) -> Iterator[Finding]:
     text = f"etcd: {summary_of_etcd(etcd)}"
     if etcd["problem"]:
         yield Finding("bad", text, etcd["problem"])
-    elif any(each["problem"] for each in etcd["endpoints"]):
+    elif any(endpoint["problem"] for endpoint in etcd["endpoints"]):
         yield Finding("bad", text, "start or reconnect the endpoints that do not answer, or correct --consensus")
     else:
         yield Finding("ok", text)
@@ -560,7 +574,8 @@ def _etcd(etcd: Row, groups: Sequence[Row]) -> Iterator[Finding]:
 def _voters(groups: Sequence[Row]) -> Iterator[Finding]:
     """What keeps locks, leaders and linearizable keys from working, or would do so at the next fault."""
     if len(groups) > 1:
-        listed = " and ".join(f"{one['id']} ({', '.join(each['name'] for each in one['voters'])})" for one in groups)
+        described = (f"{group['id']} ({', '.join(voter['name'] for voter in group['voters'])})" for group in groups)
+        listed = " and ".join(described)
         text = f"groups of voters were founded apart, so none of them decides: {listed}"
         yield Finding("bad", text, "keep one, and give up the keys of the others: gossamer voters choose GROUP")
     elif groups:
@@ -576,15 +591,16 @@ def _group(group: Row) -> Iterator[Finding]:
         yield Finding("bad", f"voters: {summary_of(group)}", remedy)
     else:
         yield Finding("ok", f"voters: {summary_of(group)}")
-    for each in group["voters"]:
-        name = each["name"]
-        if each["problem"]:
+    for voter in group["voters"]:
+        name = voter["name"]
+        if voter["problem"]:
             remedy = f"start or repair it. If it or its data is lost for good: gossamer voters replace {name} NEW"
-            yield Finding("bad", f"the voter {name} {each['problem']}", remedy if group["has_quorum"] else "")
-        elif (each["lag"] or 0) > LAG_ENTRIES:
+            yield Finding("bad", f"the voter {name} {voter['problem']}", remedy if group["has_quorum"] else "")
+        elif (voter["lag"] or 0) > LAG_ENTRIES:
             remedy = "if this does not fall, check its disk, its processor and its network"
-            yield Finding("note", f"the voter {name} is {each['lag']} entries behind", remedy)
-    if (count := sum(each["role"] != "learner" for each in group["voters"])) < 3:
+            yield Finding("note", f"the voter {name} is {voter['lag']} entries behind", remedy)
+    count = sum(voter["role"] != "learner" for voter in group["voters"])
+    if count < 3:
         text = f"with {counted(count, 'voter', 'voters')}, the loss of one stops locks, leaders and kv"
         yield Finding("note", text, "use three or five: gossamer voters add NAME")
 
@@ -592,7 +608,7 @@ def _group(group: Row) -> Iterator[Finding]:
 def _errors(errors: Any) -> list[str]:
     if isinstance(errors, Mapping):
         return [f"{where}: {what}" for where, what in errors.items()]
-    return [str(each) for each in errors or ()]
+    return [str(error) for error in errors or ()]
 
 
 def counted(number: int, one: str, many: str) -> str:

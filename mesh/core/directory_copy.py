@@ -85,8 +85,8 @@ class DirectoryCopy:
             if path.exists():
                 self._snapshots[name] = self._source.enter_context(closing(connect_read_only(path)))
         archive = self._snapshots.get(ARCHIVE)
-        # If the archive has not changed meanwhile, both are of the same moment. Should it never pause, it is the later
-        # one, so a task that moves there from the state is in at least one of them.
+        # If the archive has not changed meanwhile, both snapshots show one moment. If it never pauses, its snapshot
+        # is the later one, so a task that moves from the state to the archive is in at least one of them.
         for _ in range(SNAPSHOT_TRIES):
             for connection in self._snapshots.values():
                 connection.rollback()
@@ -112,10 +112,11 @@ class DirectoryCopy:
         for name in notes:
             (self._folder / name).write_bytes(b"\n")  # only its name counts, but a backup has no empty files
         paths = (self._folder / name for name in (*FILES, *notes))
-        self._files = {path.name: size for path in paths if path.exists() and (size := path.stat().st_size)}
+        sizes = {path.name: path.stat().st_size for path in paths if path.exists()}
+        self._files = {name: size for name, size in sizes.items() if size}
         if STATE not in self._files:
             raise self._damaged(STATE)
-        self.node_id()
+        self.node_id()  # raises if the key is damaged
         return self._files
 
     def _settle(self, name: str) -> None:
@@ -144,8 +145,8 @@ class DirectoryCopy:
     def node_id(self) -> str:
         try:
             return str(read_identity(self._folder).id)
-        except KeyFileUnsafe as wrong:
-            raise StorageFault(f"{self._directory / KEY_FILE} is damaged. Take it from an earlier backup") from wrong
+        except KeyFileUnsafe as error:
+            raise StorageFault(f"{self._directory / KEY_FILE} is damaged. Take it from an earlier backup") from error
 
     def blocks(self, size: int) -> Iterator[bytes]:
         """The content of the files, in the order of ``take``."""

@@ -65,8 +65,11 @@ def restoring(directory: Path, *, as_copy: bool) -> Iterator[Path]:
 
 
 def _mark(draft: Path, as_copy: bool) -> None:
-    """The directory keeps its format, so that the version that wrote it can open it. A copy does not: a version of
-    a format without restores would ignore the mark, and join the mesh."""
+    """Mark the data as restored.
+
+    The directory keeps its format, so that the version that wrote it can open it. A copy gets the current format,
+    because an older version would ignore the mark, and join the original mesh.
+    """
     number = data_format.read_format(draft)
     mark_restored(draft, as_copy=as_copy)
     if as_copy:

@@ -1,4 +1,4 @@
-"""``space.ready(disks=N)``: asks members with a disk what they have of a space, and waits until that is here.
+"""``space.ready(disks=N)``: asks members with a disk what they have of a space, and waits until that has arrived.
 
 What the neighbours announce is not enough. They may have no disk, and be fetching the space themselves.
 """
@@ -22,13 +22,13 @@ from mesh.transport.identity import NodeId
 
 HEADS = "mesh/heads"
 ASK_S = 3.0
-LOOK_S = 0.05
+POLL_S = 0.05
 
 Heads: TypeAlias = list[tuple[str, ORIGIN, int]]  # of each log: its stream, its origin, and its last sequence number
 
 
 class DiskReads:
-    """Asks the members, and answers them."""
+    """Asks other members for the heads of their logs, and answers their requests."""
 
     def __init__(self, context: Context, runtime: Runtime) -> None:
         self._context = context
@@ -60,7 +60,7 @@ class DiskReads:
                     answers[member.id] = msgspec.convert(answer, Heads)
                     continue
                 failed.add(member.id)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     def _members_with_disk(self, name: str) -> list[Peer]:
         may_hold = self._spaces.holders.audience.allows

@@ -1,6 +1,6 @@
 """Reads from a node's disk and its invitation which mesh it belongs to.
 
-The id of a mesh lies under every signature. A mesh that began with invitations has the id of its charter. One that
+Every signature covers the id of the mesh. A mesh that began with invitations has the id of its charter. One that
 began with a secret keeps the id that it had, so that its nodes can change one by one.
 """
 
@@ -24,16 +24,21 @@ UNCONFIRMED = b"unconfirmed"  # in META: the ticket of a member's new invitation
 
 def is_enrolled(storage: Storage) -> bool:
     """Whether this disk belongs to a mesh by invitation. It then stays so, also if no invitation is given."""
-    return any(storage.get(META, each) for each in (CHARTER, SETTLED))
+    return any(storage.get(META, key) for key in (CHARTER, SETTLED))
 
 
 def enrol(
     env: Env, storage: Storage, identity: Identity, mesh: Mesh, invite: Invite | None, data: str, learned_id: bytes
 ) -> tuple[Mesh, Trust]:
-    """``mesh`` is what the name and the secret give. This writes nothing, and checks the signature of each stored
-    statement, so run it off the loop. Raises ``DataOfAnotherMesh`` and ``NotAdmitted``."""
-    stored, settled = storage.get(META, CHARTER), storage.get(META, SETTLED)
-    if (charter := stored if invite is None else invite.charter) is None:
+    """Return the mesh with its true id, and the statements. ``mesh`` is derived from the name and the secret.
+
+    This writes nothing. It checks the signature of each stored statement, so run it off the loop. Raises
+    ``DataOfAnotherMesh`` and ``NotAdmitted``.
+    """
+    stored = storage.get(META, CHARTER)
+    settled = storage.get(META, SETTLED)
+    charter = stored if invite is None else invite.charter
+    if charter is None:
         raise NotAdmitted("not-invited", f"the data directory {data} is damaged", "give its invitation again")
     if settled and stored not in (None, charter):
         why = f"the data directory {data} belongs to the mesh of another administrator"
@@ -42,15 +47,20 @@ def enrol(
     if trust.charter.mesh != mesh.name:
         raise DataOfAnotherMesh(data, trust.charter.mesh, mesh.name)
     if mesh.proof_key is None:
-        former = b"" if (kept := storage.get(META, KEY)) is None else Record.unpack(kept).ids[-1]
+        # No secret was given, so the id has to come from the disk, from a member, or from the charter.
+        record = storage.get(META, KEY)
+        former = b"" if record is None else Record.unpack(record).ids[-1]
         had_secret = former != mesh.id and (stored is None or former != Trust(stored, env.suite).id)
-        mesh = replace(mesh, id=settled or learned_id or (former if had_secret else b"") or trust.id)
+        id_of_secret = former if had_secret else b""
+        mesh = replace(mesh, id=settled or learned_id or id_of_secret or trust.id)
     trust.had_secret = mesh.id != trust.id
+    # An invitation that no member has accepted yet is withdrawn by starting with another one.
     ticket = storage.get(META, UNCONFIRMED)
     taken_back = ticket if invite is not None and invite.invitation.ticket != ticket else None
     trust.add(raw for _, raw in storage.scan(STATEMENTS, b"") if raw[:KEY_BYTES] != taken_back)
     if invite is not None:
-        held, now_ms = trust.standing(identity.id), env.now() // MILLISECOND
+        held = trust.standing(identity.id)
+        now_ms = env.now() // MILLISECOND
         if held is not None and not held.is_revoked and identity.id not in trust.users(invite.invitation.ticket):
             _check_change(trust, held, invite.invitation, now_ms, data)
         trust.add(invite.accept(identity, now_ms))
@@ -60,7 +70,7 @@ def enrol(
 
 
 def _check_change(trust: Trust, held: Standing, new: Invitation, now_ms: int, data: str) -> None:
-    """Raises ``NotAdmitted`` if a member knows a reason not to use a further invitation."""
+    """Raise ``NotAdmitted`` if this node, which is a member already, must not change to the invitation ``new``."""
     if ROLES.index(new.role) < ROLES.index(held.role):
         why = f"the key in {data} has the role {held.role}, which an invitation as a {new.role} cannot lower"
         raise NotAdmitted("lower-role", why, "revoke the node, invite it again, and use a new data directory")

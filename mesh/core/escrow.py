@@ -1,4 +1,7 @@
-"""A node without a disk gives its rights in bounded counters to another member when it stops."""
+"""A node without a disk gives its rights in bounded counters to another member when it stops.
+
+Rights belong to a log, and the log of such a node ends with it. No other node could spend them afterwards.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +23,12 @@ AGAIN_S = 0.05
 
 
 class Escrow:
-    """Rights belong to a log, and the log of such a node ends with it."""
+    """Transfers this node's rights, and answers the members that want to transfer theirs."""
 
     def __init__(self, context: Context, spaces: Spaces) -> None:
         self._context = context
         self._spaces = spaces
-        self._is_ending = False
+        self._is_ending = False  # rights that arrived now would be lost too, so it declines them
         context.serve(ACTOR, self._on_actor)
 
     async def _on_actor(self, message: Message[object]) -> str | None:
@@ -63,7 +66,7 @@ class Escrow:
                     counter.transfer(counter.rights, actor)
 
     async def _ask(self, heir: NodeId, stream: str, deadline: float) -> str | None:
-        """The request can overtake the first frame of a new space, so it is repeated."""
+        """Return the actor of ``heir``. The request can overtake the first frame of a new space, so it is repeated."""
         while (timeout := deadline - self._context.clock()) > 0:
             actor = await self._context.request(heir, ACTOR, stream, timeout=timeout)
             if isinstance(actor, str):

@@ -186,7 +186,11 @@ def thread_frames() -> Iterator[tuple[contextvars.Context, list[FrameType]]]:
 
 
 def _discard(running: asyncio.Future[_Outcome]) -> None:
-    if not running.cancelled() and inspect.iscoroutine(value := running.result()[0]):
+    """Close a coroutine that a thread has returned after its call was cancelled, since nothing will await it."""
+    if running.cancelled():
+        return
+    value, _ = running.result()
+    if inspect.iscoroutine(value):
         value.close()
 
 
@@ -248,7 +252,8 @@ class RunningLoop(LoopThread):
     """The loop that runs now, for a ``Blocking`` proxy in a function's thread."""
 
     def __init__(self) -> None:
-        self._loop, self._thread = asyncio.get_running_loop(), threading.current_thread()
+        self._loop = asyncio.get_running_loop()
+        self._thread = threading.current_thread()
         self._begun = set()
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:

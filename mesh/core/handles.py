@@ -31,7 +31,7 @@ class SharedState:
 
     @abstractmethod
     def _running(self, what: str) -> Runtime:
-        """What runs behind the node. Raises ``Closed``."""
+        """Return the runtime, for the public call ``what``. Raises ``Closed``."""
 
     def space(self, name: str = "main", *, replicas: int | None = None) -> Space:
         """The shared state named ``name``. Repeated calls return the same object.
@@ -43,7 +43,7 @@ class SharedState:
         return self._readable(name).spaces.opened.space(name, replicas)
 
     def _readable(self, name: str) -> Runtime:
-        """What runs behind the node. Raises ``AccessDenied`` for a private space that it may not read."""
+        """Return the runtime. Raises ``AccessDenied`` if the space is private and this node may not read it."""
         runtime = self._running("node.space()")
         if runtime.guard is not None and (need := _read_need(runtime, name)) is not None:
             runtime.guard.require(need)
@@ -62,7 +62,7 @@ class SharedState:
         return (spaces.opened.held(space) or self.space(space)).rejected_writes()
 
     def _borrow(self, name: str) -> AbstractAsyncContextManager[Space]:
-        """A space for a command, which should not keep a partial one on this node."""
+        """Open a space for one command. A partial space does not stay on this node because of that."""
         return self._readable(name).spaces.opened.borrowed(name)
 
     def _has_space(self, name: str) -> bool:
@@ -71,7 +71,7 @@ class SharedState:
         return name == "main" or spaces.opened.held(name) is not None or spaces.is_partial(name)
 
     def _held(self, name: str) -> Space | None:
-        """This node's copy of a space, for a look that neither opens nor fetches it."""
+        """Return this node's copy of a space, without opening or fetching it."""
         return self._running("node.space()").spaces.opened.held(name)
 
     def _partial_spaces(self) -> Sequence[dict[str, Any]]:
@@ -120,7 +120,8 @@ class SharedState:
         """The multi-value register ``key`` in the space "main": one value, or all that were written concurrently."""
         return self.space().multi_value(key)
 
-    bounded, multi = Renamed("bounded_counter"), Renamed("multi_value")
+    bounded = Renamed("bounded_counter")
+    multi = Renamed("multi_value")
 
     def set(self, key: str, *, remove_wins: bool = False) -> Set:
         """The set ``key`` in the space "main". Of a concurrent add and remove, the add wins, unless ``remove_wins``."""
@@ -151,7 +152,7 @@ class SharedState:
 
 
 def _read_need(runtime: Runtime, space: str) -> Need | None:
-    """None unless the space is private."""
+    """Return the right that a reader of ``space`` needs, or None unless the space is private."""
     namespace = of_space(runtime.trust, space) if runtime.trust is not None and isinstance(space, str) else None
     return None if namespace is None else Need("space", space, namespace, "read")
 
@@ -166,7 +167,12 @@ def listed_spaces(runtime: Runtime) -> list[str]:
 
 
 def _is_listed(runtime: Runtime, space: str) -> bool:
-    if (guard := runtime.guard) is None or (need := _read_need(runtime, space)) is None:
+    guard = runtime.guard
+    if guard is None:
         return True
-    is_own = space.partition("/")[2].startswith(OWN_SPACES)
+    need = _read_need(runtime, space)
+    if need is None:
+        return True
+    _, _, name_in_namespace = space.partition("/")
+    is_own = name_in_namespace.startswith(OWN_SPACES)
     return not is_own and guard.allows(runtime.identity.id, need) and guard.allows(guard.actor, need)

@@ -1,4 +1,7 @@
-"""The part that partial spaces and direct topics take in the start and the stop of a node."""
+"""Hands over the data of the core when a node stops: partial spaces, direct topics and rights in bounded counters.
+
+It is an extension only so that this runs at the same time as the hand-over of tasks and blobs.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ PAUSE_S = 0.01  # between counts of the spaces that are left
 
 
 class HoldersExtension(Extension):
-    """Hands both over at a stop, while the other extensions hand over what they hold."""
+    """Takes part in each stop. It is also the ``Share`` of the partial spaces: see ``hand_over.py``."""
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -32,11 +35,15 @@ class HoldersExtension(Extension):
 
     @property
     def has_data(self) -> bool:
-        """It also answers for ordinary spaces and messages, which the neighbours fetch. Writes that are on its disk do
-        not delay a node that knows of no mesh."""
-        context, runtime, holders = self.context, self._runtime, self._runtime.spaces.holders
+        """Whether members should get data of this node, including ordinary spaces and messages."""
+        context = self.context
+        runtime = self._runtime
+        holders = runtime.spaces.holders
+        # Writes that are on its disk do not delay a node that knows of no mesh.
         written = holders.written() if context.joins or context.members.voters() else holders.only_here()
-        has_sent = runtime.topics.published or runtime.topics.publish_fill()[0] or runtime.delivery.outbox.fill()[0]
+        unsigned_bytes, _ = runtime.topics.publish_fill()
+        outbox_bytes, _ = runtime.delivery.outbox.fill()
+        has_sent = runtime.topics.published or unsigned_bytes or outbox_bytes
         return bool(holders.holdings or written or has_sent)
 
     def _unsent(self) -> list[str]:
@@ -46,7 +53,7 @@ class HoldersExtension(Extension):
             and self.context.joining.met_at is None
             and not self.context.search.knows_member()
         )
-        return [each.title for each in self._runtime.spaces.holders.only_here()] if is_cut_off else []
+        return [replica.title for replica in self._runtime.spaces.holders.only_here()] if is_cut_off else []
 
     async def _release(self) -> bool:
         """Whether each partial space has another keeper with a complete copy."""

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 def take(do: Callable[..., Any], acquire: Callable[[], Awaitable[T]], release: Callable[[T], Awaitable[object]]) -> Any:
-    """Return the result of ``acquire``. If the caller is interrupted and cannot receive it, ``release`` does."""
+    """Return the result of ``acquire``. If the caller is interrupted, pass that result to ``release`` instead."""
     results: list[T] = []
 
     async def run() -> T:

@@ -22,37 +22,44 @@ async def listen(
         if address is None:
             return await _at_free_port(transport, accept, host, port)
         return await _at(transport, accept, address)
-    except OSError as wrong:
-        refused = MayNotListen if isinstance(wrong, PermissionError) else CannotListen
-        raise refused(*wrong.args) from wrong
+    except OSError as error:
+        refused = MayNotListen if isinstance(error, PermissionError) else CannotListen
+        raise refused(*error.args) from error
 
 
 def is_listening_at(address: str | None, bound: Sequence[str], host: str) -> bool:
     """Whether a node that was given ``address``, and has ``bound`` these, accepts connections at its own ``host``."""
-    given = ALL_INTERFACES if address is None else split_address(address)[0]
+    if address is None:
+        return True
+    given, _ = split_address(address)
     if given == ALL_INTERFACES:
         return True
     if given in ("0.0.0.0", "::"):
-        return (":" in host) == (":" in given)
-    return any(split_address(each)[0].partition("%")[0] == host for each in bound)
+        return (":" in host) == (":" in given)  # all interfaces, but of one address family
+    return any(_host_without_zone(own) == host for own in bound)
+
+
+def _host_without_zone(address: str) -> str:
+    host, _ = split_address(address)
+    return host.partition("%")[0]
 
 
 async def _at(transport: Transport, accept: Callable[[Conduit], None], address: str) -> Listener:
     try:
         return await transport.listen(address, accept)
-    except socket.gaierror as wrong:
-        why = f"cannot listen at {address}: no such host ({wrong.strerror})"
-        raise socket.gaierror(wrong.errno, why) from None
-    except OSError as wrong:
-        remedy = "; without `listen` the next free port is taken" if wrong.errno == errno.EADDRINUSE else ""
-        raise OSError(wrong.errno, f"cannot listen at {address}: {wrong.strerror}{remedy}") from None
+    except socket.gaierror as error:
+        why = f"cannot listen at {address}: no such host ({error.strerror})"
+        raise socket.gaierror(error.errno, why) from None
+    except OSError as error:
+        remedy = "; without `listen` the next free port is taken" if error.errno == errno.EADDRINUSE else ""
+        raise OSError(error.errno, f"cannot listen at {address}: {error.strerror}{remedy}") from None
 
 
 async def _at_free_port(transport: Transport, accept: Callable[[Conduit], None], host: str, port: int) -> Listener:
-    for each in range(port, min(port + PORTS_TRIED, 65536)):
+    for candidate in range(port, min(port + PORTS_TRIED, 65536)):
         try:
-            return await transport.listen(f"{host}:{each}", accept)
-        except OSError as wrong:
-            if not is_port_taken(wrong):
+            return await transport.listen(f"{host}:{candidate}", accept)
+        except OSError as error:
+            if not is_port_taken(error):
                 raise
     return await transport.listen(f"{host}:0", accept)

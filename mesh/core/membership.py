@@ -60,9 +60,9 @@ def member_of(view: MemberView) -> Member:
 
 
 def _remembered(runtime: Runtime) -> list[Member]:
-    """The members that count, and of which this node has not heard since its start. At first they may be running."""
+    """Return the members that count, but of which this node has not heard since its start. They are shown as down."""
     if runtime.joining.awaits("known members"):
-        return []
+        return []  # they may well be running
     unheard = (node for node in runtime.spaces.quorum.unheard() if node not in runtime.stack.swim.table)
     name_of = runtime.spaces.quorum.remembered_name
     return [Member(node, name_of(node), "down", (), 0, None, has_disk=True, machine=str(node)) for node in unheard]
@@ -84,8 +84,8 @@ def _limited_members(runtime: Runtime) -> Iterator[dict[str, Any]]:
 
 def _shared_machines(runtime: Runtime) -> Iterator[dict[str, Any]]:
     """Rows of ``explain`` for the machines with several members, if there are other machines too."""
-    spaces, me = runtime.spaces, runtime.identity.id
-    counted = [me, *spaces.quorum.counted()]
+    spaces = runtime.spaces
+    counted = [runtime.identity.id, *spaces.quorum.counted()]
     by_machine: dict[str, list[NodeId]] = {}
     for node in counted:
         member = runtime.stack.swim.table.get(node)
@@ -93,7 +93,7 @@ def _shared_machines(runtime: Runtime) -> Iterator[dict[str, Any]]:
     for machine, nodes in by_machine.items():
         if len(nodes) > 1 and len(by_machine) > 1:
             others = set(counted).difference(nodes)
-            # Beside a laptop alone, there is no better place for them.
+            # If no other member votes, the user could not spread the majority, so it is not reported.
             has_majority = any(map(spaces.quorum.votes, others)) and not shortfall(counted, nodes, spaces.quorum.votes)
             yield {"kind": "machine", "machine": machine, "members": [*map(str, nodes)], "has_majority": has_majority}
 
@@ -105,7 +105,8 @@ class FactReader(Reader[Fact]):
     def __init__(self, readers: Readers[FactReader], limit: int) -> None:
         super().__init__(readers)
         self._facts: deque[Fact] = deque()
-        self._limit, self._lost = limit, 0
+        self._limit = limit
+        self._lost = 0  # dropped since the last read
 
     def put(self, fact: Fact) -> None:
         if len(self._facts) >= self._limit:
@@ -121,7 +122,8 @@ class FactReader(Reader[Fact]):
 
     def _next(self) -> Fact | None:
         if self._lost:
-            lost, self._lost = self._lost, 0
+            lost = self._lost
+            self._lost = 0
             return Dropped(DropReason.EVENTS_READ_TOO_SLOWLY, lost)
         return self._facts.popleft() if self._facts else None
 
@@ -136,13 +138,13 @@ class Membership:
         self._sources: list[Discovery] = []
         self._readers = Readers[FactReader](lambda: self._running("node.events()"))
         self._observers = Callbacks[Callable[[Fact], None]]()
-        self._early: deque[Fact] = deque(maxlen=events_max)  # noticed before anybody could read
-        self._changed: asyncio.Event = asyncio.Event()
+        self._early: deque[Fact] = deque(maxlen=events_max)  # events during the start, kept for the first reader
+        self._changed: asyncio.Event = asyncio.Event()  # set by each event, to wake ``wait_for_members``
 
     @property
     @abstractmethod
     def id(self) -> NodeId:
-        """This node's."""
+        """The public key of this node."""
 
     @property
     @abstractmethod
@@ -151,7 +153,7 @@ class Membership:
 
     @abstractmethod
     def _running(self, what: str) -> Runtime:
-        """What runs behind the node. Raises ``Closed``."""
+        """Return the runtime, for the public call ``what``. Raises ``Closed``."""
 
     @abstractmethod
     def _resolve(self, runtime: Runtime, to: NodeId | str, *, may_be_unknown: bool = False) -> NodeId:
@@ -175,13 +177,13 @@ class Membership:
                 while True:
                     self._changed.clear()
                     members = self.members()
-                    if sum(each.state == "alive" for each in members) >= count:
+                    if sum(member.state == "alive" for member in members) >= count:
                         return members
                     await self._changed.wait()
         except TimeoutError:
-            here = ", ".join(each.name for each in self.members() if each.state == "alive")
+            alive = ", ".join(member.name for member in self.members() if member.state == "alive")
             raise MembersMissing(
-                f"timed out after {timeout} s waiting for {count} members; alive: {here}; "
+                f"timed out after {timeout} s waiting for {count} members; alive: {alive}; "
                 f"{self._cause()} (details: node.explain())"
             ) from None
 
@@ -189,17 +191,17 @@ class Membership:
         """The likeliest reason why others are not found."""
         from mesh.core.diagnosis import diagnose
 
-        members = [{"id": each.id, "name": each.name, "state": each.state} for each in self.members()]
+        members = [{"id": member.id, "name": member.name, "state": member.state} for member in self.members()]
         explained = self.explain()
-        registries = [{**each, "kind": "registry"} for each in explained if each.get("adapter") == "registry"]
+        registries = [{**row, "kind": "registry"} for row in explained if row.get("adapter") == "registry"]
         status = {"id": self.id, "loopback_only": self.is_loopback_only, "adapters": registries}
-        _, *causes = diagnose(status, members, explained)
+        _summary, *causes = diagnose(status, members, explained)
         finding = next((cause for cause in causes if cause.level == "bad"), None)
         cause = "no other node was found" if finding is None else finding.text
         if finding is not None and PROXY_REMEDY in finding.remedy:  # most others name flags of the command line
             cause += f"; {finding.remedy}"
         if self.is_loopback_only:
-            is_invited = any(each["kind"] == "trust" for each in explained)
+            is_invited = any(row["kind"] == "trust" for row in explained)
             remedy = "leave out listen=…" if is_invited else "give secret=… (or listen=…)"
             cause += f"; it talks to nodes of this machine only: {remedy} to reach others"
         return cause
@@ -233,8 +235,8 @@ class Membership:
         known = runtime.stack.swim.table.get(node)
         name = former.get(node, spaces.quorum.remembered_name(node)) if known is None else known.record.name
         losses = Removal({str(node)}, spaces.holders.describe(), spaces.dangers.voter_groups()).losses()
-        if letters := len(runtime.delivery.outbox.pending(node)):
-            losses.append(f"durable messages to {name} become dead letters ({letters} on this node)")
+        if pending := len(runtime.delivery.outbox.pending(node)):
+            losses.append(f"durable messages to {name} become dead letters ({pending} on this node)")
         losses.append(
             f"writes that only {name} has are not merged. If it still runs, or alone knew that a step had begun, a "
             "`once` of a task can run again: make sure that it is stopped, and check the effects of its tasks"
@@ -273,18 +275,19 @@ class Membership:
         """Why other nodes are reached, or are not: each way of discovery, each address with the result of the last
         attempt, other processes with this node's key, an error of the disk, and members that cannot keep tasks."""
         runtime = self._running("node.explain()")
-        sources = [{"kind": "source", "source": each.name, **each.explain()} for each in self._sources]
-        candidates = [{"kind": "candidate", **each} for each in runtime.dialer.explain()]
+        sources = [{"kind": "source", "source": source.name, **source.explain()} for source in self._sources]
+        candidates = [{"kind": "candidate", **row} for row in runtime.dialer.explain()]
         me = str(self.id)
         copies = [
-            {"kind": "refused", "address": each, "reason": KeyCopied.reason, "peer": me}
-            for each in runtime.links.copies
+            {"kind": "refused", "address": address, "reason": KeyCopied.reason, "peer": me}
+            for address in runtime.links.copies
         ]
         if runtime.dialer.is_clone:
             copies.append({"kind": "clone"})
         fault = runtime.spaces.journal.fault
         disk: list[dict[str, Any]] = [{"kind": "disk", "refused": str(fault)}] if fault else []
-        if (space := disk_space(runtime.storage)) is not None and space.is_low:
+        space = disk_space(runtime.storage)
+        if space is not None and space.is_low:
             disk.append({"kind": "low-disk", **space._asdict(), "is_urgent": space.free < 2 * space.headroom})
         trust = [runtime.admission.explain()] if runtime.admission else []
         # The caller may be outside a private namespace, whose spaces must not be named.
@@ -315,23 +318,26 @@ class Membership:
 
     def _events_fill(self) -> tuple[int, int]:
         """The most events that wait for one reader, and their limit."""
-        return max((each.queued for each in self._readers), default=0), self._events_max
+        return max((reader.queued for reader in self._readers), default=0), self._events_max
 
     def _end_readers(self) -> None:
-        """Nothing more happens here: those who wait for it are told."""
+        """End the readers of events, and wake the callers that wait for members."""
         self._readers.end()
         self._changed.set()
         self._changed = asyncio.Event()  # the node may start again on another loop
 
 
 def _lost_member(runtime: Runtime, name: NodeId | str) -> NodeId | None:
-    """The member of that name that is down, or else suspect, or else has left, and that may still be waited for."""
+    """Return the absent member of that name for which the mesh may still wait, preferring down, suspect, then left.
+
+    A replacement often has the name of the member that it replaces, and must not be retired in its place.
+    """
     if not isinstance(name, str):
         return None
     spaces = runtime.spaces
-    named = [each for each in runtime.stack.members() if name in (each.name, each.id.short)]
+    named = [member for member in runtime.stack.members() if name in (member.name, member.id.short)]
     for state in ("down", "suspect", "left"):
-        lost = [each.id for each in named if each.state == state and not spaces.quorum.why_gone(each.id)]
+        lost = [member.id for member in named if member.state == state and not spaces.quorum.why_gone(member.id)]
         if state == "down":
             lost += [
                 node for node in spaces.quorum.shown_as(name) if not runtime.knows(node) and not spaces.is_retired(node)

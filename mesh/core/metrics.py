@@ -1,6 +1,6 @@
 """The registry in which a node and its extensions declare their metrics. An extension exports it.
 
-Recording is an addition on the node's loop, without a lock. Whatever a part knows anyway is read only when asked for.
+Recording is an addition on the node's loop, without a lock. Figures that a part has anyway are read only at an export.
 """
 
 from __future__ import annotations
@@ -39,7 +39,9 @@ class Histogram:
     __slots__ = ("bounds", "counts", "sum")
 
     def __init__(self, bounds: tuple[float, ...]) -> None:
-        self.bounds, self.counts, self.sum = bounds, [0] * (len(bounds) + 1), 0.0
+        self.bounds = bounds
+        self.counts = [0] * (len(bounds) + 1)
+        self.sum = 0.0
 
     def observe(self, value: float) -> None:
         """Count one value."""
@@ -53,25 +55,27 @@ class Histogram:
 
     def quantile(self, fraction: float) -> float | None:
         """An estimate within the right bucket, like ``histogram_quantile`` of Prometheus. None without values."""
-        rank, lower = fraction * self.count, 0.0
+        rank = fraction * self.count
+        lower = 0.0
         if not rank:
             return None
         for upper, count in zip(self.bounds, self.counts, strict=False):
             if rank <= count:
                 return lower + (upper - lower) * rank / count
-            rank, lower = rank - count, upper
+            rank -= count
+            lower = upper
         return lower
 
 
 class Series(Generic[T]):
-    """What is recorded for each combination of the values of some labels. Text from a peer is never such a value."""
+    """One record for each combination of label values. Never use text from a peer as a value: it could use up all."""
 
     def __init__(self, create: Callable[[], T]) -> None:
         self._create = create
         self.by_labels: dict[Labels, T] = {}
 
     def of(self, *labels: str) -> T:
-        """The one with these values, which is exported from now on. A frequent caller should keep it."""
+        """Return the record for these values, which is exported from now on. A frequent caller should keep it."""
         if labels not in self.by_labels and len(self.by_labels) >= SERIES_MAX:
             labels = (OTHER,) * len(labels)
         if labels not in self.by_labels:
@@ -79,8 +83,8 @@ class Series(Generic[T]):
         return self.by_labels[labels]
 
     def reader(self, get: Callable[[T], float | Histogram]) -> Callable[[], dict[Labels, float | Histogram]]:
-        """What ``Metrics.computed`` needs to export one part of each."""
-        return lambda: {labels: get(each) for labels, each in self.by_labels.items()}
+        """Return a ``read`` for ``Metrics.computed``, which exports ``get(record)`` of each record."""
+        return lambda: {labels: get(record) for labels, record in self.by_labels.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,8 +166,12 @@ class Metrics:
 
     def values(self) -> dict[str, float]:
         """The current values of the counters and gauges without labels, by name."""
-        plain = {name: each for name, each in self.declared.items() if not each.labels and each.kind != "histogram"}
-        return {name: value for name, each in sorted(plain.items()) for value in each.read().values()}
+        values = {}
+        for name, metric in sorted(self.declared.items()):
+            if not metric.labels and metric.kind != "histogram":
+                for value in metric.read().values():
+                    values[name] = value
+        return values
 
 
 def _declare(declared: dict[str, T], name: str, what: T) -> None:

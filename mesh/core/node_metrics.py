@@ -14,12 +14,18 @@ from mesh.state.disk.volume import DiskSpace, disk_space
 from mesh.transport.base import Lane
 
 MEMBER_STATES = ("alive", "suspect", "down", "left", "retired")
-EVENTS = tuple(getattr(facts, each).name for each in facts.__all__ if each != "Fact")
+EVENTS = tuple(getattr(facts, class_name).name for class_name in facts.__all__ if class_name != "Fact")
 
 
 def declare_metrics(metrics: Metrics, runtime: Runtime) -> None:
-    """Counters begin at 0, also for each value of a label: Prometheus would miss the increase that creates one."""
-    usage, traffic, delivery = runtime.env.usage, runtime.dialer.traffic, runtime.delivery
+    """Declare the figures of the core.
+
+    Counters begin at 0 for each value of a label, since Prometheus would miss the increase that creates a series.
+    """
+    usage = runtime.env.usage
+    traffic = runtime.dialer.traffic
+    delivery = runtime.delivery
+    history = runtime.facts
     metrics.computed(
         "counter",
         "cpu_usage_seconds_total",
@@ -67,7 +73,7 @@ def declare_metrics(metrics: Metrics, runtime: Runtime) -> None:
         "Messages and other items that were not delivered, by the identifiers of `node.dropped`.",
         ("reason",),
         lambda: {
-            (each.value,): max(runtime.facts.dropped[each], runtime.facts.reported_drops[each]) for each in DropReason
+            (reason.value,): max(history.dropped[reason], history.reported_drops[reason]) for reason in DropReason
         },
     )
     metrics.computed(
@@ -75,7 +81,7 @@ def declare_metrics(metrics: Metrics, runtime: Runtime) -> None:
         "events_total",
         "Events of this node, by name.",
         ("event",),
-        lambda: {(name,): runtime.facts.counts[name] for name in (*EVENTS, *runtime.facts.counts)},
+        lambda: {(name,): history.counts[name] for name in (*EVENTS, *history.counts)},
     )
 
 
@@ -108,16 +114,20 @@ def _members(runtime: Runtime) -> dict[Labels, int]:
 
 
 def declare_queues(metrics: Metrics, runtime: Runtime, config: NodeConfig) -> None:
-    """Those of links, messages and spaces."""
-    queue, links, lanes = metrics.queue, runtime.dialer.links, config.dialer.lanes
-    delivery, topics, spaces = runtime.delivery, runtime.topics, runtime.spaces
+    """Declare the queues of links, messages and spaces."""
+    queue = metrics.queue
+    links = runtime.dialer.links
+    lanes = config.dialer.lanes
+    delivery = runtime.delivery
+    topics = runtime.topics
+    spaces = runtime.spaces
 
     def unsent(lane: Lane) -> Fill:
         limit = lanes.control_bytes_max if lane is Lane.CONTROL else lanes.outbound_bytes_max
-        return max((each.queued(lane) for each in links.values()), default=0), limit
+        return max((link.queued(lane) for link in links.values()), default=0), limit
 
     def unread() -> Fill:
-        return max((each.unread for each in links.values()), default=0), lanes.window_bytes
+        return max((link.unread for link in links.values()), default=0), lanes.window_bytes
 
     for lane, description in (
         (Lane.CONTROL, "Frames of the protocols for one peer. At the limit the link is closed."),

@@ -1,6 +1,7 @@
-"""Puts ``keeper=False`` into effect: the node hands its copies over, and only then tells the others not to count it.
+"""Puts ``keeper=False`` into effect: the node hands its copies over, and only then asks the others not to count it.
 
-The node decides this itself and says so in its record, so all members that have the record choose the same keepers.
+The node decides this itself and announces it in its record, so all members with that record choose the same keepers.
+Its ``keeping`` goes from "yes" through "ending" to "no".
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from mesh.transport.base import Storage
 from mesh.transport.upkeep import Upkeep
 
 RELEASED = b"released"  # in ``META``: not empty if the node has handed over all that it had as a keeper
-AGAIN_S, AGAIN_MAX_S = 0.2, 5.0  # between checks of the hand-over
+AGAIN_S = 0.2  # between checks of the hand-over, at first
+AGAIN_MAX_S = 5.0
 
 log = logging.getLogger("gossamer.node")
 
@@ -74,7 +76,7 @@ class Release:
             self._announce("no")
 
     def _unaware_members(self) -> list[str]:
-        """The names of those that do not read the mark. They would choose this node as a keeper, and wait for it."""
+        """Return the members too old to read ``keeping``. They would choose this node as a keeper, and wait for it."""
         unaware = [peer for peer in self._context.peers.values() if peer.version < MACHINES_VERSION]
         return [peer.name for peer in unaware if peer.is_present or self._runtime.spaces.quorum.counts(peer.id)]
 

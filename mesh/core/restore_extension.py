@@ -28,7 +28,8 @@ from mesh.transport.upkeep import Upkeep
 POSITIONS = "mesh/restore/positions"
 TIME = "mesh/restore/time"
 ASK_S = 3.0
-AGAIN_S, AGAIN_MAX_S = 0.05, 2.0
+AGAIN_S = 0.05  # between rounds of questions, at first
+AGAIN_MAX_S = 2.0
 NAMES_SHOWN = 8
 
 Positions: TypeAlias = dict[str, dict[str, int]]  # by stream and actor: the last sequence number
@@ -49,7 +50,7 @@ class RestoreExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         self._spaces = context.node._running("a restore").spaces
-        self._compared: set[NodeId] = set()
+        self._compared: set[NodeId] = set()  # members that have no former write of this node that it lacks
         self.waits: list[Callable[[], Wait | None]] = [self._wait_of_shares]
         self.on_restored: list[Callable[[int], None]] = []  # each receives the time of the restore, in milliseconds
         self.event = None
@@ -104,7 +105,7 @@ class RestoreExtension(Extension):
         try:
             theirs = msgspec.convert(await self.context.query(member, POSITIONS, timeout=ASK_S), Positions)
         except AccessDenied:
-            theirs = {}  # it will never answer, so what joining fetches has to do
+            theirs = {}  # this member will never answer, so the writes that joining fetches have to suffice
         except (MeshError, msgspec.ValidationError):
             return
         if all(self._spaces.positions.covers(stream, clock) for stream, clock in theirs.items()):
@@ -168,7 +169,7 @@ class RestoreExtension(Extension):
         return [{"kind": "restored", "is_copy": mark.is_copy, "at_ms": mark.at_ms, "waits": waits}]
 
     async def _log_waits(self) -> None:
-        # Beside running members, nothing waits any more by then.
+        # If the other members run, all waits are over by then, and nothing is logged.
         await asyncio.sleep(JOIN_S / 2)
         for text, remedy in self._current_waits():
             log.warning("this node was restored from a backup, and %s: %s", text, remedy)

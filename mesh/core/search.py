@@ -1,7 +1,8 @@
-"""Shows ``Joining`` what the node sees, and tells it when the node has met its mesh.
+"""Implements the ``Surroundings`` of ``Joining``, and decides when the node has met its mesh.
 
-Mostly that is when it meets its first member. But nodes that start together may meet each other first. So while an
-address that one of them was given may still answer, they ask their neighbours, until one says that it is established.
+Usually that is when it meets its first member. But nodes that start together may meet each other first, and must not
+take each other for the mesh. So while an address that one of them was given may still answer, they ask their
+neighbours, until one answers that it is established.
 """
 
 from __future__ import annotations
@@ -25,12 +26,14 @@ from mesh.transport.identity import NodeId
 from mesh.trust.policy import request_need
 
 POLL_S = 0.01  # of a call that waits for the joining state
+TICK_NS = int(TICK_S * SECOND)
 ASK_S = 0.1  # between questions to the neighbours
-TICK_NS = int(TICK_S * SECOND)  # so often a new node looks whether its event loop runs
 SILENT_S = 1.0  # a neighbour that has not asked for this long no longer waits for an address
 
 NOTE = "mesh/search"
-WAITS, ASKS, ESTABLISHED = b"waits", b"asks", b"established"  # the first also asks, and its sender waits for an address
+ASKS = b"asks"  # the sender asks whether the receiver is established
+WAITS = b"waits"  # it asks the same, and still waits for an address
+ESTABLISHED = b"established"  # the answer of a node whose search is over
 
 OTHER_SECRET = (
     "this node acts as a mesh of its own, but it has found a node with the same mesh name and another secret. If that "
@@ -41,7 +44,7 @@ log = logging.getLogger("gossamer.node")
 
 
 async def wait_while(is_early: Callable[[], object], timeout_s: float | None = None) -> None:
-    """The wait of a call that asks ``Joining``. It also returns after ``timeout_s``.
+    """Wait while a condition that involves ``Joining`` holds, for at most ``timeout_s``.
 
     It polls, since the answers depend on the time, on dials, on members and on logs, and no one event changes them.
     """
@@ -52,36 +55,46 @@ async def wait_while(is_early: Callable[[], object], timeout_s: float | None = N
 
 
 class Search:
-    """``discovers``: the node searches the LAN, or has addresses on its disk. ``joins``: it was given addresses of
-    other nodes, a way to find them, or the word that they exist. ``round_left_s``: see ``Surroundings``."""
+    """The search of one run of a node for its mesh.
+
+    ``discovers``: the node searches the LAN, or has addresses on its disk. ``joins``: it was given addresses of other
+    nodes, a way to find them, or ``alone=False``. ``round_left_s``: see ``Surroundings``.
+    """
 
     def __init__(self, runtime: Runtime, *, discovers: bool, joins: bool, round_left_s: Callable[[], float]) -> None:
         self._runtime = runtime
         self.round_left_s = round_left_s
-        self._has_found_blocked = False  # during the search. The dialer forgets such a node after a minute
+        self._has_found_blocked = False  # a node behind a firewall; the dialer forgets that after a minute
         self._table = runtime.stack.swim.table
         self._joining = runtime.joining
         self.joins = joins
+        # A guest has no disk and ``alone=False``, like a script. The other members are its hosts.
         self._is_guest = any(member.record.is_guest for member in self._table if member.record.node == self._table.me)
         self._known_hosts: list[NodeId] = []
         self._hosts_version: int | None = None  # of the members, when that list was made
-        self._ticker: Timer | None = None  # while it is new
-        self._ticked_ns = self._blocked_ns = 0
-        self._is_established = False  # it has met a member that is
-        self._waiting: dict[NodeId, float] = {}  # neighbours that wait for an address, and when they said so
-        self._timer: Timer | None = None  # while it asks
+        self._ticker: Timer | None = None  # runs while the node is new
+        self._ticked_ns = 0
+        self._blocked_ns = 0  # the total time for which the event loop was blocked while the node was new
+        self._is_established = False  # a neighbour has answered ``ESTABLISHED``
+        self._waiting: dict[NodeId, float] = {}  # when each neighbour last sent ``WAITS``
+        self._timer: Timer | None = None  # runs while the node asks its neighbours
         self._on_met = Callbacks[Callable[[], object]]()
-        patience_s = JOIN_S if joins else DISCOVERY_S if discovers else 0.0
-        self._joining.begin(self, patience_s)
+        if joins:
+            search_s = JOIN_S
+        elif discovers:
+            search_s = DISCOVERY_S
+        else:
+            search_s = 0.0
+        self._joining.begin(self, search_s)
         runtime.delivery.listeners[NOTE] = self._on_note
-        self._end = runtime.on_members.add(self._on_members)
+        self._unsubscribe = runtime.on_members.add(self._on_members)
         self._on_members()
         self._tick()
 
     def close(self) -> None:
         if self._ticker is not None:
             self._warn_of_other_secret()
-        self._end()
+        self._unsubscribe()
         self._is_established = True
         for timer in filter(None, (self._timer, self._ticker)):
             timer.cancel()
@@ -105,10 +118,11 @@ class Search:
     # -- the surroundings --------------------------------------------------------------------------------------------
 
     def clock(self) -> float:
-        """Without the time in which the event loop of a new node was blocked: it could meet no member then."""
+        """Return the time without the stalls of a new node's event loop, since it could meet no member in those."""
         now = self._runtime.env.mono()
         if self._ticker is not None and now - self._ticked_ns >= TICK_NS + STALL_NS:
-            self._blocked_ns += now - self._ticked_ns - TICK_NS  # the search also ends if one stall follows another
+            # One tick of each stall counts, so the search ends even if one stall follows another.
+            self._blocked_ns += now - self._ticked_ns - TICK_NS
             self._ticked_ns = now
         return (now - self._blocked_ns) / SECOND
 
@@ -123,7 +137,7 @@ class Search:
             self._warn_of_other_secret()
 
     def _warn_of_other_secret(self) -> None:
-        """It is no error: meshes with one name and different secrets may share a network."""
+        # This is no error, because meshes with one name and different secrets may share a network.
         was_refused = WrongSecret.reason in self._runtime.dialer.refused
         if was_refused and self._joining.met_at is None and self._joining.state == "alone":
             log.warning(OTHER_SECRET)
@@ -143,12 +157,13 @@ class Search:
         return self._known_hosts
 
     def has_sign_of_mesh(self) -> bool:
-        """A node with a disk has all that members handed over as they left, and the first one starts alone."""
         runtime = self._runtime
         spaces = runtime.spaces
         me = runtime.identity.id
         disks = {member.record.node for member in self._table if member.record.durable}
         if me in disks:
+            # Given addresses are no sign here, since the first node of a cluster starts alone. Nor are members that
+            # have left, since they handed their data over.
             others = [*spaces.quorum.unheard(), *filter(spaces.quorum.counts, disks - {me})]
             if spaces.quorum.votes(me):
                 return any(map(spaces.quorum.votes, others))
@@ -199,9 +214,10 @@ class Search:
 
     def _on_members(self) -> None:
         if self._joining.met_at is None and self.knows_member() and self._timer is None:
-            self._look()
+            self._ask_or_finish()
 
-    def _look(self) -> None:
+    def _ask_or_finish(self) -> None:
+        """Ask the neighbours again if this node or one of them still waits for an address. Else the mesh is met."""
         runtime = self._runtime
         now = self.clock()
         was_asking = self._timer is not None
@@ -210,14 +226,14 @@ class Search:
             self._timer = None
         is_open = self._joining.is_in_time(now) and not self._is_established and all(map(self._takes_part, self._table))
         waits = is_open and runtime.dialer.awaits(self._table.__contains__, after_timeout=True)
-        goes_on = waits or (is_open and any(now < at + SILENT_S for at in self._waiting.values()))
-        if goes_on or was_asking:
+        keeps_asking = waits or (is_open and any(now < at + SILENT_S for at in self._waiting.values()))
+        if keeps_asking or was_asking:
             for peer in [*runtime.neighbours]:
                 if (member := self._table.get(peer)) is not None and self._takes_part(member):
                     self._send(peer, WAITS if waits else ASKS)
-        if goes_on:
+        if keeps_asking:
             self._joining.met_at = None
-            self._timer = runtime.env.call_at(runtime.env.mono() + int(ASK_S * SECOND), self._look)
+            self._timer = runtime.env.call_at(runtime.env.mono() + int(ASK_S * SECOND), self._ask_or_finish)
         else:
             self._joining.met_at = now
             self._waiting.clear()
@@ -225,7 +241,8 @@ class Search:
 
     def _takes_part(self, member: Member) -> bool:
         """A member that cannot ask or answer counts as established."""
-        guard, record = self._runtime.guard, member.record
+        guard = self._runtime.guard
+        record = member.record
         return guard is None or guard.allows(record.node, request_need(NOTE))
 
     def _on_note(self, peer: NodeId, body: bytes) -> None:
@@ -236,14 +253,14 @@ class Search:
         if body == ESTABLISHED:
             self._is_established = True
             if self._timer is not None:
-                self._look()
+                self._ask_or_finish()
         elif self._is_established or is_settled:
             self._send(peer, ESTABLISHED)
         elif body == WAITS:
             self._waiting[peer] = self.clock()
             joining.prolong()
             if self._timer is None and self.knows_member():
-                self._look()
+                self._ask_or_finish()
         else:
             self._waiting.pop(peer, None)
 

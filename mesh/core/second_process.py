@@ -19,7 +19,8 @@ from mesh.transport.identity import NodeId
 from mesh.transport.link import EstablishedLink
 
 # A probe for a member without a link, which others relay. The answer is its body, followed by the boot.
-ASK, ANSWER = "mesh/boot/ask", "mesh/boot"
+ASK = "mesh/boot/ask"
+ANSWER = "mesh/boot"
 NUMBER_BYTES = 6
 PROBE_NS = 2 * SECOND  # longer than a busy process takes, and well within the time for a handshake
 
@@ -35,7 +36,7 @@ class _Check(Struct):
 
 
 class SecondProcesses:
-    """``boot`` is that of this process. ``send`` uses a link, and ``post`` any way to a member."""
+    """Probes first processes. ``boot`` is that of this process. ``send`` needs a link, and ``post`` may use relays."""
 
     def __init__(
         self,
@@ -76,7 +77,8 @@ class SecondProcesses:
     def _probe(self, peer: NodeId, boot: bytes) -> _Check:
         nonce = self._env.entropy(NUMBER_BYTES)
         timer = self._env.call_at(self._env.mono() + PROBE_NS, partial(self._end, peer, is_in_use=False))
-        check = self._checks[peer] = _Check(int.from_bytes(nonce), boot, self._links.get(peer), timer)
+        check = _Check(int.from_bytes(nonce), boot, self._links.get(peer), timer)
+        self._checks[peer] = check
         if check.link is not None:
             self._send(peer, Probe(check.number))
         else:

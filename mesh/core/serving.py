@@ -1,8 +1,8 @@
 """Sends frames to peers: new ones at once, and requested ones and snapshots as fast as the links allow.
 
-A snapshot may be as large as the space. So it is never queued whole: a first window of parts goes out, the rest as the
-receiver pulls, who thereby decides how much of its memory half a snapshot may hold. What follows waits behind it, since
-the frames above a cut mean nothing without what lies below.
+A snapshot may be as large as the space, so it is never queued whole. A first window of parts is sent, and the receiver
+pulls the rest, which lets it limit its own memory. Requested frames wait behind the snapshot, since they cannot be
+applied without it.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from mesh.transport.identity import NodeId
 
 READ_BYTES = 64 << 10  # from the journal at a time, per peer
 TURN_BYTES = 256 << 10  # sent to a peer before the loop gets a turn: a few milliseconds
-FRAME_EXTRA_BYTES = 1 << 10  # each frame counts as so much more: small ones cost by their number
-STILL_NS = 30 * SECOND  # a snapshot that nobody pulls on is let go; asked again, it begins anew
+FRAME_EXTRA_BYTES = 1 << 10  # added to the size of each frame, since small ones cost time by their number
+PULL_TIMEOUT_NS = 30 * SECOND  # a transfer without a pull ends after this time; the next request starts it again
 
 
 class Serving:
-    """One queue a peer; ``feed`` gets ``Served`` when a log it pulled is sent as far as it goes."""
+    """Keeps one queue for each peer. ``feed`` receives ``Served`` when all of a requested log has been sent."""
 
     def __init__(
         self,
@@ -40,22 +40,28 @@ class Serving:
         feed: Callable[[Event], None],
         send: Callable[[NodeId, Lane, bytes], bool],
     ) -> None:
-        self._send, self._allows = send, spaces.holders.audience.allows
-        self._env, self._links, self._spaces, self._topics, self._feed = env, links, spaces, topics, feed
-        self._queues: dict[NodeId, _Queue] = {}
-        self._transfers, self._verifier = 0, spaces.reception.verifier
+        self._env = env
+        self._links = links
+        self._spaces = spaces
+        self._topics = topics
+        self._feed = feed
+        self._send = send  # also reaches a member without a link
+        self._allows = spaces.holders.audience.allows  # whether a peer may have a stream
+        self._verifier = spaces.reception.verifier
+        self._queues: dict[NodeId, _PeerQueue] = {}
+        self._transfers = 0  # the number of the latest one
         self.handles: Handled = {SnapshotPull: self._on_pull, BlocksWant: self._on_blocks_wanted}
         spaces.comparisons.send_snapshot = self._send_snapshot
 
     @property
     def waiting(self) -> int:
         """Frames to send and logs to read, for all peers."""
-        return sum(len(each.ready) + len(each.wanted) for each in self._queues.values())
+        return sum(len(queue.ready) + len(queue.wanted) for queue in self._queues.values())
 
     def push(self, held: Held, peers: tuple[NodeId, ...]) -> None:
-        """Send a new frame to these. One whose lane is full is reported, and gets it when it asks."""
-        room = self._topics if self._topics.holds(held.slot) else self._spaces.logs
-        raw = room.frame_at(held.slot, held.first)
+        """Send a new frame to ``peers``. A peer whose lane is full is reported, and has to request the frame later."""
+        source = self._topics if self._topics.holds(held.slot) else self._spaces.logs
+        raw = source.frame_at(held.slot, held.first)
         for peer in peers:
             if (link := self._links.get(peer)) is None:
                 continue
@@ -65,48 +71,50 @@ class Serving:
                 self._feed(PushRefused(peer, held.slot, held.head))
 
     def serve(self, peer: NodeId, slot: Slot, after: int) -> None:
-        """``peer`` pulls ``slot`` from after ``after``. Asked again: from there; at most one entry a log."""
-        queue = self._queues.setdefault(peer, _Queue())
+        """Send ``peer`` the frames of ``slot`` that follow ``after``. This replaces an earlier request for that log."""
+        queue = self._queues.setdefault(peer, _PeerQueue())
         sending = queue.sending
-        if sending is not None and sending.is_stalled and slot in queue.snapshots[sending.stream][1]:
-            self._let_go(queue)  # the receiver gave its half up, and asks anew
+        if sending is not None and sending.is_stalled:
+            _, served_slots = queue.snapshots[sending.stream]
+            if slot in served_slots:
+                self._end_transfer(queue)  # the receiver has discarded its parts, and asks again
         queue.wanted[slot] = after
         self.go(peer)
 
     def _send_snapshot(self, peer: NodeId, stream: str, whole: Whole) -> None:
-        """Send one that is not the base, unless another is on its way: then ``peer`` asks again."""
-        queue = self._queues.setdefault(peer, _Queue())
+        """Send a snapshot other than the stored one. During another transfer this does nothing; the peer retries."""
+        queue = self._queues.setdefault(peer, _PeerQueue())
         if queue.sending is None:
             queue.snapshots.setdefault(stream, (b"", {}))
             self._start(peer, queue, stream, whole)
             self.go(peer)
 
     def _on_blocks_wanted(self, peer: NodeId, message: BlocksWant) -> None:
-        """``peer`` has the snapshot, and lacks these of its blocks."""
+        """Queue the blocks that ``peer`` lacks of a snapshot that it has received."""
         queue = self._queues.get(peer)
         if queue is not None and message.stream in queue.snapshots and self._allows(peer, message.stream):
             queue.blocks[message.stream] = message
             self.go(peer)
 
     def _on_pull(self, peer: NodeId, message: SnapshotPull) -> None:
-        """``peer`` has room for the parts of this transfer up to a number."""
+        """Widen the window of a transfer."""
         queue = self._queues.get(peer)
         if queue is not None and queue.sending is not None and queue.sending.number == message.transfer:
             queue.sending.allowed = max(queue.sending.allowed, message.parts)
-            self._watch(peer, queue)
+            self._restart_timeout(peer, queue)
             self.go(peer)
 
     def lost(self, peer: NodeId) -> None:
-        """The link ended, or a member without one is offline."""
+        """Drop the queue of ``peer``, whose link has ended or which is offline."""
         if (queue := self._queues.pop(peer, None)) is not None:
-            self._let_go(queue)
+            self._end_transfer(queue)
 
     def close(self) -> None:
         for peer in list(self._queues):
             self.lost(peer)
 
     def go(self, peer: NodeId) -> None:
-        """Send until the lane is full, the receiver's window is, or nothing is left; ``TURN_BYTES`` at a time."""
+        """Send until the lane or the receiver's window is full, or nothing is left. Each turn sends ``TURN_BYTES``."""
         queue = self._queues.get(peer)
         if queue is None or queue.sent >= TURN_BYTES:
             return
@@ -119,15 +127,15 @@ class Serving:
                 if sending.is_stalled:
                     return
                 part = sending.part()
-                if part is None:  # the disk damaged it, or is gone: asked again, it begins anew
-                    self._let_go(queue)
+                if part is None:  # reading from disk failed; the next request starts the transfer again
+                    self._end_transfer(queue)
                     continue
                 if not self._send(peer, Lane.SYNC, part):
                     return
                 queue.sent += len(part)
                 sending.next += 1
                 if sending.next == sending.parts:
-                    self._let_go(queue)
+                    self._end_transfer(queue)
             elif queue.blocks:
                 stream, message = queue.blocks.popitem()
                 if (whole := self._spaces.logs.blocks(message)) is not None:
@@ -138,13 +146,14 @@ class Serving:
                 self._read(peer, queue, slot, after)
             else:
                 return
-        self._env.call_at(self._env.mono(), lambda: self._go_on(peer, queue))
+        self._env.call_at(self._env.mono(), lambda: self._next_turn(peer, queue))
 
-    def _go_on(self, peer: NodeId, queue: _Queue) -> None:
+    def _next_turn(self, peer: NodeId, queue: _PeerQueue) -> None:
         queue.sent = 0
         self.go(peer)
 
-    def _read(self, peer: NodeId, queue: _Queue, slot: Slot, after: int) -> None:
+    def _read(self, peer: NodeId, queue: _PeerQueue, slot: Slot, after: int) -> None:
+        """Queue the next frames of a log, or start a snapshot if those frames are no longer stored."""
         if self._topics.holds(slot):
             frames, last = self._topics.serve(slot, after, READ_BYTES)
         elif not self._allows(peer, slot.stream):
@@ -157,7 +166,8 @@ class Serving:
                     self._begin(peer, queue, slot, whole)
                     queue.wanted[slot] = self._spaces.logs.floor_of(slot)
                 return
-            frames, last = found, self._spaces.logs.last_of(found[-1]) if found else after
+            frames = found
+            last = self._spaces.logs.last_of(found[-1]) if found else after
         if frames:
             queue.ready.extend(frames)
             queue.wanted[slot] = last
@@ -168,7 +178,7 @@ class Serving:
         if peer in self._queues:
             self.serve(peer, slot, after)
 
-    def _begin(self, peer: NodeId, queue: _Queue, slot: Slot, whole: Whole) -> None:
+    def _begin(self, peer: NodeId, queue: _PeerQueue, slot: Slot, whole: Whole) -> None:
         """Begin to send the stream's snapshot: one serves all of its logs, unless one of them is asked for again."""
         known, slots = queue.snapshots.get(slot.stream, (b"", {}))
         if known == whole.mark and slot not in slots:
@@ -178,26 +188,26 @@ class Serving:
         queue.snapshots[slot.stream] = whole.mark, {slot: None}
         self._start(peer, queue, slot.stream, whole)
 
-    def _start(self, peer: NodeId, queue: _Queue, stream: str, whole: Whole) -> None:
+    def _start(self, peer: NodeId, queue: _PeerQueue, stream: str, whole: Whole) -> None:
         self._transfers += 1
-        queue.sending = _Sending(stream, self._transfers, whole)
-        self._watch(peer, queue)
+        queue.sending = _OutgoingSnapshot(stream, self._transfers, whole)
+        self._restart_timeout(peer, queue)
 
-    def _watch(self, peer: NodeId, queue: _Queue) -> None:
-        """Nobody makes this node hold a snapshot for longer than it takes to send."""
+    def _restart_timeout(self, peer: NodeId, queue: _PeerQueue) -> None:
+        """Restart the timeout of a transfer, so that a peer that stops pulling cannot keep a snapshot open."""
         if queue.timer is not None:
             queue.timer.cancel()
-        queue.timer = self._env.call_at(self._env.mono() + STILL_NS, lambda: self._on_still(peer, queue))
+        queue.timer = self._env.call_at(self._env.mono() + PULL_TIMEOUT_NS, lambda: self._on_timeout(peer, queue))
 
-    def _on_still(self, peer: NodeId, queue: _Queue) -> None:
+    def _on_timeout(self, peer: NodeId, queue: _PeerQueue) -> None:
         if queue.sending is not None and not queue.sending.is_stalled:
-            self._watch(peer, queue)  # it waits for the lane, not for a pull
+            self._restart_timeout(peer, queue)  # it waits for the lane, not for a pull
             return
-        self._let_go(queue)
+        self._end_transfer(queue)
         self.go(peer)
 
     @staticmethod
-    def _let_go(queue: _Queue) -> None:
+    def _end_transfer(queue: _PeerQueue) -> None:
         if queue.sending is not None:
             queue.sending.whole.close()
             queue.sending = None
@@ -206,31 +216,35 @@ class Serving:
             queue.timer = None
 
 
-class _Queue:
-    """What one peer asked for: logs still to be read, bytes that are next, the snapshot that is being sent, and which
-    ones went over this link for which logs (at most one each of the streams there are)."""
+class _PeerQueue:
+    """What one peer has requested. It is sent in this order: ``ready``, ``sending``, ``blocks``, ``wanted``."""
 
     __slots__ = ("blocks", "ready", "sending", "sent", "snapshots", "timer", "wanted")
 
     def __init__(self) -> None:
-        self.wanted: dict[Slot, int] = {}
+        self.wanted: dict[Slot, int] = {}  # logs to read, each with the position after which to continue
         self.blocks: dict[str, BlocksWant] = {}  # by stream
-        self.ready: deque[bytes] = deque()
-        self.sent = 0  # since the last rest; from ``TURN_BYTES`` on it rests until the next turn of the loop
-        self.sending: _Sending | None = None
-        self.timer: Timer | None = None
+        self.ready: deque[bytes] = deque()  # frames that have been read
+        self.sent = 0  # bytes since the last pause; at ``TURN_BYTES`` it pauses until the next turn of the loop
+        self.sending: _OutgoingSnapshot | None = None
+        self.timer: Timer | None = None  # the timeout of that transfer
+        # By stream: the mark of the last snapshot for this peer, and the logs whose requests it has answered.
         self.snapshots: dict[str, tuple[bytes, dict[Slot, None]]] = {}
 
 
-class _Sending:
-    """A snapshot on its way out."""
+class _OutgoingSnapshot:
+    """A snapshot that is being sent."""
 
-    __slots__ = ("_encoded", "allowed", "next", "number", "stream", "whole")
+    __slots__ = ("_encoded", "_encoded_index", "allowed", "next", "number", "stream", "whole")
 
     def __init__(self, stream: str, number: int, whole: Whole) -> None:
-        self.stream, self.number, self.whole = stream, number, whole
-        self.next, self.allowed = 0, PARTS_AHEAD
-        self._encoded = -1, b""  # the last part that was read, and which: the lane may not have taken it
+        self.stream = stream
+        self.number = number
+        self.whole = whole
+        self.next = 0  # the index of the next part
+        self.allowed = PARTS_AHEAD  # the receiver accepts the parts below this index
+        self._encoded = b""  # the part that was read last, kept in case the lane was full
+        self._encoded_index = -1
 
     @property
     def parts(self) -> int:
@@ -242,8 +256,8 @@ class _Sending:
         return self.next >= self.allowed
 
     def part(self) -> bytes | None:
-        """The next one, encoded; ``None`` when it cannot be read."""
-        if self._encoded[0] != self.next:
+        """Return the next part as a message, or None if it cannot be read."""
+        if self._encoded_index != self.next:
             try:
                 data = self.whole.part(self.next)
             except StorageFault:
@@ -251,5 +265,6 @@ class _Sending:
             if data is None:
                 return None
             part = SnapshotPart(self.stream, self.number, self.next, self.parts, data, self.whole.blocks_of)
-            self._encoded = self.next, encode(part)
-        return self._encoded[1]
+            self._encoded = encode(part)
+            self._encoded_index = self.next
+        return self._encoded

@@ -53,7 +53,10 @@ def read_space(directory: Path, name: str) -> StoredSpace | None:
             raise StorageFault(f"{directory / FILE} cannot be read ({fault.__cause__}); use another copy") from fault
         with closing(storage):
             # A space that was dropped can have several streams for a moment. The latest one counts.
-            streams = {read_stream(stream)[0]: stream for stream in sorted(records.streams(storage), key=read_stream)}
+            streams = {}
+            for stream in sorted(records.streams(storage), key=read_stream):
+                title, _ = read_stream(stream)
+                streams[title] = stream
             if name not in streams and not storage.damaged():
                 others = ", ".join(repr(title) for title in streams if not is_own_space(title))
                 raise StorageFault(f"{directory} has no space {name!r}; it has {others or 'none'}")
@@ -114,7 +117,7 @@ def _replay(storage: Storage, stream: str) -> StoredSpace:
 
 
 def _with_blocks(snapshot: Snapshot, storage: Storage, key: bytes) -> Snapshot:
-    """``snapshot`` with its blocks at hand, since the storage is closed next. It lacks those that are damaged."""
+    """Return ``snapshot`` with a copy of its intact blocks, since the storage is closed next."""
     written = BundleWriter(FileSpool(tempfile.gettempdir()))
     for found, raw in storage.scan(records.BLOCKS, key, records.after_prefix(key)):
         written.write(found[len(key) :], raw)

@@ -1,7 +1,7 @@
 """Remembers what neighbours announced of a space that this node fetches for the first time.
 
-``Logs`` forgets the claims of a neighbour when its link ends, since it can ask no other node for them. A cut would
-then look like the end of the fetch.
+``Logs`` forgets the claims of a neighbour when its link ends, since it can ask no other node for them. A lost link
+would then look like the end of the fetch, and ``space.ready()`` would return with a part of the space.
 """
 
 from __future__ import annotations
@@ -13,8 +13,10 @@ from mesh.transport.identity import NodeId
 
 
 class FirstFetches:
-    """The first fetch of a space is over once the node is informed, has writes of others, and lacks nothing that was
-    announced. A space that had writes of others on this node's disk at the start has none, unless it is ``unfinished``.
+    """Decides for each stream whether its first fetch is over.
+
+    It is over once the node has the directory, has writes of other nodes, and lacks nothing that was announced. A
+    stream that had such writes on disk at the start needs no first fetch, unless it is ``unfinished``.
 
     It remembers at most ``logs_max`` logs. Further ones are awaited only while their neighbour is linked.
     """
@@ -23,13 +25,13 @@ class FirstFetches:
         self._me = me
         self._logs_max = logs_max
         self.awaits_directory: Callable[[], bool] = lambda: True  # asks ``Joining``
-        self.has_met = False  # a neighbour; all logs before that are from the disk
-        self._stored: set[str] = set()  # streams with writes of others from the disk …
-        self._received: set[str] = set()  # … and from neighbours
+        self.has_met = False  # whether a neighbour was met; all logs before that are from the disk
+        self._stored: set[str] = set()  # streams with writes of other nodes from the disk
+        self._received: set[str] = set()  # streams with such writes from neighbours
         self.awaited: dict[str, dict[Slot, dict[NodeId, int]]] = {}  # by stream: who announced a log, and how much
-        self._count = 0  # of the logs in there
+        self._count = 0  # the number of logs in ``awaited``
         self.unfinished: set[str] = set()  # streams of which only a part has arrived, also in an earlier run
-        self.on_unfinished: Callable[[str, bool], None] = lambda stream, is_unfinished: None  # that has changed
+        self.on_unfinished: Callable[[str, bool], None] = lambda stream, is_unfinished: None  # stores a change
 
     def is_over(self, stream: str) -> bool:
         """Whether this node has fetched ``stream`` before."""
@@ -39,12 +41,13 @@ class FirstFetches:
         return stream in self._stored or (stream in self._received and not self.awaits_directory())
 
     def on_new_log(self, slot: Slot) -> None:
-        """This node holds the beginning of a log."""
+        """Note that this node now holds the beginning of a log."""
         if slot.origin.node != self._me and not slot.stream.startswith(TRANSIENT):
-            (self._received if self.has_met else self._stored).add(slot.stream)
+            streams = self._received if self.has_met else self._stored
+            streams.add(slot.stream)
 
     def on_claim(self, peer: NodeId, slot: Slot, seq: int) -> None:
-        """``peer`` holds ``slot`` up to ``seq``, which is more than this node has."""
+        """Note that ``peer`` holds ``slot`` up to ``seq``, which is more than this node has."""
         if slot.stream.startswith(TRANSIENT) or self.is_over(slot.stream):
             return
         if slot not in self.awaited.get(slot.stream, ()):
@@ -55,7 +58,7 @@ class FirstFetches:
         claims[peer] = max(seq, claims.get(peer, 0))
 
     def on_held(self, slot: Slot, seq: int) -> None:
-        """This node holds ``slot`` up to ``seq``."""
+        """Note that this node holds ``slot`` up to ``seq``."""
         self.retain(slot, lambda peer, upto: upto > seq)
         if slot.stream in self.awaited and slot.stream in self._received:
             self._set_unfinished(slot.stream, True)
@@ -66,7 +69,7 @@ class FirstFetches:
             self.on_unfinished(stream, is_unfinished)
 
     def retain(self, slot: Slot, is_awaited: Callable[[NodeId, int], bool]) -> None:
-        """Forget the other claims to ``slot``."""
+        """Keep only the claims to ``slot`` for which ``is_awaited(peer, seq)`` holds."""
         logs = self.awaited.get(slot.stream)
         if logs is None or slot not in logs:
             return
@@ -79,7 +82,7 @@ class FirstFetches:
             self._set_unfinished(slot.stream, False)
 
     def forget_log(self, slot: Slot) -> None:
-        """No more of ``slot`` will be fetched."""
+        """Stop waiting for ``slot``."""
         self.retain(slot, lambda peer, upto: False)
 
     def forget(self, is_ended: Callable[[str], bool]) -> None:

@@ -9,7 +9,7 @@ import pytest
 from mesh.base.messages import CHUNK_BYTES_MAX, PARTS_AHEAD, SnapshotPart
 from mesh.base.state_config import StateConfig
 from mesh.core.config import NodeConfig
-from mesh.core.serving import STILL_NS
+from mesh.core.serving import PULL_TIMEOUT_NS
 from mesh.transport.base import SECOND, Lane
 from mesh.transport.link import EstablishedLink
 from sim.convergence import converged
@@ -54,7 +54,7 @@ def test_a_receiver_that_does_not_pull_is_let_go_and_may_ask_again() -> None:
 
         transfers.take = maybe  # type: ignore[assignment]
         world.run_for(0.2)
-        world.run_for(3 * STILL_NS / SECOND)
+        world.run_for(3 * PULL_TIMEOUT_NS / SECOND)
         deaf = False
         world.run_until(converged, within=60.0)
         assert inside.serving(a.node).waiting == 0
