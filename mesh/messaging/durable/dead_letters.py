@@ -1,4 +1,4 @@
-"""Durable messages that could not be delivered."""
+"""Keeps the durable messages that could not be delivered, so that the application can inspect or redeliver them."""
 
 from __future__ import annotations
 
@@ -6,24 +6,28 @@ from collections.abc import Callable, Sequence
 
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.drops import Drops
-from mesh.messaging.durable.message import DEAD, DeadLetter, Letter, decode_letter, number_bytes, shown
+from mesh.messaging.durable.message import DEAD, DeadLetter, Letter, decode_body, decode_letter, number_bytes
 from mesh.protocol.facts import Fact, MessageDeadLettered
 from mesh.protocol.reasons import DropReason
 from mesh.state.disk.journal import Journal, nothing
 from mesh.transport.base import Cut, Storage
 from mesh.transport.identity import NodeId
 
-TOGETHER = 256  # of them in one commit
+BATCH_MAX = 256  # dead letters in one commit
 
 
 class DeadLetters:
-    """Of one node, by id, the oldest first."""
+    """A node's dead letters, in memory and on disk. At the limit of their number or size, the oldest are dropped."""
 
     def __init__(
         self, storage: Storage, journal: Journal, config: MessagingConfig, *, tell: Callable[[Fact], None], drop: Drops
     ) -> None:
-        self._storage, self._journal, self._config, self._tell, self._drop = storage, journal, config, tell, drop
-        self._letters: dict[str, Letter] = {}
+        self._storage = storage
+        self._journal = journal
+        self._config = config
+        self._emit = tell
+        self._drop = drop
+        self._letters: dict[str, Letter] = {}  # by id, the oldest first
         self._bytes = 0
 
     def fill(self) -> tuple[int, int]:
@@ -31,34 +35,36 @@ class DeadLetters:
         return len(self._letters), self._config.dead_max
 
     def load(self) -> int:
-        """Take up what the disk holds; the highest position there. Raises ``StorageFault``."""
+        """Load the dead letters from disk, and return their highest position. Raises ``StorageFault``."""
         for _, raw in self._storage.scan(DEAD, b""):
             self.keep(decode_letter(raw))
-        return max((each.position for each in self._letters.values()), default=0)
+        return max((letter.position for letter in self._letters.values()), default=0)
 
     def all(self) -> list[DeadLetter]:
         return [
-            DeadLetter(each.id, NodeId(each.to), shown(each.body), each.reason, each.tries, each.made)
-            for each in self._letters.values()
+            DeadLetter(letter.id, NodeId(letter.to), decode_body(letter.body), letter.reason, letter.tries, letter.made)
+            for letter in self._letters.values()
         ]
 
-    def bury(self, letters: Sequence[Letter], reason: str) -> None:
-        """Take these out of the outbox on disk, keep them here, and say so."""
-        for at in range(0, len(letters), TOGETHER):
-            buried = letters[at : at + TOGETHER]
+    def add(self, letters: Sequence[Letter], reason: str) -> None:
+        """Move ``letters`` here from the outbox on disk, and report each of them."""
+        for start in range(0, len(letters), BATCH_MAX):
+            batch = letters[start : start + BATCH_MAX]
             cuts: list[Cut] = []
-            for letter in buried:
+            for letter in batch:
                 letter.reason = reason[:1000]
-                cuts += [letter.cut, *self._make_room(letter)]
+                cuts += [letter.cut, *self._evict_for(letter)]
                 self.keep(letter)
-            kept = [each for each in buried if each.id in self._letters]
-            puts = [(DEAD, number_bytes(each.position), each.encode()) for each in kept]
+            # A commit applies its cuts first, so a letter that this batch has evicted must not be among its puts.
+            kept = [letter for letter in batch if letter.id in self._letters]
+            puts = [(DEAD, number_bytes(letter.position), letter.encode()) for letter in kept]
             self._journal.append(puts, cuts, saved=nothing)
-            self._drop(DropReason.DEAD_LETTER, len(buried))
-            for letter in buried:
-                self._tell(MessageDeadLettered(letter.id, NodeId(letter.to), letter.reason))
+            self._drop(DropReason.DEAD_LETTER, len(batch))
+            for letter in batch:
+                self._emit(MessageDeadLettered(letter.id, NodeId(letter.to), letter.reason))
 
-    def _make_room(self, letter: Letter) -> list[Cut]:
+    def _evict_for(self, letter: Letter) -> list[Cut]:
+        """Drop the oldest dead letters until ``letter`` fits, and return the cuts that delete them from disk."""
         bytes_max = self._config.outbox_bytes_max - letter.size
         cuts = []
         while len(self._letters) >= self._config.dead_max or (self._letters and self._bytes > bytes_max):
@@ -69,18 +75,19 @@ class DeadLetters:
         return cuts
 
     def keep(self, letter: Letter) -> None:
-        """It is among them, again."""
+        """Insert ``letter`` in memory only. This undoes ``take``."""
         self._letters[letter.id] = letter
         self._bytes += letter.size
 
     def take(self, letter_id: str) -> Letter | None:
-        """Take one out of memory; on disk it stays until ``cut_of`` it is committed."""
+        """Remove a dead letter from memory, and return it. It stays on disk until its ``cut_of`` is committed."""
         letter = self._letters.pop(letter_id, None)
-        self._bytes -= 0 if letter is None else letter.size
+        if letter is not None:
+            self._bytes -= letter.size
         return letter
 
 
 def cut_of(letter: Letter) -> Cut:
-    """Remove a dead letter from the disk."""
+    """Return the cut that deletes a dead letter from disk."""
     key = number_bytes(letter.position)
     return DEAD, key, key + b"\0"

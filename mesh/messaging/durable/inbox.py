@@ -1,9 +1,10 @@
-"""Receives durable messages: runs the handler in order, and ignores repeats.
+"""Receives durable messages: runs the handler in order, and ignores duplicates.
 
-What a handler wrote to this node's spaces since its last await (up to 255 changes) is committed together with the
-mark that the letter was handled, all or nothing: such a handler runs exactly once. What it did elsewhere may happen
-again if this node falls between the handler's end and that commit (some milliseconds): the letter then comes again,
-under the same ``id``.
+A handler's writes to this node's spaces since its last await (up to 255 changes) are committed atomically with the
+record that the message was handled. So these writes take effect exactly once. Other effects may be repeated: if the
+node crashes in the few milliseconds before that commit, the message is delivered again with the same ``id``.
+
+``message`` explains the terms *letter* and *life*, and ``outbox`` the *runs* of a sender.
 """
 
 from __future__ import annotations
@@ -32,93 +33,113 @@ from mesh.state.disk.other_records import Commit
 from mesh.transport.base import MILLISECOND, Cut, Env, Storage, StorageFault, Timer
 from mesh.transport.identity import NodeId
 
-QUEUE_MAX = 4 * WINDOW_LETTERS  # of one sender, waiting for the handler; a correct one never has more on their way
-BYTES_MAX, BYTES_LEAST = 32 << 20, 512 << 10  # of all senders, half of it for one alone; a largest letter fits
-LIVES_MAX = 16  # of one sender that are remembered: the window against repeats
-ROWS_MAX = 65_536  # of all senders
-TURN = 64  # letters handled before the loop may do something else
-WORDS_MAX = 250
+QUEUE_MAX = 4 * WINDOW_LETTERS  # letters of one sender that wait for the handler; a correct sender stays below it
+BYTES_MAX = 32 << 20  # of the waiting letters of all senders; one sender may use half
+BYTES_LEAST = 512 << 10  # the share that every sender gets, which fits the largest letter
+LIVES_MAX = 16  # lives of one sender for which duplicates are recognised
+ROWS_MAX = 65_536  # the same limit for all senders together
+YIELD_EVERY = 64  # letters that are handled before other tasks may run
+WORDS_MAX = 250  # characters of an error's text in a receipt
 
 
-class Take(Protocol):
-    """Has a message handled, and says what went wrong; None: it was handled, now or before."""
+class RunHandler(Protocol):
+    """Runs the handler of a message. Returns its failure, or None if the message was handled, now or earlier."""
 
     async def __call__(self, peer: NodeId, body: bytes, about: bytes, letter: str) -> Fault | None: ...
 
 
 class _Sender:
-    """One sender's letters. Per life, the last number: ``saved`` on disk, ``handled``, ``taken`` into the queue."""
+    """The state of receiving from one node."""
 
     __slots__ = (
-        "at_work", "handled", "is_owing", "owed", "queue", "refusal", "refused", "run", "saved", "taken", "turn",
+        "current",
+        "handled",
+        "is_ack_scheduled",
+        "queue",
+        "refusal",
+        "refused",
+        "run",
+        "saved",
+        "taken",
+        "turn",
+        "unacknowledged",
         "worker",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.queue: deque[Post] = deque()
-        self.saved: dict[bytes, int] = {}
-        self.handled: dict[bytes, int] = {}
-        self.taken: dict[bytes, int] = {}
-        self.at_work: Post | None = None  # with the handler; taken out of its hands: what becomes of it does not count
-        self.run = -1  # the attempt of which a letter came last, over this link
-        self.refused = -1  # letters of this attempt follow one that was refused: not their turn
-        self.refusal: Receipt | None = None  # told once what was handled before is on disk, and so acknowledged
-        self.owed: dict[bytes, int] = {}
-        self.is_owing = False
-        self.turn = 0  # which of a life's two rows is written next
-        self.worker: Timer | None = None
+        # The number of the last letter that has reached each stage, by life.
+        self.taken: dict[bytes, int] = {}  # accepted into the queue
+        self.handled: dict[bytes, int] = {}  # its handler has succeeded
+        self.saved: dict[bytes, int] = {}  # that is recorded on disk
+        self.current: Post | None = None  # being handled; if this is reset meanwhile, the handler's result is ignored
+        self.run = -1  # the run of the last letter on the present link, or -1
+        self.refused = -1  # the run in which a letter was refused; its further letters are ignored, to keep the order
+        self.refusal: Receipt | None = None  # waits to be sent
+        self.unacknowledged: dict[bytes, int] = {}  # the numbers for the next receipts, by life
+        self.is_ack_scheduled = False
+        self.turn = 0  # its lowest bit selects which of a life's two rows was written last
+        self.worker: Timer | None = None  # the task that empties the queue
 
 
 class Inbox:
-    """One node's letters from others. ``take`` has one handled."""
+    """The durable messages that this node receives. Each sender has its own queue and task."""
 
-    def __init__(self, env: Env, storage: Storage, out: Outgoing, *, take: Take, commit: Commit) -> None:
-        self._env, self._storage, self._out, self._take, self._commit = env, storage, out, take, commit
+    def __init__(self, env: Env, storage: Storage, out: Outgoing, *, take: RunHandler, commit: Commit) -> None:
+        self._env = env
+        self._storage = storage
+        self._out = out
+        self._run_handler = take
+        self._commit = commit  # stores records together with the handler's writes
         self._senders: dict[NodeId, _Sender] = {}
-        self._held = Shares(BYTES_MAX, BYTES_LEAST)
-        self._rows: dict[tuple[NodeId, bytes], None] = {}  # what the window remembers, the oldest first
+        self._held = Shares(BYTES_MAX, BYTES_LEAST)  # the bytes of the waiting letters, by sender
+        self._rows: dict[tuple[NodeId, bytes], None] = {}  # each remembered sender and life, the oldest first
         self._is_closed = False
         self.handles: Handled = {Post: self._on_post}
 
     def fill(self) -> tuple[int, int]:
         """The most messages that wait from one sender, and their limit."""
-        return max((len(each.queue) for each in self._senders.values()), default=0), QUEUE_MAX
+        return max((len(sender.queue) for sender in self._senders.values()), default=0), QUEUE_MAX
 
     def bytes_fill(self) -> tuple[int, int]:
-        """The same in bytes."""
+        """The most bytes that wait from one sender, and their limit."""
         return self._held.fill()
 
     def load(self) -> None:
-        """Take up the window from disk. Raises ``StorageFault``."""
+        """Load from disk which letters were already handled. Raises ``StorageFault``."""
         rows = []
         for key, value in self._storage.scan(INBOX, b""):
-            sender, life = read_inbox_key(key)
+            peer, life = read_inbox_key(key)
+            turn = key[-1]
             number = int.from_bytes(value[:NUMBER_BYTES], "big")
-            rows.append((value[NUMBER_BYTES:], number, key[-1], sender, life))
-        for _, number, turn, sender, life in sorted(rows):
-            self._rows.pop((sender, life), None)
-            self._rows[sender, life] = None
-            of = self._senders.setdefault(sender, _Sender())
-            if number >= of.saved.get(life, 0):
-                of.saved[life] = of.handled[life] = of.taken[life] = number
-                of.turn = turn  # the newest row is kept, the older one is written next
+            stamp = value[NUMBER_BYTES:]
+            rows.append((stamp, number, turn, peer, life))
+        for _, number, turn, peer, life in sorted(rows):
+            self._rows.pop((peer, life), None)
+            self._rows[peer, life] = None
+            sender = self._senders.setdefault(peer, _Sender())
+            if number >= sender.saved.get(life, 0):
+                sender.taken[life] = number
+                sender.handled[life] = number
+                sender.saved[life] = number
+                sender.turn = turn  # so that the next write replaces the older row
 
     def linked(self, peer: NodeId) -> None:
-        """A new link to ``peer``: attempts are counted anew."""
+        """Forget the runs of ``peer``, which has a new link. After a restart it uses the same run numbers again."""
         if sender := self._senders.get(peer):
-            sender.run = sender.refused = -1
+            sender.run = -1
+            sender.refused = -1
             sender.refusal = None
 
     def _on_post(self, peer: NodeId, post: Post) -> None:
-        """A letter came from ``peer``."""
         sender = self._senders.get(peer) or self._new_sender(peer)
         if self._is_closed or post.run == sender.refused:
-            return  # it comes again
+            return  # the sender repeats it
         sender.run = post.run
         if post.number <= sender.saved.get(post.life, 0):
-            self._owe(peer, sender, post.life)
+            self._queue_receipt(peer, sender, post.life)  # the first receipt may have been lost
         elif post.number <= sender.taken.get(post.life, 0):
-            return  # waiting here, or being handled, or on its way to the disk
+            return  # a duplicate of a letter that is queued, being handled or being committed
         elif len(sender.queue) >= QUEUE_MAX or not self._held.has_room(peer, size_of(post)):
             self._refuse(peer, sender, post, BUSY, "")
         else:
@@ -129,11 +150,12 @@ class Inbox:
                 sender.worker = self._env.spawn(self._work(peer, sender), f"letters of {peer.short}")
 
     def _new_sender(self, peer: NodeId) -> _Sender:
-        """Also of those of whom nothing was handled yet, only so many are remembered."""
+        """Create the state for ``peer``. At the limit, drop that of an idle sender with no handled letter."""
         if len(self._senders) >= ROWS_MAX:
-            idle = next((who for who, each in self._senders.items() if not each.handled and each.worker is None), None)
-            if idle is not None:
-                del self._senders[idle]
+            for other, state in self._senders.items():
+                if not state.handled and state.worker is None:
+                    del self._senders[other]
+                    break
         sender = self._senders[peer] = _Sender()
         return sender
 
@@ -147,112 +169,126 @@ class Inbox:
                 finally:
                     self._held.take(peer, -size_of(post))
                 count += 1
-                if count % TURN == 0:
+                if count % YIELD_EVERY == 0:
                     await self._env.sleep(0)
         finally:
             sender.worker = None
 
     async def _handle(self, peer: NodeId, sender: _Sender, post: Post) -> None:
-        sender.at_work = post
+        sender.current = post
         try:
-            fault = await self._take(peer, post.body, post.about, letter_id(post.life, post.number))
+            fault = await self._run_handler(peer, post.body, post.about, letter_id(post.life, post.number))
         except asyncio.CancelledError:
             task = asyncio.current_task()
-            if sender.at_work is post or task is None or task.uncancel():
-                raise  # not only this letter: the node ends
-        if sender.at_work is not post:
+            # ``_on_lost`` cancels only the present letter, and resets ``current`` first. Any other cancellation is
+            # meant for the whole task.
+            if sender.current is post or task is None or task.uncancel():
+                raise
+        if sender.current is not post:
             return
-        sender.at_work = None
+        sender.current = None
         if fault is None:
-            self._keep(peer, sender, post)
-        else:  # of this node's disk the letter is not to blame: it is only too early
-            self._refuse(peer, sender, post, BUSY if fault.error == DISK else fault.error, fault.words)
+            self._commit_handled(peer, sender, post)
+        else:
+            # A failure of this node's disk is not the letter's fault. As BUSY, it does not count as one of its tries.
+            error = BUSY if fault.error == DISK else fault.error
+            self._refuse(peer, sender, post, error, fault.words)
 
     def _refuse(self, peer: NodeId, sender: _Sender, post: Post, error: str, words: str) -> None:
-        """Not this one, and so none behind it: they come again with the next attempt, in order. The one to end is that
-        of which letters came last: it may have begun while this one was being handled."""
+        """Refuse ``post``, and drop the queue to keep the order. The sender repeats them all in its next run."""
         self._held.take(peer, -sum(map(size_of, sender.queue)))
         sender.queue.clear()
         sender.taken = dict(sender.handled)
+        # Refuse the latest run, and not that of ``post``: a new one may have begun while the handler ran.
         sender.refused = sender.run
         if sender.run < 0:
-            return  # over a new link all of them come anyway
+            return  # the link is new, so the sender starts from its first letter anyway
         known = sender.refusal
         if known is None or known.life != post.life or known.number >= post.number:
             sender.refusal = Receipt(post.life, post.number, sender.run, error, words[:WORDS_MAX])
         self._acknowledge_soon(peer, sender)
 
-    def _keep(self, peer: NodeId, sender: _Sender, post: Post) -> None:
-        """Remember that it was handled, with what the handler wrote; then acknowledge."""
-        life, number = post.life, post.number
+    def _commit_handled(self, peer: NodeId, sender: _Sender, post: Post) -> None:
+        """Commit that ``post`` was handled, together with the handler's writes. The receipt follows the commit."""
+        life = post.life
+        number = post.number
         sender.handled[life] = number
         stamp = max(0, self._env.now() // MILLISECOND)
         sender.turn += 1
         puts = [(INBOX, inbox_key(peer, life, sender.turn), number_bytes(number) + number_bytes(stamp))]
         self._commit(
-            puts, self._make_room(peer, sender, life), saved=partial(self._on_saved, peer, sender, life, number),
+            puts, self._remember_life(peer, sender, life), saved=partial(self._on_saved, peer, sender, life, number),
             lost=lambda fault: self._on_lost(peer, sender, post, fault),
         )  # fmt: skip
 
-    def _make_room(self, peer: NodeId, sender: _Sender, life: bytes) -> list[Cut]:
-        """Rows that the window forgets, so that it remembers this one."""
+    def _remember_life(self, peer: NodeId, sender: _Sender, life: bytes) -> list[Cut]:
+        """Add ``life`` to the remembered ones, and return the cuts that delete the rows which it displaces."""
         if (peer, life) in self._rows:
             return []
-        gone: list[tuple[NodeId, bytes]] = []
-        lives = [each for each in self._rows if each[0] == peer] if len(sender.handled) > LIVES_MAX else []
-        gone += lives[: max(0, len(lives) - LIVES_MAX + 1)]
-        if not gone and len(self._rows) >= ROWS_MAX:
-            gone.append(next(iter(self._rows)))
-        for who, old in gone:
-            del self._rows[who, old]
-            for table in (self._senders[who].saved, self._senders[who].handled, self._senders[who].taken):
-                table.pop(old, None)
+        evicted: list[tuple[NodeId, bytes]] = []
+        if len(sender.handled) > LIVES_MAX:
+            rows = [(node, old_life) for node, old_life in self._rows if node == peer]
+            evicted = rows[: max(0, len(rows) - LIVES_MAX + 1)]
+        if not evicted and len(self._rows) >= ROWS_MAX:
+            evicted.append(next(iter(self._rows)))
+        cuts = []
+        for node, old_life in evicted:
+            del self._rows[node, old_life]
+            state = self._senders[node]
+            for numbers in (state.saved, state.handled, state.taken):
+                numbers.pop(old_life, None)
+            cuts.append((INBOX, inbox_key(node, old_life, 0), inbox_key(node, old_life, 1) + b"\0"))
         self._rows[peer, life] = None
-        return [(INBOX, inbox_key(*each, 0), inbox_key(*each, 1) + b"\0") for each in gone]
+        return cuts
 
     def _on_saved(self, peer: NodeId, sender: _Sender, life: bytes, number: int) -> None:
         sender.saved[life] = number
-        self._owe(peer, sender, life)
+        self._queue_receipt(peer, sender, life)
 
     def _on_lost(self, peer: NodeId, sender: _Sender, post: Post, fault: StorageFault) -> None:
-        """The disk refused: what the handler wrote to spaces was taken back with it, so it must run again. And before
-        the letter that is being handled now: that one is called off."""
+        """The commit has failed, which rolled back the handler's writes. So ``post`` must be handled again."""
         sender.handled = dict(sender.saved)
-        if sender.at_work is not None and sender.worker is not None:
-            sender.at_work = None
+        # A later letter must not take effect before that, so cancel the one that is being handled.
+        if sender.current is not None and sender.worker is not None:
+            sender.current = None
             sender.worker.cancel()
         self._refuse(peer, sender, post, BUSY, str(fault))
 
-    def _owe(self, peer: NodeId, sender: _Sender, life: bytes) -> None:
-        """Acknowledge at the next turn of the loop: one receipt for all that one commit brought."""
-        sender.owed[life] = sender.saved[life]
+    def _queue_receipt(self, peer: NodeId, sender: _Sender, life: bytes) -> None:
+        """Acknowledge in the next turn of the loop, so that one receipt covers all letters of a commit."""
+        sender.unacknowledged[life] = sender.saved[life]
         self._acknowledge_soon(peer, sender)
 
     def _acknowledge_soon(self, peer: NodeId, sender: _Sender) -> None:
-        if not sender.is_owing:
-            sender.is_owing = True
+        if not sender.is_ack_scheduled:
+            sender.is_ack_scheduled = True
             self._env.call_at(self._env.mono(), partial(self._acknowledge, peer, sender))
 
     def _acknowledge(self, peer: NodeId, sender: _Sender) -> None:
-        sender.is_owing = False
-        owed, sender.owed = sender.owed, {}
-        for life, number in owed.items():
+        sender.is_ack_scheduled = False
+        numbers = sender.unacknowledged
+        sender.unacknowledged = {}
+        for life, number in numbers.items():
             self._out.send_soon(peer, Receipt(life, number, 0, "", ""))
+        # The sender counts a failure only against its first letter, so all earlier ones are acknowledged before.
         if sender.refusal is not None and sender.saved == sender.handled:
-            refusal, sender.refusal = sender.refusal, None
+            refusal = sender.refusal
+            sender.refusal = None
             self._out.send_soon(peer, refusal)
 
     def settle(self, letter: str) -> None:
-        """The handler of this letter ends the node: that is handling it. Else it came again after each start, and ended
-        the node again."""
+        """Count ``letter`` as handled, because its handler is stopping the node.
+
+        Otherwise it would be delivered again after each start, and stop the node each time.
+        """
         for peer, sender in self._senders.items():
-            post = sender.at_work
+            post = sender.current
             if post is not None and letter_id(post.life, post.number) == letter:
-                sender.at_work = None
-                self._keep(peer, sender, post)
+                sender.current = None
+                self._commit_handled(peer, sender, post)
 
     def close(self) -> None:
-        """Handle nothing more; what is not acknowledged comes again."""
+        """Stop handling letters. The senders repeat those that are not acknowledged."""
         self._is_closed = True
         for sender in self._senders.values():
             sender.queue.clear()
@@ -261,5 +297,5 @@ class Inbox:
 
 
 def size_of(post: Post) -> int:
-    """The bytes it holds while it waits."""
+    """Return the memory that ``post`` takes while it waits, in bytes."""
     return len(post.body) + len(post.about) + LETTER_EXTRA

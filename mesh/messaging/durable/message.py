@@ -1,12 +1,14 @@
-"""One durable message, and its records on disk.
+"""The identity of a durable message, and its records on disk. As in "dead letter", the code calls it a *letter*.
 
-    outbox   receiver (32 bytes), position    a letter that is not acknowledged
-    dead     position                         one that was given up
-    inbox    sender (32 bytes), life, 0 or 1  the last number handled, and when (wall ms): the window against repeats;
-                                              by turns, so that a torn record leaves the one before it
+    table    key                               value
+    outbox   receiver (32 bytes), position     a letter that is not acknowledged
+    dead     position                          a letter that was given up
+    inbox    sender (32 bytes), life, 0 or 1   the last number that was handled, and the wall time in milliseconds
 
-A *life* is one run of the sending node, 8 random bytes; numbers rise within it. (sender, life, number) is the identity
-of a letter for ever: a node that starts from an old backup begins a new life, and never uses a number twice.
+The inbox writes its two rows alternately, so that a torn write leaves the previous number intact.
+
+A *life* is 8 random bytes that the sender draws at each start, and numbers rise within a life. So (sender, life,
+number) never identifies two letters, even if the sender is restored from an old backup.
 """
 
 from __future__ import annotations
@@ -22,45 +24,47 @@ from mesh.transport.codec import decode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import KEY_BYTES, NodeId
 
-OUTBOX, DEAD, INBOX = "outbox", "dead", "inbox"
+OUTBOX = "outbox"
+DEAD = "dead"
+INBOX = "inbox"
 LIFE_BYTES = 8
 NUMBER_BYTES = 8
-LETTER_EXTRA = 256  # bytes of memory a letter costs beside what it says
+LETTER_EXTRA = 256  # bytes of memory that a letter takes beside its body and metadata
 
 
 class Letter(msgspec.Struct, array_like=True):
-    """One letter as it lies on disk. Times are wall milliseconds; ``expires`` 0: never."""
+    """A durable message as its sender stores it. Times are wall-clock milliseconds."""
 
     to: bytes
     life: bytes
     number: int
-    position: int
+    position: int  # its order in the outbox, which continues across restarts
     body: bytes
     made: int
-    expires: int = 0
-    tries: int = 0
-    reason: str = ""
-    about: bytes = b""  # what travels beside the body
-    name: str = ""  # by which its receiver was called, if not by its id
+    expires: int = 0  # 0 for never
+    tries: int = 0  # how often its handler has failed
+    reason: str = ""  # why it became a dead letter
+    about: bytes = b""  # the metadata
+    name: str = ""  # the receiver's name, if it was addressed by name
 
     @property
     def id(self) -> str:
-        """Its name for people and for ``redeliver``."""
+        """The id that users see, and pass to ``redeliver``."""
         return letter_id(self.life, self.number)
 
     @property
     def size(self) -> int:
-        """What it counts for in the outbox's bound."""
+        """The bytes that count towards the limit of the outbox."""
         return len(self.body) + len(self.about) + LETTER_EXTRA
 
     @property
     def key(self) -> bytes:
-        """Where it lies in the outbox: letters to one receiver side by side, in order."""
+        """Its key in the outbox. The letters to one receiver are adjacent, and in order."""
         return self.to + number_bytes(self.position)
 
     @property
     def cut(self) -> Cut:
-        """Remove it from the outbox on disk."""
+        """The cut that deletes it from the outbox on disk."""
         return OUTBOX, self.key, self.key + b"\0"
 
     def encode(self) -> bytes:
@@ -86,7 +90,7 @@ class DeadLetter:
     id: str
     to: NodeId
     body: Any
-    reason: str  # "expired", why its receiver does not come back, or what the handler said the last time
+    reason: str  # "expired", why its receiver will not return, or the handler's last error
     tries: int
     created_ms: int  # wall time
     made_ms = Renamed("created_ms")
@@ -97,12 +101,12 @@ _decode = msgspec.msgpack.Decoder(Letter).decode
 
 
 def decode_letter(raw: bytes) -> Letter:
-    """What ``Letter.encode`` made; storage has checked that the bytes are ours."""
+    """Decode the result of ``Letter.encode``. The storage has already verified its checksum."""
     return _decode(raw)
 
 
-def shown(body: bytes) -> object:
-    """What a letter says, for its sender."""
+def decode_body(body: bytes) -> object:
+    """Return the value in ``body``, or the bytes themselves if they cannot be decoded."""
     try:
         return decode_value(body, extended=True)
     except ValueRefused:
@@ -114,7 +118,7 @@ def letter_id(life: bytes, number: int) -> str:
 
 
 def number_bytes(number: int) -> bytes:
-    """A number as bytes that sort as it does."""
+    """Encode ``number`` so that the bytes sort in numeric order."""
     return number.to_bytes(NUMBER_BYTES, "big")
 
 
@@ -123,5 +127,5 @@ def inbox_key(sender: bytes, life: bytes, turn: int) -> bytes:
 
 
 def read_inbox_key(key: bytes) -> tuple[NodeId, bytes]:
-    """Sender and life of a row of the inbox."""
+    """Return the sender and the life in a key of the inbox."""
     return NodeId(key[:KEY_BYTES]), key[KEY_BYTES : KEY_BYTES + LIFE_BYTES]

@@ -1,14 +1,17 @@
 """Sends durable messages: stores them on disk, and repeats them until they are handled or expire.
 
-Full jitter between attempts (Brooker 2015, "Exponential backoff and jitter"); one receiver's letters go strictly in
-their order, so a letter that its handler refuses holds up those behind it until it succeeded or died.
+The letters to one receiver are handled strictly in order, so a letter whose handler fails blocks the later ones until
+it succeeds or becomes a dead letter. The protocol is go-back-N: a window of letters is in flight, and receipts are
+cumulative. After a refusal or a lost link, a new *run* starts from the first unacknowledged letter.
+
+The pause after a refusal has full jitter (Brooker 2015, "Exponential backoff and jitter").
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import count
 from math import inf
@@ -26,8 +29,15 @@ from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.failures import BUSY, NO_HANDLER
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.durable.dead_letters import DeadLetters, cut_of
-from mesh.messaging.durable.mailbox import Mailbox
-from mesh.messaging.durable.message import LIFE_BYTES, OUTBOX, Letter, PendingLetter, decode_letter, number_bytes, shown
+from mesh.messaging.durable.message import (
+    LIFE_BYTES,
+    OUTBOX,
+    Letter,
+    PendingLetter,
+    decode_body,
+    decode_letter,
+    number_bytes,
+)
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
 from mesh.state.disk.journal import Journal, nothing
@@ -36,42 +46,77 @@ from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Storage, StorageF
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
 
-WINDOW_LETTERS, WINDOW_BYTES = 256, 1 << 20  # on their way to one receiver, which takes four times as many
-CUT_AFTER_NS = 20 * MILLISECOND  # acknowledged letters leave the disk together; until then a crash only repeats them
-LOOK_S = 3.0  # how long a letter that goes over others may be unanswered before it goes again (guess)
-SWEEP_S = 1.0  # how often letters with a time to live are looked at
+WINDOW_LETTERS = 256  # in flight to one receiver, whose queue holds four times as many
+WINDOW_BYTES = 1 << 20  # of their bodies
+CUT_AFTER_NS = 20 * MILLISECOND  # acknowledged letters are deleted in batches; a crash before that only repeats them
+RESEND_S = 3.0  # between repeats of a relayed letter that has no receipt (guess)
+SWEEP_S = 1.0  # between searches for expired letters
 
 
-class Fate(Protocol):
-    """Why a member does not come back under its id; empty: it may. One that keeps nothing on disk is waited for a while
-    after it fell, unless it ``is_replaced``."""
+class GoneReason(Protocol):
+    """Returns why a member will never return under its id, or "" if it may.
+
+    A member without a data directory gets a grace period after it fails, unless it ``is_replaced``.
+    """
 
     def __call__(self, node: NodeId, *, is_replaced: bool = False) -> str: ...
 
 
+class Mailbox:
+    """The unacknowledged letters to one receiver."""
+
+    __slots__ = ("bytes_sent", "cut", "letters", "not_before", "refusals", "run", "runs", "sent", "timer")
+
+    def __init__(self, runs: Iterator[int]) -> None:
+        self.letters: deque[Letter] = deque()  # the oldest first
+        # All mailboxes share this counter. A new mailbox thus never repeats a run that the receiver has refused.
+        self.runs = runs
+        self.run = next(runs)
+        self.sent = 0  # how many of the letters are in flight in this run
+        self.bytes_sent = 0
+        self.refusals = 0  # consecutive ones, for the back-off
+        self.not_before = 0  # when the back-off ends
+        self.timer: Timer | None = None  # for ``not_before``
+        self.cut = 0  # the letters below this position wait to be deleted from disk
+
+    def restart(self) -> None:
+        """Start a new run from the first letter."""
+        self.sent = 0
+        self.bytes_sent = 0
+        self.run = next(self.runs)
+
+
 class Outbox:
-    """Durable messages of this node to others. ``called`` finds the members that are present under a name."""
+    """The durable messages that this node sends, in one mailbox for each receiver."""
 
     def __init__(
         self, env: Env, storage: Storage, journal: Journal, config: MessagingConfig, *,
-        out: Outgoing, is_present: Callable[[NodeId], bool], why_gone: Fate,
+        out: Outgoing, is_present: Callable[[NodeId], bool], why_gone: GoneReason,
         called: Callable[[str], list[NodeId]], dead: DeadLetters, drop: Drops,
     ) -> None:  # fmt: skip
         self._out = out
-        self._env, self._storage, self._journal, self._config = env, storage, journal, config
-        self._is_present, self._why_gone, self._called = is_present, why_gone, called
-        self.dead, self._drop = dead, drop
+        self._env = env
+        self._storage = storage
+        self._journal = journal
+        self._config = config
+        self._is_present = is_present
+        self._why_gone = why_gone
+        self._members_named = called  # returns the present members that have a name
+        self.dead = dead
+        self._drop = drop
         self._rng = env.rng("outbox")
         self._life = env.entropy(LIFE_BYTES)
         self._clock_steps = ClockSteps(env.now() // MILLISECOND, uptime_ms(env), History())
-        self._number = self._position = 0
+        self._number = 0  # of the last letter in this life
+        self._position = 0  # the highest one in use
+        # One receiver may hold half of the total, which makes ``outbox_bytes_max`` its limit.
         self._shares = Shares(2 * config.outbox_bytes_max, config.outbox_bytes_max // 64)
         self._boxes: dict[NodeId, Mailbox] = {}
         self._runs = count()
         self._linked: dict[NodeId, None] = {}
-        self._cutting: Timer | None = None
-        self._sweeping: Timer | None = None
-        self._looking: Timer | None = None
+        self._cut_timer: Timer | None = None
+        self._sweep_timer: Timer | None = None
+        self._resend_timer: Timer | None = None
         self._is_closed = False
         self.handles: Handled = {Receipt: self._on_receipt}
 
@@ -85,35 +130,38 @@ class Outbox:
         return self._shares.fill()
 
     def load(self) -> None:
-        """Take up what the disk holds. Raises ``StorageFault``."""
+        """Load the letters and the dead letters from disk. Raises ``StorageFault``."""
         for _, raw in self._storage.scan(OUTBOX, b""):
             letter = decode_letter(raw)
             self._shares.take(NodeId(letter.to), letter.size)
             self._enqueue(letter)
         if self._boxes:
-            self._looking = self._env.call_at(self._env.mono() + int(LOOK_S * SECOND), UpkeepCall(self._look))
+            self._resend_later()
         self._position = max(self._position, self.dead.load())
 
     def _enqueue(self, letter: Letter) -> None:
         to = NodeId(letter.to)
-        if (box := self._boxes.get(to)) is None:
+        box = self._boxes.get(to)
+        if box is None:
             box = self._boxes[to] = Mailbox(self._runs)
         box.letters.append(letter)
         self._position = max(self._position, letter.position)
-        if letter.expires and self._sweeping is None and not self._is_closed:
+        if letter.expires and self._sweep_timer is None and not self._is_closed:
             self._sweep_later()
 
     # -- the application's side --------------------------------------------------------------------------------------
 
     async def put(self, to: NodeId, body: bytes, about: bytes, ttl_s: float | None, name: str) -> str:
-        """Keep ``body`` for ``to``, which was called ``name``; returns its id once it is durable here. Raises
-        ``MemberGone``, ``OutboxFull`` and ``StorageFailed``: it was not taken."""
+        """Store a message for ``to``, which was addressed as ``name``. Return its id once it is on disk.
+
+        After ``MemberGone``, ``OutboxFull`` or ``StorageFailed``, nothing is stored.
+        """
         now = self._now_ms()
         expires = 0 if ttl_s is None else now + max(1, int(ttl_s * 1000))
         return await self._store(Letter(bytes(to), b"", 0, 0, body, now, expires=expires, about=about, name=name), [])
 
     async def _store(self, letter: Letter, cuts: list[Cut]) -> str:
-        """Keep a new letter behind all others, in one commit with ``cuts``."""
+        """Append a new letter in one commit with ``cuts``, and wait for that commit."""
         to = NodeId(letter.to)
         if reason := self._why_gone(to):
             raise MemberGone(letter.name or to.short, reason)
@@ -138,65 +186,70 @@ class Outbox:
         self, letters: list[Letter], cuts: list[Cut], saved: Callable[[], None] = nothing,
         lost: Callable[[StorageFault], None] | None = None,
     ) -> None:  # fmt: skip
-        """Give these numbers behind all others, and send them once they are on disk."""
+        """Number ``letters``, commit them, and send them once they are on disk."""
         for letter in letters:
             self._number += 1
             self._position += 1
-            letter.life, letter.number, letter.position = self._life, self._number, self._position
-            self._shares.take(NodeId(letter.to), letter.size)  # at once: who sends much at one moment finds the bound
+            letter.life = self._life
+            letter.number = self._number
+            letter.position = self._position
+            # Count it before the commit, or concurrent senders could all pass the check of the limit.
+            self._shares.take(NodeId(letter.to), letter.size)
 
         def enqueue() -> None:
-            for letter in letters:  # in the order of their positions, since the journal keeps it
+            for letter in letters:  # the journal reports commits in order, so each mailbox stays sorted
                 self._enqueue(letter)
             receivers = dict.fromkeys(NodeId(letter.to) for letter in letters)
             for to in receivers:
                 self._pump(to)
             saved()
             if any(self._why_gone(to) for to in receivers):
-                self.look()  # it went while this was on its way to the disk
+                self.look()  # a receiver has left during the commit
 
         puts = [(OUTBOX, letter.key, letter.encode()) for letter in letters]
         self._journal.append(puts, cuts, saved=enqueue, lost=lost)
 
     def pending(self, to: NodeId | None) -> list[PendingLetter]:
-        """What waits for one receiver, or for each, the oldest first."""
+        """Return the letters that wait for ``to``, or for all receivers with None. Each one's oldest comes first."""
         return [
-            PendingLetter(each.id, peer, shown(each.body), each.tries, each.made)
+            PendingLetter(letter.id, peer, decode_body(letter.body), letter.tries, letter.made)
             for peer, box in self._boxes.items()
-            for each in (box.letters if to in (None, peer) else ())
+            if to in (None, peer)
+            for letter in box.letters
         ]
 
     def discard(self, to: NodeId) -> int:
-        """Forget what waits for ``to``; how many letters that was. What is on its way may still be handled there."""
+        """Delete the letters for ``to``, and return their number. Those in flight may still be handled."""
         box = self._boxes.get(to)
         if box is None or not box.letters:
             return 0
         letters = self._empty(to, box)
-        first, last = letters[0], letters[-1]
-        self._journal.append([], [(OUTBOX, first.key, last.key + b"\0")], saved=nothing)
+        self._journal.append([], [(OUTBOX, letters[0].key, letters[-1].key + b"\0")], saved=nothing)
         self._drop(DropReason.DISCARDED, len(letters))
         return len(letters)
 
     def _empty(self, peer: NodeId, box: Mailbox, kept: Iterable[Letter] = ()) -> list[Letter]:
-        """Take all letters but those ``kept`` out of a mailbox."""
-        remain = deque(kept)
-        ids = {each.position for each in remain}
-        taken = [each for each in box.letters if each.position not in ids]
-        box.letters = remain
+        """Remove all letters except ``kept`` from a mailbox, in memory only, and return them."""
+        remaining = deque(kept)
+        positions = {letter.position for letter in remaining}
+        taken = [letter for letter in box.letters if letter.position not in positions]
+        box.letters = remaining
         box.restart()
-        self._shares.take(peer, -sum(each.size for each in taken))
-        self._tidy(peer, box)
+        self._shares.take(peer, -sum(letter.size for letter in taken))
+        self._drop_if_empty(peer, box)
         return taken
 
     async def redeliver(self, letter_id: str, to: NodeId | None, name: str) -> str:
-        """Send a dead letter again, as a new one behind all others, or to another receiver that was called ``name``;
-        returns the new id. Raises ``NoSuchLetter``, ``MemberGone``, ``OutboxFull`` and ``StorageFailed``: it stays
-        dead."""
+        """Send a dead letter as a new letter, and return the new id. ``to`` and ``name`` may change its receiver.
+
+        Raises ``NoSuchLetter``. After ``MemberGone``, ``OutboxFull`` or ``StorageFailed``, it remains a dead letter.
+        """
         dead = self.dead.take(letter_id)
         if dead is None:
             raise NoSuchLetter(letter_id)
         if to is None:
-            to, name = self._heir(NodeId(dead.to), dead.name) or NodeId(dead.to), dead.name
+            to = self._successor(NodeId(dead.to), dead.name) or NodeId(dead.to)
+            name = dead.name
         again = Letter(bytes(to), b"", 0, 0, dead.body, self._env.now() // MILLISECOND, about=dead.about, name=name)
         try:
             return await self._store(again, [cut_of(dead)])
@@ -204,37 +257,47 @@ class Outbox:
             self.dead.keep(dead)
             raise
 
-    # -- receivers that do not come back -----------------------------------------------------------------------------
+    # -- receivers that will not return ------------------------------------------------------------------------------
 
     def look(self) -> None:
-        """Members came or went: nothing waits for one that does not come back. What was sent to its name goes to the
-        member that has the name now; all else is dead."""
+        """Check the mailboxes of absent receivers. Call this when the membership has changed."""
         for peer, box in list(self._boxes.items()):
-            if self._is_closed or not box.letters or self._is_present(peer):
-                continue
-            names = dict.fromkeys(each.name for each in box.letters)
-            heirs = {name: heir for name in names if (heir := self._heir(peer, name)) is not None}
-            reason = self._why_gone(peer)
-            if not reason and not heirs:
-                continue
-            taken = self._empty(peer, box, () if reason else [each for each in box.letters if each.name not in heirs])
-            if passed := [each for each in taken if each.name in heirs]:
-                again = [msgspec.structs.replace(each, to=bytes(heirs[each.name]), tries=0) for each in passed]
-                self._append(again, [each.cut for each in passed])
-            self.dead.bury([each for each in taken if each.name not in heirs], reason)
+            if not self._is_closed and box.letters and not self._is_present(peer):
+                self._readdress(peer, box)
 
-    def _heir(self, gone: NodeId, name: str) -> NodeId | None:
-        """Who is called ``name`` now that ``gone`` does not come back: one that keeps nothing on disk has another id
-        after a restart."""
+    def _readdress(self, peer: NodeId, box: Mailbox) -> None:
+        """Pass letters that were sent to a name to its new holder. Give up the others if ``peer`` will not return."""
+        successors = {}
+        for name in dict.fromkeys(letter.name for letter in box.letters):
+            successor = self._successor(peer, name)
+            if successor is not None:
+                successors[name] = bytes(successor)
+        reason = self._why_gone(peer)
+        if not reason and not successors:
+            return
+        kept = [] if reason else [letter for letter in box.letters if letter.name not in successors]
+        taken = self._empty(peer, box, kept)
+        moved = [letter for letter in taken if letter.name in successors]
+        if moved:
+            copies = [msgspec.structs.replace(letter, to=successors[letter.name], tries=0) for letter in moved]
+            # One commit adds the copies and deletes the originals, so a crash neither loses nor doubles a letter.
+            self._append(copies, [letter.cut for letter in moved])
+        self.dead.add([letter for letter in taken if letter.name not in successors], reason)
+
+    def _successor(self, gone: NodeId, name: str) -> NodeId | None:
+        """Return the one member that has taken over ``name`` from ``gone``, if there is one.
+
+        A node without a data directory keeps its name across a restart, but not its id.
+        """
         if not name or not self._why_gone(gone, is_replaced=True):
             return None
-        called = self._called(name)
-        return called[0] if len(called) == 1 and called[0] != gone else None
+        members = self._members_named(name)
+        return members[0] if len(members) == 1 and members[0] != gone else None
 
     # -- the link's side ---------------------------------------------------------------------------------------------
 
     def linked(self, peer: NodeId) -> None:
-        """There is a link to ``peer``: its letters go, from the first."""
+        """Start a new run at once, because there is a new link to ``peer``."""
         self._linked[peer] = None
         if box := self._boxes.get(peer):
             box.not_before = 0
@@ -246,43 +309,45 @@ class Outbox:
         return [peer for peer, box in self._boxes.items() if box.sent]
 
     def lost(self, peer: NodeId) -> None:
-        """It ended. What was on its way may or may not have been handled; it will go again."""
+        """Start a new run, because the link to ``peer`` has closed and the letters in flight may be lost."""
         self._linked.pop(peer, None)
         if box := self._boxes.get(peer):
             box.restart()
             self._pump(peer)
 
     def writable(self, peer: NodeId) -> None:
-        """The lane to ``peer`` has room again."""
+        """Continue sending, because the lane to ``peer`` has space again."""
         self._pump(peer)
 
     def _on_receipt(self, peer: NodeId, receipt: Receipt) -> None:
-        """``peer`` handled letters up to this one, or its handler refused this one."""
+        """A receipt either acknowledges all letters of a life up to its number, or refuses that one letter."""
         box = self._boxes.get(peer)
         if box is None or self._is_closed:
             return
         if not receipt.error:
             box.refusals = 0
-            while (first := next(iter(box.letters), None)) and first.life == receipt.life:
-                if first.number > receipt.number:
+            while box.letters:
+                first = box.letters[0]
+                if first.life != receipt.life or first.number > receipt.number:
                     break
-                self._forget(box)
+                self._remove_first(box)
         elif box.letters and box.sent:
             if receipt.run != box.run:
-                return  # of an earlier attempt
+                return  # it refuses an earlier run
             self._refused(peer, box, box.letters[0], receipt)
-        self._tidy(peer, box)
+        self._drop_if_empty(peer, box)
         self._pump(peer)
 
     def _refused(self, peer: NodeId, box: Mailbox, letter: Letter, receipt: Receipt) -> None:
         box.restart()
         is_meant = (letter.life, letter.number) == (receipt.life, receipt.number)
-        if is_meant and receipt.error not in (NO_HANDLER, BUSY):  # those say nothing of the letter: it is too early
+        # A receiver that is busy or has no handler yet shows no fault of the letter, so that does not count as a try.
+        if is_meant and receipt.error not in (NO_HANDLER, BUSY):
             letter.tries += 1
             if letter.tries >= self._config.tries_max:
                 box.refusals = 0
-                self._forget(box)
-                self.dead.bury([letter], receipt.words or receipt.error)
+                self._remove_first(box)
+                self.dead.add([letter], receipt.words or receipt.error)
                 return
             self._journal.append([(OUTBOX, letter.key, letter.encode())], saved=nothing)
         box.refusals += 1
@@ -292,67 +357,73 @@ class Outbox:
             box.timer.cancel()
         box.timer = self._env.call_at(box.not_before, partial(self._pump, peer))
 
-    # -- inside ------------------------------------------------------------------------------------------------------
+    # -- sending, deleting and expiry --------------------------------------------------------------------------------
 
     def _pump(self, peer: NodeId) -> None:
+        """Send letters to ``peer`` until the window or the lane is full."""
         box = self._boxes.get(peer)
         if box is None or self._is_closed or self._env.mono() < box.not_before:
             return
         if peer not in self._linked:
-            self._pump_over_others(peer, box)
+            self._pump_relayed(peer, box)
             return
         while box.sent < min(len(box.letters), WINDOW_LETTERS) and box.bytes_sent < WINDOW_BYTES:
             letter = box.letters[box.sent]
             if not self._out.try_send(peer, Post(letter.life, letter.number, box.run, letter.body, letter.about)):
-                return  # ``writable`` or ``linked`` goes on
+                return  # ``writable`` or ``linked`` calls this again
             box.sent += 1
             box.bytes_sent += len(letter.body)
 
-    def _pump_over_others(self, peer: NodeId, box: Mailbox) -> None:
-        """Without a link a letter may get lost or overtaken on its way: one at a time, and again when nothing comes."""
+    def _pump_relayed(self, peer: NodeId, box: Mailbox) -> None:
+        """Send one letter at a time, and repeat it on a timer, because relays may lose or reorder letters."""
         if not box.letters:
             return
         if not box.sent and self._is_present(peer):
-            if (soon := self._out.link_soon(peer)) is not None:
+            soon = self._out.link_soon(peer)
+            if soon is not None:
                 soon.add_done_callback(lambda _: self._pump(peer))
                 return
             letter = box.letters[0]
             if self._out.try_send(peer, Post(letter.life, letter.number, box.run, letter.body, letter.about)):
-                box.sent, box.bytes_sent = 1, len(letter.body)
-        if self._looking is None:
-            self._looking = self._env.call_at(self._env.mono() + int(LOOK_S * SECOND), UpkeepCall(self._look))
+                box.sent = 1
+                box.bytes_sent = len(letter.body)
+        if self._resend_timer is None:
+            self._resend_later()
 
-    def _look(self) -> None:
-        """Send again what went over others and was not answered."""
-        self._looking = None
+    def _resend_later(self) -> None:
+        self._resend_timer = self._env.call_at(self._env.mono() + int(RESEND_S * SECOND), UpkeepCall(self._resend))
+
+    def _resend(self) -> None:
+        """Start a new run for each receiver without a link."""
+        self._resend_timer = None
         for peer, box in list(self._boxes.items()):
             if peer not in self._linked:
                 box.restart()
                 self._pump(peer)
 
-    def _forget(self, box: Mailbox) -> None:
-        """The first letter is done with."""
+    def _remove_first(self, box: Mailbox) -> None:
+        """Remove the first letter from memory, and schedule its deletion from disk."""
         letter = box.letters.popleft()
         self._shares.take(NodeId(letter.to), -letter.size)
         if box.sent:
             box.sent -= 1
             box.bytes_sent -= len(letter.body)
         box.cut = letter.position + 1
-        if self._cutting is None and not self._is_closed:
-            self._cutting = self._env.call_at(self._env.mono() + CUT_AFTER_NS, self._cut)
+        if self._cut_timer is None and not self._is_closed:
+            self._cut_timer = self._env.call_at(self._env.mono() + CUT_AFTER_NS, self._cut)
 
     def _cut(self) -> None:
-        self._cutting = None
+        self._cut_timer = None
         cuts = []
         for peer, box in list(self._boxes.items()):
             if box.cut:
                 cuts.append((OUTBOX, peer + number_bytes(0), peer + number_bytes(box.cut)))
                 box.cut = 0
-            self._tidy(peer, box)
+            self._drop_if_empty(peer, box)
         self._journal.append([], cuts, saved=nothing)
 
-    def _tidy(self, peer: NodeId, box: Mailbox) -> None:
-        """A mailbox that is empty, here and on disk, need not be remembered."""
+    def _drop_if_empty(self, peer: NodeId, box: Mailbox) -> None:
+        """Drop ``box`` if it is empty, both in memory and on disk."""
         if not box.letters and not box.cut:
             if box.timer is not None:
                 box.timer.cancel()
@@ -360,7 +431,7 @@ class Outbox:
 
     def _sweep_later(self) -> None:
         sweep = UpkeepCall(self._sweep).until(self._next_expiry_s)
-        self._sweeping = self._env.call_at(self._env.mono() + int(SWEEP_S * SECOND), sweep)
+        self._sweep_timer = self._env.call_at(self._env.mono() + int(SWEEP_S * SECOND), sweep)
 
     def _next_expiry_s(self) -> float:
         letters = (letter for box in self._boxes.values() for letter in box.letters if letter.expires)
@@ -373,32 +444,35 @@ class Outbox:
         return now_ms
 
     def _sweep(self) -> None:
-        """Give up what expired, but for what is on its way: that may be handled this very moment."""
-        self._sweeping = None
+        """Make dead letters of the expired ones. Those in flight stay, because their handler may be running."""
+        self._sweep_timer = None
         now = self._now_ms()
 
         def has_expired(letter: Letter) -> bool:
             return 0 < letter.expires <= now - self._clock_steps.shift_ms(letter.made)
 
-        mortal = False
+        may_expire_later = False
         for peer, box in list(self._boxes.items()):
-            on_way, waiting = list(box.letters)[: box.sent], list(box.letters)[box.sent :]
+            letters = list(box.letters)
+            in_flight = letters[: box.sent]
+            waiting = letters[box.sent :]
             expired = [letter for letter in waiting if has_expired(letter)]
             if expired:
-                self._shares.take(peer, -sum(each.size for each in expired))
-                box.letters = deque([*on_way, *(letter for letter in waiting if not has_expired(letter))])
-                self.dead.bury(expired, "expired")
-            mortal |= any(each.expires for each in box.letters)
-            self._tidy(peer, box)
-        if mortal and not self._is_closed:
+                self._shares.take(peer, -sum(letter.size for letter in expired))
+                box.letters = deque(in_flight)
+                box.letters.extend(letter for letter in waiting if not has_expired(letter))
+                self.dead.add(expired, "expired")
+            may_expire_later |= any(letter.expires for letter in box.letters)
+            self._drop_if_empty(peer, box)
+        if may_expire_later and not self._is_closed:
             self._sweep_later()
 
     def close(self) -> None:
-        """Send nothing more; the letters stay on disk."""
+        """Stop sending. Unacknowledged letters stay on disk."""
         self._is_closed = True
-        timers = [self._cutting, self._sweeping, self._looking, *(box.timer for box in self._boxes.values())]
+        timers = [self._cut_timer, self._sweep_timer, self._resend_timer, *(box.timer for box in self._boxes.values())]
         for timer in timers:
             if timer is not None:
                 timer.cancel()
-        if self._cutting is not None:
+        if self._cut_timer is not None:
             self._cut()

@@ -37,7 +37,7 @@ def receipt_before_the_handler() -> Iterator[None]:
         on_post(self, peer, post)
         sender = self._senders[peer]
         sender.saved[post.life] = max(post.number, sender.saved.get(post.life, 0))
-        self._owe(peer, sender, post.life)
+        self._queue_receipt(peer, sender, post.life)
 
     with patch.object(Inbox, "_on_post", at_once):
         yield
@@ -46,13 +46,13 @@ def receipt_before_the_handler() -> Iterator[None]:
 @mutant("letters", 5)
 def receipt_before_the_disk() -> Iterator[None]:
     """A letter is acknowledged when it is handled, not when the disk knows."""
-    keep = Inbox._keep
+    keep = Inbox._commit_handled
 
     def early(self: Any, peer: Any, sender: Any, post: Any) -> None:
         keep(self, peer, sender, post)
         self._on_saved(peer, sender, post.life, post.number)
 
-    with patch.object(Inbox, "_keep", early):
+    with patch.object(Inbox, "_commit_handled", early):
         yield
 
 
@@ -112,7 +112,7 @@ def expired_in_silence() -> Iterator[None]:
     def forget(self: Any, letters: Any, reason: str) -> None:
         self._journal.append([], [each.cut for each in letters], saved=lambda: None)
 
-    with patch.object(DeadLetters, "bury", forget):
+    with patch.object(DeadLetters, "add", forget):
         yield
 
 
