@@ -1,4 +1,8 @@
-"""Removes messages from send queues when their time to live (``ttl``) is over."""
+"""Removes messages from send queues when their time to live (``ttl``) is over.
+
+A link queues plain bytes and knows no deadlines. So the deadline is an attribute of the bytes, and a timer searches the
+queues while any such frame may be in them. Messages without a ``ttl`` cost nothing.
+"""
 
 from __future__ import annotations
 
@@ -9,52 +13,55 @@ from mesh.protocol.reasons import DropReason
 from mesh.transport.base import MILLISECOND, Env, Lane, Link, Timer
 from mesh.transport.identity import NodeId
 
-LOOK_NS = 100 * MILLISECOND  # how often lanes are looked through while something mortal may wait there
-LANES = (Lane.DIRECT, Lane.SYNC)  # where messages between two wait
+SWEEP_NS = 100 * MILLISECOND  # between searches
+LANES = (Lane.DIRECT, Lane.SYNC)  # the lanes that carry messages to one node
 
 
 class ExpiringFrame(bytes):
-    """A frame that is worth nothing from ``until`` on (monotonic ns)."""
+    """A frame that expires at ``until``, in monotonic nanoseconds."""
 
     until: int
 
 
 class ExpiryQueue:
-    """Takes them out of the lanes of ``links`` when their time is up."""
+    """Creates expiring frames, and withdraws them from the lanes of ``links`` when they have expired."""
 
     def __init__(self, env: Env, links: Mapping[NodeId, Link], drop: Drops) -> None:
-        self._env, self._links, self._drop = env, links, drop
-        self._looking: Timer | None = None
+        self._env = env
+        self._links = links
+        self._drop = drop
+        self._timer: Timer | None = None
 
     def frame(self, raw: bytes, ttl_ns: int) -> bytes:
-        """``raw``, to be queued now, and worth sending for ``ttl_ns`` (0: for ever)."""
+        """Return ``raw`` as a frame that expires in ``ttl_ns``, or never with 0. The caller must queue it now."""
         if not ttl_ns:
             return raw
         frame = ExpiringFrame(raw)
         frame.until = self._env.mono() + ttl_ns
-        self._look_later()
+        self._sweep_later()
         return frame
 
     def left_ns(self, frame: bytes) -> int:
-        """How long ``frame`` is still worth sending; 0: for ever."""
+        """Return the remaining time to live of ``frame``. It is at least 1, because 0 means that it never expires."""
         return max(1, frame.until - self._env.mono()) if isinstance(frame, ExpiringFrame) else 0
 
-    def _look_later(self) -> None:
-        if self._looking is None:
-            self._looking = self._env.call_at(self._env.mono() + LOOK_NS, self._look)
+    def _sweep_later(self) -> None:
+        if self._timer is None:
+            self._timer = self._env.call_at(self._env.mono() + SWEEP_NS, self._sweep)
 
-    def _look(self) -> None:
-        self._looking = None
+    def _sweep(self) -> None:
+        self._timer = None
         now = self._env.mono()
         for link in list(self._links.values()):
             for lane in LANES:
-                for frame in [each for each in link.unsent(lane) if isinstance(each, ExpiringFrame)]:
+                for frame in link.unsent(lane):
+                    if not isinstance(frame, ExpiringFrame):
+                        continue
                     if frame.until > now:
-                        self._look_later()
+                        self._sweep_later()
                     elif link.withdraw(lane, frame):
                         self._drop(DropReason.EXPIRED)
 
     def close(self) -> None:
-        """Look no more."""
-        if self._looking is not None:
-            self._looking.cancel()
+        if self._timer is not None:
+            self._timer.cancel()

@@ -1,4 +1,4 @@
-"""Messages of a node to itself."""
+"""Delivers a node's messages to itself as a link would: in order, in a later turn of the loop, with backpressure."""
 
 from __future__ import annotations
 
@@ -13,10 +13,12 @@ MESSAGE_EXTRA = 256  # bytes of memory a waiting message costs beside its body
 
 
 class Loopback:
-    """The way of a node to itself. ``deliver`` gets each message, ``writable`` is called once there is room again."""
+    """A bounded queue. ``deliver`` gets each message, and ``writable`` is called when a full queue has space again."""
 
     def __init__(self, env: Env, *, deliver: Callable[[LinkMessage], object], writable: Callable[[], None]) -> None:
-        self._env, self._deliver, self._writable = env, deliver, writable
+        self._env = env
+        self._deliver = deliver
+        self._writable = writable
         self._queue: deque[LinkMessage] = deque()
         self._bytes = 0
         self._is_full = False
@@ -26,20 +28,22 @@ class Loopback:
         return self._bytes, BYTES_MAX
 
     def try_send(self, message: LinkMessage) -> bool:
-        """Queue ``message``. False: there is no room, and ``writable`` will be called."""
+        """Queue ``message``. Returns False if the queue is full, and ``writable`` is then called later."""
         size = _size(message)
         if self._queue and self._bytes + size > BYTES_MAX:
             self._is_full = True
             return False
         if not self._queue:
-            self._env.call_at(self._env.mono(), self._turn)
+            self._env.call_at(self._env.mono(), self._drain)
         self._queue.append(message)
         self._bytes += size
         return True
 
-    def _turn(self) -> None:
-        """Hand over what waited when this turn began; what follows from it has its own."""
-        queue, self._queue, self._bytes = self._queue, deque(), 0
+    def _drain(self) -> None:
+        """Deliver the queued messages. Those that they cause wait for the next turn, so they cannot starve the loop."""
+        queue = self._queue
+        self._queue = deque()
+        self._bytes = 0
         for message in queue:
             self._deliver(message)
         if self._is_full:

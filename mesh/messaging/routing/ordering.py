@@ -1,7 +1,7 @@
 """Keeps plain messages in order while their path changes: from one relay to another, or from relays to a link.
 
-A link keeps the order by itself, so messages are numbered only from a relayed one on. The receiver waits a moment
-for a missing number, longer if much was under way, and then goes on without it.
+A link keeps the order by itself, so numbering starts only when a message is relayed. The receiver waits briefly for a
+missing number, longer if much data was in flight, and then continues without it.
 """
 
 from __future__ import annotations
@@ -19,20 +19,21 @@ from mesh.protocol.reasons import DropReason
 from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
 from mesh.transport.identity import NodeId
 
-NUMBERED_NS = 30 * SECOND  # after the last relayed message; by then it has arrived, or is lost (guess)
-GAP_NS = SECOND  # that a message waits for earlier ones, while none of them arrives (guess)
-AHEAD_MS_MAX = 9000  # that it waits longer for what was under way before it (guess)
+NUMBERED_NS = 30 * SECOND  # numbering ends when the last relayed message is this old: it has arrived or is lost (guess)
+GAP_NS = SECOND  # how long a message waits for earlier ones, while none of them arrives (guess)
+AHEAD_MS_MAX = 9000  # the longest extra wait for the data that was in flight before it (guess)
 SERIES_MAX = 4096  # at each end; the least recently used is forgotten
 BYTES_MAX = 32 << 20  # of all messages that wait, the windows of ten senders; beyond that, gaps are not waited for
 MESSAGE_EXTRA = 256  # bytes that a waiting message takes beside its body
 
 
 class Numbering:
-    """The sender's end: a series for each receiver and priority."""
+    """The sender's end. It numbers messages in one series for each receiver and priority."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
-        self.series: dict[tuple[NodeId, Lane, bool], tuple[int, int, int]] = {}  # id, next number, until when
+        # By receiver, lane and urgency: the id of the series, its next number, and the time at which it ends.
+        self.series: dict[tuple[NodeId, Lane, bool], tuple[int, int, int]] = {}
 
     def send(
         self,
@@ -49,9 +50,14 @@ class Numbering:
         if until <= now:
             if not is_relayed:
                 return queue(message)
-            series, seq = int.from_bytes(self._env.entropy(7), "big"), 0
+            series = int.from_bytes(self._env.entropy(7), "big")
+            seq = 0
         is_sent = queue(NumberedSend(message.body, message.about, series, seq, ahead_ms))
-        self.series[way] = series, seq + is_sent, now + NUMBERED_NS if is_relayed and is_sent else until
+        if is_sent:
+            seq += 1
+            if is_relayed:
+                until = now + NUMBERED_NS
+        self.series[way] = (series, seq, until)
         if len(self.series) > SERIES_MAX:
             del self.series[next(iter(self.series))]
         return is_sent
@@ -60,26 +66,34 @@ class Numbering:
 class _Series(Struct):
     sender: NodeId
     progress_at: int  # when a message last arrived ahead of all that wait
-    next: int = 0
-    waiting: list[tuple[int, int, bytes, bytes]] = field(default_factory=list)  # a heap: number, expected, body, about
+    next: int = 0  # the number that can be delivered without waiting
+    # A heap of (number, time by which the earlier messages are expected, body, metadata).
+    waiting: list[tuple[int, int, bytes, bytes]] = field(default_factory=list)
     timer: Timer | None = None
 
 
 class Resequencer:
-    """The receiver's end. ``handle`` gets sender, body and metadata."""
+    """The receiver's end. It calls ``handle`` with the sender, body and metadata of each message, in order."""
 
     def __init__(self, env: Env, handle: Callable[[NodeId, bytes, bytes], None], drop: Drops) -> None:
-        self._env, self._handle, self._drop = env, handle, drop
+        self._env = env
+        self._handle = handle
+        self._drop = drop
         self._series: dict[tuple[NodeId, int], _Series] = {}
         self._bytes = 0
         self.handles: Handled = {NumberedSend: self._on_send}
 
     def _on_send(self, sender: NodeId, message: NumberedSend) -> None:
-        key, now = (sender, message.series), self._env.mono()
-        series = self._series[key] = self._series.pop(key) if key in self._series else _Series(sender, now)
+        key = (sender, message.series)
+        now = self._env.mono()
+        series = self._series.pop(key, None) or _Series(sender, now)
+        self._series[key] = series  # at the end, as the most recently used
         if len(self._series) > SERIES_MAX:
             self._flush(self._series.pop(next(iter(self._series))))
-        is_first = not series.waiting or message.seq < series.waiting[0][0]
+        is_first = True
+        if series.waiting:
+            lowest_seq, _, _, _ = series.waiting[0]
+            is_first = message.seq < lowest_seq
         expected_at = now + min(message.ahead_ms, AHEAD_MS_MAX) * MILLISECOND
         heappush(series.waiting, (message.seq, expected_at, message.body, message.about))
         self._bytes += len(message.body) + len(message.about) + MESSAGE_EXTRA
@@ -96,7 +110,10 @@ class Resequencer:
         return self._bytes > BYTES_MAX or self._due_at(series) <= self._env.mono()
 
     def _release(self, series: _Series) -> None:
-        """One for each arrival and turn of the loop: all at once could be more than may run."""
+        """Deliver one message that is due, and schedule the next. Deliver more only to get below the memory limit.
+
+        Releasing a whole backlog at once could exceed the limit of running handlers.
+        """
         while series.waiting and self._is_due(series):
             self._take(series)
             if self._bytes <= BYTES_MAX:
@@ -122,6 +139,6 @@ class Resequencer:
         self._release(series)
 
     def close(self) -> None:
-        """Pass on all that waits."""
+        """Deliver all waiting messages, despite any gaps."""
         for series in self._series.values():
             self._flush(series)

@@ -1,13 +1,15 @@
 """Relays encrypted messages over other members, where there is no link to the receiver.
 
-A node remembers through which neighbour each member's frames last came: that is the way back to it (reverse path).
-Such paths are learned at different times, so together they may form a circle. Where there is no path, or it is a circle
-or too long, the message is flooded: all pass it to all neighbours, a bounded number of hops.
+Routing is by reverse path: a node remembers through which neighbour each member's frames last came, and sends to the
+member through that neighbour. Paths are learned at different times, so together they may form a loop. If there is no
+path, or it loops or is too long, the message is flooded to all neighbours, for a limited number of hops.
 
-The seal is XChaCha20-Poly1305 under a key that only the two ends can compute (X25519 of their node keys); header and
-mesh are bound by it, so it also proves who sent it. No forward secrecy: who learns a node's key later reads what was
-recorded. At most once: a relay whose lane is full, or that knows no way on, drops the message and counts it; relays
-never wait, so never for each other. ``retransmission`` repairs such losses.
+A message is encrypted with XChaCha20-Poly1305, under a key that only its two ends can compute (X25519 of their node
+keys). That also authenticates the sender, the header and the mesh. There is no forward secrecy: an attacker who later
+gets a node's key can read recorded messages.
+
+Delivery is at most once. A relay with a full lane or no route drops the message and counts it. Relays never wait, so
+they cannot deadlock. ``retransmission`` repairs the losses.
 """
 
 from __future__ import annotations
@@ -31,41 +33,51 @@ from mesh.transport.identity import Identity, Mesh, NodeId, signed_bytes
 
 PATH_HOPS_MAX = 16  # the most that the wire allows: a remembered path may be far from the shortest
 HOPS_MAX = 8  # of a flood: ceil(log_(D-1) N) + 2 is 7 for a million members at D = 12
-SEEN_MAX = 65_536  # messages recognised when they come again, by another way; 20 B each
-PATHS_MAX = 65_536  # members whose way back is remembered
-KEYS_MAX = 1024  # shared keys kept: one costs 100 us to compute
+SEEN_MAX = 65_536  # messages whose duplicates are recognised; 20 B each
+PATHS_MAX = 65_536  # members whose reverse path is remembered
+KEYS_MAX = 1024  # cached shared keys; one takes 100 us to compute
 NONCE_BYTES = 24
-EXTRA = 256  # at most what being relayed adds to a message: two keys, number, hops, nonce, tag and their heads
+EXTRA = 256  # the most bytes that relaying adds to a message: two keys, number, hops, nonce, tag and their headers
 PURPOSE = b"relay"
-ATTEMPT = 1 << 56  # added to the number of a message for each repeat: new to relays, the same to its receiver
+# Added to the number of a message for each retransmission. Relays then forward it as a new message, and the receiver
+# recognises a duplicate by the remainder.
+ATTEMPT = 1 << 56
 
+# The kinds of message that are retransmitted.
 Repaired: TypeAlias = Send | Request | Reply | StreamOpen | StreamItem
 
 
 class Relay:
-    """One node's part in it: sender, hand on the way, receiver. ``deliver`` gets what was for this node.
-
-    ``run`` is the incarnation with which this node started, ``incarnation_of`` the last known one of a member.
-    """
+    """Sends, forwards and receives relayed messages. ``deliver`` gets those that are addressed to this node."""
 
     def __init__(
         self, env: Env, identity: Identity, mesh: Mesh, *, links: Mapping[NodeId, Link],
         is_member: Callable[[NodeId], bool], deliver: Callable[[NodeId, LinkMessage], object],
         expiry: ExpiryQueue, drop: Drops, run: int, incarnation_of: Callable[[NodeId], int],
     ) -> None:  # fmt: skip
-        self._env, self._identity, self._mesh, self._links = env, identity, mesh, links
-        self._is_member, self._deliver, self._expiry, self._drop = is_member, deliver, expiry, drop
-        self._paths: dict[NodeId, NodeId] = {}  # member -> neighbour
-        self._run, self._incarnation_of = run, incarnation_of
-        self._seen: dict[tuple[bytes, int], bool] = {}  # whether this node has passed it on in a flood
-        # Messages to this node, by first number: the number that came. The older half is dropped as a whole.
+        self._env = env
+        self._identity = identity
+        self._mesh = mesh
+        self._links = links
+        self._is_member = is_member
+        self._deliver = deliver
+        self._expiry = expiry
+        self._drop = drop
+        self._run = run  # the incarnation with which this node started
+        self._incarnation_of = incarnation_of  # returns the last known incarnation of a member
+        self._paths: dict[NodeId, NodeId] = {}  # the next hop to each member
+        self._seen: dict[tuple[bytes, int], bool] = {}  # by sender and number: whether this node has flooded it
+        # The messages to this node, by sender and original number, with the number of the attempt that arrived. There
+        # are two generations, and the older one is dropped as a whole.
         self._arrived = ChainMap[tuple[NodeId, int], int]({}, {})
-        self._halves = env.mono(), env.mono()  # when they were begun
+        self._older_since = env.mono()
+        self._newer_since = env.mono()
+        # Called for the first attempt of a message, with its receiver, itself, lane, urgency, number and time to live.
         self.on_sent: Callable[[NodeId, Repaired, Lane, bool, int, int], None] = lambda *sent: None
-        self._keys: dict[NodeId, bytes] = {}
+        self._keys: dict[NodeId, bytes] = {}  # the key that is shared with each member
 
     def heard(self, member: NodeId, neighbour: NodeId) -> None:
-        """A new frame of ``member`` came through ``neighbour`` first: that way it can be reached."""
+        """Learn the path to ``member``, whose new frame has arrived through ``neighbour`` first."""
         if self._paths.get(member) != neighbour:
             self._paths.pop(member, None)
             if len(self._paths) >= PATHS_MAX:
@@ -73,7 +85,7 @@ class Relay:
             self._paths[member] = neighbour
 
     def forget_path(self, member: NodeId) -> None:
-        """The way to ``member`` has failed: the next message is flooded."""
+        """Forget a path that has failed, so that the next message to ``member`` is flooded."""
         self._paths.pop(member, None)
 
     def has_way(self, to: NodeId) -> bool:
@@ -82,13 +94,14 @@ class Relay:
 
     def would_flood(self, to: NodeId) -> bool:
         """Whether a message would go to all neighbours."""
-        return not self._ways(to, None) and self.has_way(to)
+        return not self._next_hop(to, None) and self.has_way(to)
 
     def arrivals(self, sender: NodeId, numbers: Sequence[int]) -> Arrivals:
-        """Which of these messages have arrived here, and which have not."""
-        arrived = [self._arrived[sender, each] for each in numbers if (sender, each) in self._arrived]
-        missing = [each for each in numbers if (sender, each) not in self._arrived]
-        return Arrivals(arrived, missing, (self._env.mono() - self._halves[0]) // MILLISECOND, self._run)
+        """Return which of these messages have arrived here, which have not, and how far back this node remembers."""
+        arrived = [self._arrived[sender, number] for number in numbers if (sender, number) in self._arrived]
+        missing = [number for number in numbers if (sender, number) not in self._arrived]
+        memory_ms = (self._env.mono() - self._older_since) // MILLISECOND
+        return Arrivals(arrived, missing, memory_ms, self._run)
 
     # -- the two ends ------------------------------------------------------------------------------------------------
 
@@ -96,27 +109,33 @@ class Relay:
         self, to: NodeId, message: LinkMessage, lane: Lane = Lane.DIRECT, urgent: bool = False, ttl_ns: int = 0,
         repeat: tuple[int, int] | None = None,
     ) -> bool:  # fmt: skip
-        """Seal ``message`` and hand it to who is nearer to ``to``. False: nobody took it, or nobody knows ``to``.
+        """Encrypt ``message``, and send it towards ``to``. Returns False if no link accepts it, or ``to`` is no member.
 
-        What would be control on a link is urgent on the way. ``ttl_ns`` (0: none) is how long it may wait with each.
-        ``repeat`` is the number of a further attempt, and the run of ``to`` that lacks the message.
+        A control message travels as an urgent one. ``ttl_ns`` limits the wait at each hop, unless it is 0. For a
+        retransmission, ``repeat`` holds the number of the attempt, and the run of ``to`` that lacks the message.
         """
         if not message.relayed or to == self._identity.id or not self._is_member(to):
             return False
         plain = encode(message)
-        size, ways = len(plain) + EXTRA, self._ways(to, None) or self._links.values()
-        if not any(link.has_room(Lane.SYNC if lane is Lane.SYNC else Lane.DIRECT, size, urgent) for link in ways):
-            return False  # before it is sealed: that is dear, and who finds no room comes again
+        size = len(plain) + EXTRA
+        links = self._next_hop(to, None) or self._links.values()
+        relay_lane = Lane.SYNC if lane is Lane.SYNC else Lane.DIRECT
+        # Check for space first, because encryption is expensive and a refused sender tries again.
+        if not any(link.has_room(relay_lane, size, urgent) for link in links):
+            return False
         key = self._key(to)
         if key is None:
             return False
-        run = self._incarnation_of(to) if isinstance(message, Repaired) else 0
-        number, run = repeat or (int.from_bytes(self._env.entropy(8), "big") % ATTEMPT, run)
+        if repeat is None:
+            number = int.from_bytes(self._env.entropy(8), "big") % ATTEMPT
+            run = self._incarnation_of(to) if isinstance(message, Repaired) else 0
+        else:
+            number, run = repeat
         nonce = self._env.entropy(NONCE_BYTES)
         header = self._header(to, self._identity.id, number)
         box = nonce + bytes(sodium.crypto_aead_xchacha20poly1305_ietf_encrypt(plain, header, nonce, key))
         self._note(self._identity.id, number)
-        ttl_ms = -(-ttl_ns // MILLISECOND)
+        ttl_ms = -(-ttl_ns // MILLISECOND)  # rounded up, because 0 means no limit
         is_urgent = urgent or lane is Lane.CONTROL
         sealed = Relayed(
             to, self._identity.id, number, PATH_HOPS_MAX, box, is_urgent, lane is Lane.SYNC, ttl_ms, run=run
@@ -127,8 +146,9 @@ class Relay:
         return is_sent
 
     def on_message(self, peer: NodeId, message: Relayed, raw: bytes) -> None:
-        """``peer`` handed this on. For us: open it; for others: hand the bytes on as they came, once, one hop less."""
-        sender, to = NodeId(message.sender), NodeId(message.to)
+        """Deliver a message from the neighbour ``peer`` if it is for this node, and forward it otherwise."""
+        sender = NodeId(message.sender)
+        to = NodeId(message.to)
         is_repeat = (message.sender, message.number) in self._seen
         if not is_repeat:
             self._note(sender, message.number)
@@ -144,24 +164,33 @@ class Relay:
             if message.flood or (message.hops > 1 and not is_repeat):
                 raw = with_hops(raw, message.hops - 1)
             else:
+                # The path has led in a loop, or has used up its hops.
                 self._paths.pop(to, None)
                 message, raw = _flooded(message)
             if not self._hand_on(message, raw, peer):
                 self._drop(DropReason.NO_ROUTE)
 
     def _open(self, sender: NodeId, peer: NodeId, message: Relayed) -> None:
-        first = sender, message.number % ATTEMPT
-        if first in self._arrived or 0 < message.run < self._run:  # an earlier run may have handled it
+        """Decrypt and deliver a message for this node, at most once."""
+        first = (sender, message.number % ATTEMPT)
+        # Arrivals are forgotten at a restart. A message for an earlier run is dropped, as that run may have handled it.
+        if first in self._arrived or 0 < message.run < self._run:
             return
-        header, key = self._header(self._identity.id, sender, message.number), self._key(sender)
+        header = self._header(self._identity.id, sender, message.number)
+        key = self._key(sender)
         if key is None or not self._is_member(sender):
             self._drop(DropReason.NOT_A_MEMBER)
             return
-        nonce, box = message.box[:NONCE_BYTES], message.box[NONCE_BYTES:]
+        nonce = message.box[:NONCE_BYTES]
+        box = message.box[NONCE_BYTES:]
         try:
             plain = bytes(sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(box, header, nonce, key))
-            if len(newer := self._arrived.maps[0]) >= SEEN_MAX // 2:
-                self._arrived, self._halves = ChainMap({}, newer), (self._halves[1], self._env.mono())
+            # Record the arrival only now, so that a damaged message counts as missing and is sent again.
+            newer, _ = self._arrived.maps
+            if len(newer) >= SEEN_MAX // 2:
+                self._arrived = ChainMap({}, newer)
+                self._older_since = self._newer_since
+                self._newer_since = self._env.mono()
             self._arrived[first] = message.number
             inner = decode(sender, plain)
             if not inner.relayed:
@@ -170,31 +199,36 @@ class Relay:
             self._drop(DropReason.UNKNOWN_KIND)
             return
         except (nacl.exceptions.CryptoError, PeerFault):
-            self._drop(DropReason.SEAL_BROKEN)  # by the sender or on the way, nobody can tell
+            self._drop(DropReason.SEAL_BROKEN)  # no node is blamed, since it may be the sender or any relay
             return
         self.heard(sender, peer)
         self._deliver(sender, inner)
 
-    # -- inside ------------------------------------------------------------------------------------------------------
+    # -- forwarding and keys -----------------------------------------------------------------------------------------
 
     def _hand_on(self, message: Relayed, raw: bytes, source: NodeId | None) -> bool:
-        """Whether somebody took it."""
-        ways = self._ways(NodeId(message.to), source, is_flood=message.flood)
-        if not ways:
-            ways = [link for peer, link in self._links.items() if peer not in (source, message.sender)]
+        """Send a message to its next hop, or flood it if there is none. Return whether any link has accepted it."""
+        links = self._next_hop(NodeId(message.to), source, is_flood=message.flood)
+        if not links:
+            links = [link for peer, link in self._links.items() if peer not in (source, message.sender)]
             if not message.flood:
                 message, raw = _flooded(message)
         if message.flood and (message.sender, message.number) in self._seen:
             self._seen[message.sender, message.number] = True
         frame = self._expiry.frame(raw, message.ttl_ms * MILLISECOND)
-        taken = [link.try_send(Lane.SYNC if message.low else Lane.DIRECT, frame, message.urgent) for link in ways]
-        return any(taken)
+        lane = Lane.SYNC if message.low else Lane.DIRECT
+        is_sent = False
+        for link in links:
+            if link.try_send(lane, frame, message.urgent):
+                is_sent = True
+        return is_sent
 
-    def _ways(self, to: NodeId, source: NodeId | None, *, is_flood: bool = False) -> list[Link]:
-        """The link to its receiver, else the one that its frames come from, else none; not back to ``source``."""
-        for nearer in (to, None if is_flood else self._paths.get(to)):
-            if nearer is not None and nearer != source and (link := self._links.get(nearer)) is not None:
-                return [link]
+    def _next_hop(self, to: NodeId, source: NodeId | None, *, is_flood: bool = False) -> list[Link]:
+        """Return the link to ``to``, or else that of its reverse path, or no link. It is never that to ``source``."""
+        via = None if is_flood else self._paths.get(to)
+        for hop in (to, via):
+            if hop is not None and hop != source and hop in self._links:
+                return [self._links[hop]]
         return []
 
     def _note(self, sender: bytes, number: int) -> None:
@@ -203,7 +237,7 @@ class Relay:
         self._seen[bytes(sender), number] = False
 
     def _header(self, to: bytes, sender: bytes, number: int) -> bytes:
-        """What the seal binds beside the message: purpose, mesh, both ends, number. Not the hops: they count down."""
+        """Return the associated data that the encryption authenticates. It omits the hops, which relays change."""
         return signed_bytes(PURPOSE, self._mesh.id, to + sender + number.to_bytes(8, "big"))
 
     def _key(self, other: NodeId) -> bytes | None:

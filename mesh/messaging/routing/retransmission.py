@@ -2,9 +2,9 @@
 
 The sender keeps a copy of each message, and asks the receiver which have arrived: first along the known path, then by a
 flood, which renews the path in both directions. It repeats a message that stays missing, and the receiver handles the
-attempt that comes first. A receiver that has restarted cannot tell, and the message is given up.
+attempt that arrives first. A receiver that has restarted does not know what it has handled, so the message is given up.
 
-While a request is open, each end names it to the other. An end that no longer knows it ends it.
+While a request is open, each end lists it in its questions. If the other end no longer knows it, the request is ended.
 """
 
 from __future__ import annotations
@@ -29,93 +29,114 @@ from mesh.transport.identity import NodeId
 TICK_NS = 250 * MILLISECOND  # silence is counted in ticks, so a node that was frozen does not blame the other
 CALLS_TICKS = 8  # between questions about open requests, and at most between unanswered ones (2 s)
 SUSPECT_TICKS = 16  # without an answer, until the receiver is reported as silent (4 s)
-GIVE_UP_TICKS = 128  # and until its messages and requests are given up (32 s)
-BYTE_NS = SECOND // 50_000  # that a byte may take before its message counts as late (guess: two hops at 100 kB/s)
-SEARCH_TICKS = 4  # that messages wait for a path to be found; then they are flooded
+GIVE_UP_TICKS = 128  # without an answer, until its messages and requests are given up (32 s)
+BYTE_NS = SECOND // 50_000  # the time per byte after which a message is late (guess: two hops at 100 kB/s)
+SEARCH_TICKS = 4  # how long messages wait for a path to be found, before they are flooded
 REPEATS_MAX = 10  # of one message; the wait grows with each
-WINDOW_BYTES = 3 << 20  # under way to one member at one priority: less than a relay's queue
+WINDOW_BYTES = 3 << 20  # in flight to one member at one priority, which is less than a relay's queue holds
 BYTES_MAX = 16 << 20  # of all copies; from half of it a window holds one message, and beyond it no copy is kept
 COPY_EXTRA = WINDOW_BYTES // ENTRIES_MAX  # counted for a copy beside its body, so that one question covers a window
 
-_Key: TypeAlias = tuple[type, int, int]  # kind, number of the call (of a plain message: of its ``Relayed``), item
+# Identifies a copy by its kind, the number of its call, and its position in a stream. A plain message belongs to no
+# call, and uses the number of its ``Relayed``.
+_Key: TypeAlias = tuple[type, int, int]
 
 
-class Calls(Protocol):
+class OpenRequests(Protocol):
     """The requests that this node waits for, or those that it handles."""
 
     def is_open(self, peer: NodeId, number: int) -> bool: ...
 
     def give_up(self, peer: NodeId, number: int) -> None:
-        """End it here."""
+        """End the request on this node."""
 
     def disown(self, peer: NodeId, number: int) -> None:
-        """End it at ``peer``."""
+        """Notify ``peer`` that this node does not know the request, which ends it there."""
 
 
-class _Copy(Struct):
+class _Unconfirmed(Struct):
+    """The copy of a relayed message, which is kept until the receiver confirms it."""
+
     message: Repaired
     way: tuple[Lane, bool]  # lane and urgency
     number: int  # of its first ``Relayed``
     expires: bool
-    first_ns: int
-    sent_ns: int
+    first_ns: int  # when it was first sent
+    sent_ns: int  # when it was last sent
     progress_ns: int  # when it was last sent, or a message ahead of it arrived
     repeats: int = 0
     has_arrived: bool = False  # a plain message that waits behind a gap there, and so stays in the window
 
 
 class _Route(Struct):
-    timer: Timer
-    copies: dict[_Key, _Copy] = field(default_factory=dict)
-    under_way: Counter[tuple[Lane, bool]] = field(default_factory=Counter)  # bytes
-    awaited: list[int] = field(default_factory=list)
-    served: list[int] = field(default_factory=list)
-    unasked_bytes: int = 0
-    ticks: int = 0
-    silent_ticks: int = 0
-    search_ticks: int = 0  # that are left
+    """The state of relaying to one member. It exists only while there is something to ask about."""
+
+    timer: Timer  # for the next tick
+    copies: dict[_Key, _Unconfirmed] = field(default_factory=dict)  # the oldest first
+    under_way: Counter[tuple[Lane, bool]] = field(default_factory=Counter)  # their bytes, by lane and urgency
+    awaited: list[int] = field(default_factory=list)  # this node's requests to the member
+    served: list[int] = field(default_factory=list)  # the member's requests to this node
+    unasked_bytes: int = 0  # sent since the last question
+    ticks: int = 0  # since the last question that listed the open requests
+    silent_ticks: int = 0  # since the first unanswered question
+    search_ticks: int = 0  # left until the search for a path is given up
 
 
 class Retransmission:
-    """``on_space``: the window to a member may have space again."""
+    """Tracks the relayed messages and requests for each member, and answers the members' questions about theirs."""
 
-    awaited: Calls
-    served: Calls
+    awaited: OpenRequests
+    served: OpenRequests
 
     def __init__(self, env: Env, relay: Relay, *, on_space: Callable[[NodeId], None], drop: Drops) -> None:
-        self._env, self._relay, self._on_space, self._drop = env, relay, on_space, drop
-        self.on_silent: Callable[[NodeId], None] = lambda peer: None
+        self._env = env
+        self._relay = relay
+        self._on_space = on_space  # the window to a member may have space again
+        self._drop = drop
+        self.on_silent: Callable[[NodeId], None] = lambda peer: None  # a member has stopped answering
         self._routes: dict[NodeId, _Route] = {}
-        self._bytes = 0
+        self._bytes = 0  # of all copies
         self.handles: Handled = {ArrivalsAsk: self._on_ask, Arrivals: self._on_arrivals}
 
     def has_space(self, peer: NodeId, lane: Lane, urgent: bool) -> bool:
-        """Whether the window takes a message, of any size: so small ones do not overtake a large one."""
-        if (route := self._routes.get(peer)) is None:
+        """Whether the window accepts a message. Its size is ignored, so that small ones cannot overtake a large one."""
+        route = self._routes.get(peer)
+        if route is None:
             return True
+        if route.search_ticks:
+            return False
         used = route.under_way[lane, urgent]
-        return not route.search_ticks and (not used or (used < WINDOW_BYTES and self._bytes < BYTES_MAX // 2))
+        return not used or (used < WINDOW_BYTES and self._bytes < BYTES_MAX // 2)
 
     def find_path(self, peer: NodeId) -> None:
         """If no path is known, flood a question, and close the windows until its answer shows one."""
-        if self._relay.would_flood(peer) and not (route := self._route(peer)).search_ticks:
+        if not self._relay.would_flood(peer):
+            return
+        route = self._route(peer)
+        if not route.search_ticks:
             route.search_ticks = SEARCH_TICKS
             self._ask(peer, Lane.DIRECT, True)
 
     def ahead_ms(self, peer: NodeId, lane: Lane, urgent: bool) -> int:
-        """How long the messages in the window may take."""
-        return route.under_way[lane, urgent] * BYTE_NS // MILLISECOND if (route := self._routes.get(peer)) else 0
+        """Return how long the messages in the window may take to arrive."""
+        route = self._routes.get(peer)
+        if route is None:
+            return 0
+        return route.under_way[lane, urgent] * BYTE_NS // MILLISECOND
 
     def keep(self, peer: NodeId, message: Repaired, lane: Lane, urgent: bool, number: int, *, expires: bool) -> None:
-        """``message`` has left in the ``Relayed`` of that number. One that ``expires`` is not repeated."""
-        now, route, size = self._env.mono(), self._route(peer), _size(message)
+        """Keep a copy of ``message``, which was relayed under ``number``. One that ``expires`` is never repeated."""
+        now = self._env.mono()
+        route = self._route(peer)
+        size = _size(message)
         if isinstance(message, Request):
             route.awaited.append(message.number)
         item = message.seq if isinstance(message, StreamItem) else 0
-        key = type(message), number if isinstance(message, Send) else message.number, item
+        call = number if isinstance(message, Send) else message.number
+        key = (type(message), call, item)
         if key in route.copies or self._bytes + size > BYTES_MAX:
             return
-        route.copies[key] = _Copy(message, (lane, urgent), number, expires, now, now, now)
+        route.copies[key] = _Unconfirmed(message, (lane, urgent), number, expires, now, now, now)
         self._bytes += size
         route.under_way[lane, urgent] += size
         route.unasked_bytes += size
@@ -123,38 +144,44 @@ class Retransmission:
             self._ask(peer, lane, urgent)
 
     def watch(self, peer: NodeId, number: int) -> None:
-        """That request of ``peer`` has come over relays."""
+        """Track a request that has arrived from ``peer`` over relays."""
         self._route(peer).served.append(number)
 
     def discard(self, peer: NodeId, kind: type, number: int) -> None:
-        """That message needs no repair any more."""
+        """Drop the copy of a message that no longer needs to arrive."""
         if self.is_under_way(peer, kind, number):
             self._remove(self._routes[peer], (kind, number, 0))
             self._on_space(peer)
 
     def is_under_way(self, peer: NodeId, kind: type, number: int, item: int = 0) -> bool:
         """Whether that message was relayed, and is not known to have arrived."""
-        return (route := self._routes.get(peer)) is not None and (kind, number, item) in route.copies
+        route = self._routes.get(peer)
+        return route is not None and (kind, number, item) in route.copies
 
     def is_draining(self, since_ns: int) -> bool:
-        """Whether a plain message or a reply is under way. Refusals after ``since_ns`` do not count: they never end."""
-        return any(
-            isinstance(each.message, Send)
-            or (isinstance(each.message, Reply) and (each.first_ns <= since_ns or not each.message.error))
-            for route in self._routes.values()
-            for each in route.copies.values()
-        )
+        """Whether a plain message or a reply is still in flight.
+
+        Error replies after ``since_ns`` do not count. Each new request may cause one, so the drain would never end.
+        """
+        for route in self._routes.values():
+            for copy in route.copies.values():
+                if isinstance(copy.message, Send):
+                    return True
+                if isinstance(copy.message, Reply) and (copy.first_ns <= since_ns or not copy.message.error):
+                    return True
+        return False
 
     def forget(self, peer: NodeId) -> None:
         """Drop all copies for ``peer``."""
-        if (route := self._routes.pop(peer, None)) is not None:
+        route = self._routes.pop(peer, None)
+        if route is not None:
             route.timer.cancel()
             self._bytes -= route.under_way.total()
             for copy in route.copies.values():
-                self._count(copy)
+                self._count_loss(copy)
 
-    def _count(self, copy: _Copy) -> None:
-        """No caller learns that a plain message was given up."""
+    def _count_loss(self, copy: _Unconfirmed) -> None:
+        """Count a plain message that is given up, since it has no caller that could get an error."""
         if isinstance(copy.message, Send) and not copy.has_arrived:
             self._drop(DropReason.UNCONFIRMED)
 
@@ -179,8 +206,8 @@ class Retransmission:
 
     def _tick(self, peer: NodeId) -> None:
         route = self._routes[peer]
-        route.awaited = [each for each in route.awaited if self.awaited.is_open(peer, each)]
-        route.served = [each for each in dict.fromkeys(route.served) if self.served.is_open(peer, each)]
+        route.awaited = [number for number in route.awaited if self.awaited.is_open(peer, number)]
+        route.served = [number for number in dict.fromkeys(route.served) if self.served.is_open(peer, number)]
         if route.search_ticks:
             route.search_ticks -= 1
             self._on_space(peer)
@@ -188,14 +215,19 @@ class Retransmission:
         if not is_used or route.silent_ticks >= GIVE_UP_TICKS:
             self._end(peer, route)
             return
-        route.timer, route.ticks = self._tick_later(peer), route.ticks + 1
-        oldest, silent = next(iter(route.copies.values()), None), route.silent_ticks
+        route.timer = self._tick_later(peer)
+        route.ticks += 1
+        oldest = next(iter(route.copies.values()), None)
+        silent = route.silent_ticks
         is_due = oldest is not None and oldest.first_ns <= self._env.mono() - TICK_NS
         if not (silent or is_due or route.ticks >= CALLS_TICKS):
             return
         route.silent_ticks += 1
-        heads = {each.way: _size(each.message) * BYTE_NS // TICK_NS for each in reversed(route.copies.values())}
-        overdue = silent - min(heads.values(), default=CALLS_TICKS // 2)
+        # On a slow path, a question may wait behind a large message. So the answer is overdue only after the time
+        # that the oldest message of some priority may take.
+        head_ticks = {copy.way: _size(copy.message) * BYTE_NS // TICK_NS for copy in reversed(route.copies.values())}
+        overdue = silent - min(head_ticks.values(), default=CALLS_TICKS // 2)
+        # A repeated question is flooded, which is expensive. Back off: 1, 2, 4 and then every ``CALLS_TICKS`` ticks.
         if overdue > 0 and (overdue.bit_count() == 1 or overdue % CALLS_TICKS == 0):
             self._relay.forget_path(peer)
         elif silent:
@@ -208,9 +240,10 @@ class Retransmission:
         self.forget(peer)
         for copy in route.copies.values():
             self._give_up(peer, copy.message)
-        for calls, numbers in (self.awaited, route.awaited), (self.served, route.served):
-            for number in numbers:
-                calls.give_up(peer, number)
+        for number in route.awaited:
+            self.awaited.give_up(peer, number)
+        for number in route.served:
+            self.served.give_up(peer, number)
         self._on_space(peer)
 
     def _give_up(self, peer: NodeId, message: Repaired) -> None:
@@ -220,12 +253,16 @@ class Retransmission:
             self._drop(DropReason.ANSWER_LOST)
 
     def _ask(self, peer: NodeId, lane: Lane, urgent: bool) -> None:
-        route, awaited, served = self._routes[peer], list[int](), list[int]()
+        route = self._routes[peer]
+        awaited: list[int] = []
+        served: list[int] = []
         if route.ticks >= CALLS_TICKS:
-            awaited = [each for each in route.awaited if not self.is_under_way(peer, Request, each)]
-            served, route.ticks = route.served, 0
+            # The peer would disown a request that has not reached it yet, so those are left out.
+            awaited = [number for number in route.awaited if not self.is_under_way(peer, Request, number)]
+            served = route.served
+            route.ticks = 0
         route.unasked_bytes = 0
-        numbers = [each.number for each in islice(route.copies.values(), ENTRIES_MAX)]
+        numbers = [copy.number for copy in islice(route.copies.values(), ENTRIES_MAX)]
         self._relay.send(peer, ArrivalsAsk(numbers, awaited[:ENTRIES_MAX], served[:ENTRIES_MAX]), lane, urgent)
 
     def _on_ask(self, peer: NodeId, ask: ArrivalsAsk) -> None:
@@ -238,17 +275,27 @@ class Retransmission:
                 self.awaited.disown(peer, number)
 
     def _on_arrivals(self, peer: NodeId, answer: Arrivals) -> None:
-        """A missing message may only be slow. It is repeated when all that is ahead of it at its priority has had its
-        time, or when a repeat that was sent after it has arrived."""
-        if (route := self._routes.get(peer)) is None:
+        """Drop the copies that have arrived, and repeat those that are lost.
+
+        A missing message may only be slow. It counts as lost when all messages before it at its priority have had time
+        to arrive, or when a retransmission that was sent after it has arrived.
+        """
+        route = self._routes.get(peer)
+        if route is None:
             return
-        route.silent_ticks = route.search_ticks = 0
-        arrived, missing = {each % ATTEMPT: each // ATTEMPT for each in answer.arrived}, set(answer.missing)
-        now, has_progress, lost_before = self._env.mono(), False, -inf
-        ahead_bytes, gaps = Counter[tuple[Lane, bool]](), set[tuple[Lane, bool]]()
+        route.silent_ticks = 0
+        route.search_ticks = 0
+        arrived = {number % ATTEMPT: number // ATTEMPT for number in answer.arrived}  # which attempt, by first number
+        missing = set(answer.missing)
+        now = self._env.mono()
+        has_progress = False
+        lost_before = -inf  # a missing message that was sent before this time is lost
+        ahead_bytes = Counter[tuple[Lane, bool]]()
+        gaps = set[tuple[Lane, bool]]()  # the priorities at which an earlier plain message has not arrived
         for key, copy in [*route.copies.items()]:
             if copy.number in arrived and not copy.has_arrived:
-                has_progress = copy.has_arrived = True
+                copy.has_arrived = True
+                has_progress = True
                 if arrived[copy.number]:
                     lost_before = copy.sent_ns
             if copy.has_arrived:
@@ -262,6 +309,7 @@ class Retransmission:
                 copy.progress_ns = now
             if copy.number not in missing:
                 continue
+            # The receiver may have handled a message that is older than its memory. A repeat could then run twice.
             is_forgotten = copy.first_ns < now - answer.memory_ms * MILLISECOND
             is_late = now - copy.progress_ns >= (TICK_NS + ahead_bytes[copy.way] * BYTE_NS) * (copy.repeats + 1)
             if not (is_late or copy.sent_ns < lost_before):
@@ -269,12 +317,14 @@ class Retransmission:
             if is_forgotten or copy.expires or copy.repeats >= REPEATS_MAX:
                 lost_before = now
                 self._remove(route, key)
-                self._count(copy)
+                self._count_loss(copy)
                 self._give_up(peer, copy.message)
-            elif self._relay.send(
-                peer, copy.message, *copy.way, repeat=(copy.number + (copy.repeats + 1) * ATTEMPT, answer.run)
-            ):
-                copy.repeats, copy.sent_ns, copy.progress_ns = copy.repeats + 1, now, now
+                continue
+            attempt = copy.number + (copy.repeats + 1) * ATTEMPT
+            if self._relay.send(peer, copy.message, *copy.way, repeat=(attempt, answer.run)):
+                copy.repeats += 1
+                copy.sent_ns = now
+                copy.progress_ns = now
         self._on_space(peer)
 
 

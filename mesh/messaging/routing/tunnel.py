@@ -18,23 +18,27 @@ from mesh.transport.identity import NodeId
 
 PERIOD_NS = 20 * MILLISECOND
 PERIOD_BYTES = 256 << 10  # relayed to one member in a period: 13 MB/s (guess)
-RECEIVED_BYTES_MAX = 16 << 20  # that wait to be verified; further frames are dropped, and fetched again
+RECEIVED_BYTES_MAX = 16 << 20  # of frames that wait to be verified; further ones are dropped, and fetched again
 UNFINISHED_MAX = 16  # frames of which fragments are missing; beyond that the oldest is dropped
 
 
 class Tunnel:
-    """``deliver`` gets each relayed frame, and a function to call when it is processed. ``on_space`` is called for a
-    member without a link when a ``send`` that failed is worth repeating."""
+    """Sends frames to members with or without a link, and reassembles those that arrive in fragments."""
 
     def __init__(
         self, env: Env, out: Outgoing, links: Mapping[NodeId, Link], *,
         deliver: Callable[[NodeId, bytes, Callable[[], None]], None], on_space: Callable[[NodeId], None],
     ) -> None:  # fmt: skip
-        self._env, self._out, self._links, self._deliver, self._on_space = env, out, links, deliver, on_space
-        self._sent: dict[NodeId, int] = {}  # bytes in this period
-        self._timer: Timer | None = None
-        self._number = self._received = 0
-        self._unfinished: dict[tuple[NodeId, int], list[bytes]] = {}
+        self._env = env
+        self._out = out
+        self._links = links
+        self._deliver = deliver  # gets each relayed frame, and a function to call when it is processed
+        self._on_space = on_space  # a failed ``send`` to a member without a link is worth repeating
+        self._sent: dict[NodeId, int] = {}  # the bytes that were relayed in this period
+        self._timer: Timer | None = None  # ends the period
+        self._number = 0  # of the last frame that was fragmented
+        self._received = 0  # the bytes that were delivered, and are not processed yet
+        self._unfinished: dict[tuple[NodeId, int], list[bytes]] = {}  # fragments, by sender and number of the frame
         self._is_closed = False
         self.handles: Handled = {Fragment: self._on_fragment}
 
@@ -42,7 +46,8 @@ class Tunnel:
         """Send a small message, after waiting for a link if one can be had soon. It may be lost."""
         if self._is_closed:
             return
-        if (soon := self._out.link_soon(peer)) is None:
+        soon = self._out.link_soon(peer)
+        if soon is None:
             self._post(peer, message)
         else:
             soon.add_done_callback(lambda _: self._post(peer, message))
@@ -56,18 +61,19 @@ class Tunnel:
             self._relay(peer, message.lane, encode(message))
 
     def post_frame(self, peer: NodeId, lane: Lane, raw: bytes) -> None:
-        """The same for a frame."""
-        if (soon := self._out.link_soon(peer)) is None:
+        """Send a frame, after waiting for a link if one can be had soon. It may be lost."""
+        soon = self._out.link_soon(peer)
+        if soon is None:
             self.send(peer, lane, raw)
         else:
             soon.add_done_callback(lambda _: self.send(peer, lane, raw))
 
     def push(self, peer: NodeId, raw: bytes) -> bool:
-        """Send a new frame. True: it arrives, or the link to ``peer`` ends."""
+        """Send a new frame. Returns True only if a link has accepted it, so that it arrives unless the link closes."""
         return self.send(peer, Lane.BROADCAST, raw) and peer in self._links
 
     def send(self, peer: NodeId, lane: Lane, raw: bytes) -> bool:
-        """Send a frame now. False: there is no space or no way yet."""
+        """Send a frame now. Returns False if there is no space or no route yet."""
         if peer in self._links:
             return self._out.try_send_frame(peer, lane, raw)
         if self._is_closed:
@@ -83,10 +89,12 @@ class Tunnel:
         self._number += 1
         parts = [raw[at : at + FRAGMENT_BYTES] for at in range(0, len(raw), FRAGMENT_BYTES)]
         fragments = (Fragment(self._number, index, len(parts), part) for index, part in enumerate(parts))
-        return all(self._out.try_send(peer, each, lane) for each in fragments)
+        return all(self._out.try_send(peer, fragment, lane) for fragment in fragments)
 
     def _next_period(self) -> None:
-        sent, self._sent, self._timer = self._sent, {}, None
+        sent = self._sent
+        self._sent = {}
+        self._timer = None
         for peer in sent:
             self._on_space(peer)
 
