@@ -1,4 +1,7 @@
-"""Addresses of nodes as text: ``HOST:PORT``, IPv6 in brackets, a link-local scope after ``%``."""
+"""Parses and formats the addresses of nodes, with errors that show the user what to write.
+
+An address is ``HOST:PORT``. An IPv6 host is in brackets, and a link-local one has its scope after ``%``.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +14,8 @@ from .errors import PROXY_REMEDY
 
 DEFAULT_PORT = 17470  # unassigned by IANA; the next free one is taken when a second node runs on this host
 ALL_INTERFACES = "*"  # the host of "every interface, IPv4 and IPv6 on one port"
-_SCHEMES = ("ws", "wss", "http", "https", "tcp")  # what a link looks like to other programs
-_AROUND = " \t\r\n\"'`\ufeff"  # quotes, and the mark that some editors begin a file with
+_SCHEMES = ("ws", "wss", "http", "https", "tcp")  # a URL with one of these is read as the address of a node
+_AROUND = " \t\r\n\"'`\ufeff"  # stripped from both ends: white space, quotes and a byte order mark
 # A URL of any other scheme. It has commas between its hosts, so it ends at a space, or at a comma before a scheme.
 _SCHEME = r"[a-z][a-z0-9+.-]*://"
 OTHER_URL = re.compile(rf"(?<![\w+.-])(?!(?:{'|'.join(_SCHEMES)})://){_SCHEME}(?:(?!,{_SCHEME})\S)*", re.IGNORECASE)
@@ -21,7 +24,7 @@ _HOST_CHARS_MAX = 255  # a DNS name's limit; also keeps an address inside ``mesh
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host and port of ``address``; the host without its brackets. Raises ``ValueError`` that says what is wrong."""
+    """Return the host, without brackets, and the port. Raises ``ValueError`` with a remedy if it is no address."""
     if not isinstance(address, str):
         raise TypeError(f"an address must be a str, HOST:PORT, not {address!r}")
     if address.isdigit():
@@ -46,14 +49,16 @@ def split_address(address: str) -> tuple[str, int]:
         raise ValueError(f"{address!r} is not an address: write HOST:PORT, as in example:{DEFAULT_PORT}")
     if not host:
         raise ValueError(f"{address!r} has no host: write HOST:PORT; 0.0.0.0:{port} listens on every interface")
-    if len(host) > _HOST_CHARS_MAX or any(c.isspace() or c in "/?#@[]\\" for c in host):
+    if len(host) > _HOST_CHARS_MAX or any(char.isspace() or char in "/?#@[]\\" for char in host):
         raise ValueError(f"{address!r} has no usable host")
     return host, int(port)
 
 
 def read_address(text: str) -> str:
-    """One address as people write it: in quotes, or as the URL of the node (``ws://HOST:PORT/``). Raises what
-    ``split_address`` raises."""
+    """Return the address in ``text``, which may be quoted or a URL such as ``ws://HOST:PORT/``.
+
+    Raises the errors of ``split_address``.
+    """
     if not isinstance(text, str):
         raise TypeError(f"an address must be a str, HOST:PORT, not {text!r}")
     address = text.strip(_AROUND)
@@ -71,20 +76,25 @@ def read_address(text: str) -> str:
 
 
 def read_addresses(given: str | Iterable[str]) -> tuple[str, ...]:
-    """All addresses in a text, or in the lines of a file, with commas or spaces between them; what follows a ``#`` is a
-    comment. A host without a port gets ``DEFAULT_PORT``. Raises what ``split_address`` raises."""
+    """Return the distinct addresses in a text or in the lines of a file, separated by commas or spaces.
+
+    ``#`` starts a comment. A host without a port gets ``DEFAULT_PORT``. Raises the errors of ``split_address``.
+    """
     found: dict[str, None] = {}
-    for each in (given,) if isinstance(given, str) else given:
-        if not isinstance(each, str):
-            raise TypeError(f"an address must be a str, HOST:PORT, not {each!r}")
-        for line in each.splitlines():
-            words = line.partition("#")[0].replace(",", " ").split()
-            found.update({read_address(_with_port(word)): None for word in words if word.strip(_AROUND)})
+    texts = (given,) if isinstance(given, str) else given
+    for text in texts:
+        if not isinstance(text, str):
+            raise TypeError(f"an address must be a str, HOST:PORT, not {text!r}")
+        for line in text.splitlines():
+            content, _, _ = line.partition("#")
+            for word in content.replace(",", " ").split():
+                if word.strip(_AROUND):
+                    found[read_address(_with_port(word))] = None
     return tuple(found)
 
 
 def _with_port(word: str) -> str:
-    """``word`` with the default port, if it can only be a host. The end of ``fd00::1:80`` may be a port."""
+    """Add the default port if ``word`` can only be a host. ``fd00::1:80`` gets none, since 80 may be its port."""
     host = word.strip(_AROUND)
     if _NAME.fullmatch(host) and not host.isdigit():
         return join_address(host, DEFAULT_PORT)
@@ -96,15 +106,18 @@ def _with_port(word: str) -> str:
 
 
 def read_join(given: object) -> tuple[tuple[str, ...], tuple[object, ...]]:
-    """The addresses in ``given``, as ``read_addresses`` finds them, and its registries: URLs and objects."""
-    texts, registries = [], list[object]()
-    for each in given if isinstance(given, Iterable) and not isinstance(given, str) else (given,):
-        if not isinstance(each, str):
-            registries.append(each)
+    """Split the value of ``join`` into addresses and registries. A registry is a URL or an object."""
+    texts = []
+    registries: list[object] = []
+    items = given if isinstance(given, Iterable) and not isinstance(given, str) else (given,)
+    for item in items:
+        if not isinstance(item, str):
+            registries.append(item)
             continue
-        for line in each.splitlines():
+        for line in item.splitlines():
             head, mark, _ = line.partition("#")
-            if mark and re.search(rf"{OTHER_URL.pattern}$", head, re.IGNORECASE):  # such as in a password
+            if mark and re.search(rf"{OTHER_URL.pattern}$", head, re.IGNORECASE):
+                # A "#" within a URL, as in a password, does not start a comment.
                 head = re.split(r"\s#", line)[0]
             registries += (url.rstrip(f"{_AROUND},") for url in OTHER_URL.findall(head))
             texts.append(OTHER_URL.sub(" ", head))
@@ -112,10 +125,13 @@ def read_join(given: object) -> tuple[tuple[str, ...], tuple[object, ...]]:
 
 
 def read_advertised(given: str | Iterable[str]) -> tuple[tuple[str, int], ...]:
-    """Host and port of each ``HOST[:PORT]`` at which others reach a node. The port is 0 where it is left out. Raises
-    what ``split_address`` raises."""
+    """Return the host and port of each ``HOST[:PORT]`` at which others reach a node.
+
+    A missing port is returned as 0. Raises the errors of ``split_address``.
+    """
     found = []
-    for text in given.replace(",", " ").split() if isinstance(given, str) else given:
+    texts = given.replace(",", " ").split() if isinstance(given, str) else given
+    for text in texts:
         if isinstance(text, str) and _is_ipv6(text):
             text = f"[{text}]"
         has_port = not isinstance(text, str) or text.isdigit() or ":" in text.rpartition("]")[2]
@@ -127,17 +143,17 @@ def read_advertised(given: str | Iterable[str]) -> tuple[tuple[str, int], ...]:
 
 
 def join_address(host: str, port: int) -> str:
-    """The text form; the inverse of ``split_address``."""
+    """Return ``HOST:PORT``. This is the inverse of ``split_address``."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def host_of(address: str) -> str:
-    """The host in the text form, as it is written there."""
+    """Return the host of ``address`` unchecked, with its brackets if it has any."""
     return address.rpartition(":")[0] or address
 
 
 def is_loopback(address: str) -> bool:
-    """Whether it leads to the very host on which it is dialled."""
+    """Whether ``address`` leads back to the host that dials it."""
     host = host_of(address).strip("[]")
     try:
         return ipaddress.ip_address(host).is_loopback
@@ -146,7 +162,7 @@ def is_loopback(address: str) -> bool:
 
 
 def is_public(peer: tuple[Any, ...] | None) -> bool:
-    """Whether a socket's other end, as the socket names it, is outside of all private networks."""
+    """Whether ``peer``, a result of ``socket.getpeername``, is outside all private networks."""
     if peer is None:
         return False
     host = ipaddress.ip_address(peer[0])
@@ -161,10 +177,10 @@ def _is_ipv6(text: str) -> bool:
 
 
 def for_others(addresses: Iterable[str]) -> tuple[str, ...]:
-    """The addresses that mean the same host wherever they are dialled: no loopback, unless there is nothing else.
+    """Return the addresses without the loopback ones, unless there are no others.
 
-    Dialled elsewhere, a loopback address leads to the dialler itself, or to a third node on its port; and a peer
-    whose addresses do not all refuse is not known to be gone.
+    On another host, a loopback address leads to the dialing node itself, or to a third node with that port. Its
+    answer would hide a crash, which is recognised quickly when all addresses of a peer refuse the connection.
     """
     given = tuple(addresses)
-    return tuple(each for each in given if not is_loopback(each)) or given
+    return tuple(address for address in given if not is_loopback(address)) or given

@@ -12,14 +12,14 @@ DOUBLINGS_MAX = 60  # beyond every limit, and far from an overflow
 
 
 def pause_after(failures: int, first_s: float, max_s: float, rng: Random, jitter: float = JITTER) -> float:
-    """The pause after that many failures in a row: about ``first_s`` after one, and doubled up to ``max_s``."""
+    """Return the pause after consecutive ``failures``: about ``first_s`` after one, and doubled up to ``max_s``."""
     doublings = min(max(failures - 1, 0), DOUBLINGS_MAX)
     ceiling_s = min(first_s * 2.0**doublings, max_s)
     return ceiling_s * rng.uniform(1 - jitter, 1)
 
 
 class Backoff:
-    """The same for a caller that does not count the failures itself: ``await asyncio.sleep(backoff.next_s())``."""
+    """Counts consecutive failures for ``pause_after``. Use it as ``await asyncio.sleep(backoff.next_s())``."""
 
     __slots__ = ("_failures", "_first_s", "_max_s", "_rng")
 
@@ -35,5 +35,5 @@ class Backoff:
         return pause_after(self._failures, self._first_s, self._max_s, self._rng)
 
     def reset(self) -> None:
-        """After a success: the next pause is the first one again."""
+        """Start again from the first pause. Call this after a success."""
         self._failures = 0

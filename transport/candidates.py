@@ -1,4 +1,7 @@
-"""Addresses of other nodes, and the result of the last connection attempt to each."""
+"""The dialer's address book: the nodes that it could connect to, and the last result at each of their addresses.
+
+Addresses come from unauthenticated sources such as multicast, so both the table and each of its entries are bounded.
+"""
 
 from __future__ import annotations
 
@@ -16,43 +19,43 @@ Key: TypeAlias = NodeId | str  # a node, or an address of which nothing else is 
 
 
 class AddressRecord(Struct):
-    """One address, and the last thing that happened there."""
+    """One address of a candidate, and the result of the last attempt to connect to it."""
 
     address: str
     outcome: str = ""  # "", "linked", a ``DialFault`` or a refusal's reason
     detail: str = ""
-    at_ns: int = 0  # when ``outcome`` was
-    linked_ns: int = -1  # when a link was last made to, or from, this host; -1: never
-    barred_until_ns: int = 0  # it answered as somebody who will not change soon
-    named: int = 0  # when it was named last, as a count of namings: the higher, the fresher the news
+    at_ns: int = 0  # the time of ``outcome``
+    linked_ns: int = -1  # when a link to or from this host last came up, or -1
+    barred_until_ns: int = 0  # it is not dialed until then, after a refusal that a retry cannot change
+    generation: int = 0  # the candidate's generation when this address was last added; higher is more recent
 
     @property
     def is_failed(self) -> bool:
-        """Whether the last try there came to nothing."""
+        """Whether the last attempt failed."""
         return self.outcome not in ("", "linked", "crossed")
 
 
 class Candidate(Struct, eq=False):
-    """One node, or one address where somebody is said to be (``node`` is ``None``)."""
+    """A node that can be dialed. If ``node`` is None, it is a single address at which any node may answer."""
 
     node: NodeId | None
     sources: dict[str, None] = field(default_factory=dict)
     addresses: dict[str, AddressRecord] = field(default_factory=dict)
-    is_wanted: bool = False  # the overlay wishes for a link: tried for ever
-    is_demanded: bool = False  # a message waits for a link: tried once
-    is_lasting: bool = False  # from the bootstrap list or last-known peers: tried for ever too
-    is_proven: bool = False  # a link was made once
-    insist: bool = False  # it said "crossed", and still there is no link
-    resolved: NodeId | None = None  # who answered last at an address of nobody in particular
-    was_put_off: bool = False  # its dial made way once, as many were heard of together
-    failures: int = 0  # rounds in a row that came to nothing
-    short_lives: int = 0  # links in a row that ended as soon as they were up
-    second_looks: int = 0  # rounds that may still be repeated at once, since its link was lost
-    rests_until_ns: int = 0  # hints do not wake it before
-    next_ns: int | None = None  # when it is tried again
+    is_wanted: bool = False  # the overlay asks for a link, so it is retried without limit
+    is_demanded: bool = False  # a message waits for a link, so it is tried once
+    is_lasting: bool = False  # it is from the bootstrap list or the last-known peers, and retried without limit
+    is_proven: bool = False  # it has had a link, and is retried without limit
+    insist: bool = False  # it answered "crossed", but its own connection has not arrived
+    resolved: NodeId | None = None  # the node that last answered a dial
+    was_deferred: bool = False  # its dial was already postponed once in a burst of hints
+    failures: int = 0  # consecutive failed rounds
+    short_lives: int = 0  # consecutive links that closed soon after they came up
+    second_looks: int = 0  # quick retries that are left before a failure is reported
+    ignores_hints_until_ns: int = 0  # set after it was evicted or banned
+    next_ns: int | None = None  # when the next round starts
     ended_ns: int = -(1 << 62)  # when the last round ended
-    timer: Timer | None = None
-    namings: int = 0
+    timer: Timer | None = None  # for ``next_ns``
+    generation: int = 0  # counts the calls of ``add``
 
     @property
     def key(self) -> Key:
@@ -65,49 +68,57 @@ class Candidate(Struct, eq=False):
 
     @property
     def is_mere_hint(self) -> bool:
-        """Whether a node is said to be there, and no link to it is wished for."""
+        """Whether it is a known node to which neither the overlay nor a message needs a link."""
         return self.node is not None and not (self.is_wanted or self.is_demanded)
 
     def add(self, addresses: tuple[str, ...]) -> list[str]:
-        """Remember these, best first; which of them are new. Past ``ADDRESSES_MAX`` one that failed goes, else the one
-        that was named longest ago."""
-        said = list(dict.fromkeys(addresses[:ADDRESSES_MAX]))
-        fresh = [each for each in said if each not in self.addresses]
-        self.namings += 1
-        for address in said:
+        """Remember ``addresses``, which are given best first, and return the new ones."""
+        given = list(dict.fromkeys(addresses[:ADDRESSES_MAX]))
+        fresh = [address for address in given if address not in self.addresses]
+        self.generation += 1
+        for address in given:
             if address not in self.addresses:
                 if len(self.addresses) >= ADDRESSES_MAX:
-                    old = [each for each in self.addresses.values() if each.address not in said]
-                    del self.addresses[min(old, key=lambda record: (not record.is_failed, record.named)).address]
+                    self._evict_address(keep=given)
                 self.addresses[address] = AddressRecord(address)
-            self.addresses[address].named = self.namings
+            self.addresses[address].generation = self.generation
         return fresh
 
-    def order(self, now_ns: int) -> list[str]:
-        """Where to try, best first: what did not fail before what did, fresh news before old; not the barred ones."""
-        free = [each for each in self.addresses.values() if each.barred_until_ns <= now_ns]
-        free.sort(key=lambda record: (record.is_failed, -record.named))
-        return [each.address for each in free]
+    def _evict_address(self, keep: list[str]) -> None:
+        """Forget the oldest address that failed, or the oldest of all if none has."""
+        others = [record for record in self.addresses.values() if record.address not in keep]
+        worst = min(others, key=lambda record: (not record.is_failed, record.generation))
+        del self.addresses[worst.address]
 
-    def best(self) -> list[str]:
-        """Where the node was last, as far as is known: a host may have several doors."""
-        last = max((each.linked_ns for each in self.addresses.values()), default=-1)
-        return [each.address for each in self.addresses.values() if each.linked_ns == last >= 0]
+    def dial_order(self, now_ns: int) -> list[str]:
+        """Return the addresses that are not barred. Those that failed come last, and recent ones before older ones."""
+        usable = [record for record in self.addresses.values() if record.barred_until_ns <= now_ns]
+        usable.sort(key=lambda record: (record.is_failed, -record.generation))
+        return [record.address for record in usable]
+
+    def last_linked(self) -> list[str]:
+        """Return the addresses of the host of the last link. There are several if several of its ports are known."""
+        last_ns = max((record.linked_ns for record in self.addresses.values()), default=-1)
+        if last_ns < 0:
+            return []
+        return [record.address for record in self.addresses.values() if record.linked_ns == last_ns]
 
     def note(self, address: str, outcome: str, detail: str, now_ns: int) -> None:
-        """What happened at ``address`` last."""
+        """Record the result of an attempt at ``address``."""
         record = self.addresses.get(address)
         if record is not None:
-            record.outcome, record.detail, record.at_ns = outcome, detail, now_ns
+            record.outcome = outcome
+            record.detail = detail
+            record.at_ns = now_ns
 
     def linked(self, addresses: Iterable[str], now_ns: int) -> None:
-        """The node is there: a link to or from these is up."""
+        """Record that a link to or from these addresses has come up."""
         for address in addresses:
             if address in self.addresses:
                 self.addresses[address].linked_ns = now_ns
 
     def explain(self, now_ns: int) -> dict[str, Any]:
-        """As plain values, for ``node.explain()`` and ``gossamer doctor``."""
+        """Return its state as plain values, for ``node.explain()`` and ``gossamer doctor``."""
         return {
             "node": None if self.node is None else str(self.node),
             "sources": list(self.sources),
@@ -117,25 +128,24 @@ class Candidate(Struct, eq=False):
             "next_try_s": None if self.next_ns is None else max(0.0, (self.next_ns - now_ns) / SECOND),
             "addresses": [
                 {
-                    "address": each.address,
-                    "outcome": each.outcome or "not tried",
-                    "detail": each.detail,
-                    "age_s": (now_ns - each.at_ns) / SECOND if each.outcome else None,
-                    "barred_s": max(0.0, (each.barred_until_ns - now_ns) / SECOND),
+                    "address": record.address,
+                    "outcome": record.outcome or "not tried",
+                    "detail": record.detail,
+                    "age_s": (now_ns - record.at_ns) / SECOND if record.outcome else None,
+                    "barred_s": max(0.0, (record.barred_until_ns - now_ns) / SECOND),
                 }
-                for each in self.addresses.values()
+                for record in self.addresses.values()
             ],
         }
 
 
 class CandidateTable:
-    """At most ``size_max`` candidates. At the bound the oldest goes that nobody wishes for and that was never proven,
-    else the oldest that nobody wishes for; if all are wished for, the new one is not taken."""
+    """Holds at most ``size_max`` candidates. One that the overlay wants is never evicted."""
 
     def __init__(self, size_max: int) -> None:
         self._size_max = size_max
         self._table: dict[Key, Candidate] = {}
-        self.dropped = 0  # how many the bound cost
+        self.dropped = 0  # candidates that were evicted or rejected because the table was full
 
     def get(self, key: Key) -> Candidate | None:
         return self._table.get(key)
@@ -147,21 +157,29 @@ class CandidateTable:
         return len(self._table)
 
     def add(self, candidate: Candidate) -> Candidate | None:
-        """Take in a new one. Returns the one that had to go for it (perhaps itself), to be stopped."""
-        out: Candidate | None = None
+        """Insert a new candidate. If the table is full, return the one that was dropped, which may be the new one."""
+        evicted = None
         if len(self._table) >= self._size_max:
             self.dropped += 1
-            idle = [each for each in self._table.values() if not (each.is_wanted or each.is_lasting)]
-            out = next((each for each in idle if not each.is_proven), idle[0] if idle else None)
-            if out is None:
-                if not candidate.is_wanted:
-                    return candidate
-                out = next((each for each in self._table.values() if not each.is_wanted), None)
-                if out is None:
-                    return candidate
-            self.remove(out)
+            evicted = self._least_useful(may_be_lasting=candidate.is_wanted)
+            if evicted is None:
+                return candidate
+            self.remove(evicted)
         self._table[candidate.key] = candidate
-        return out
+        return evicted
+
+    def _least_useful(self, *, may_be_lasting: bool) -> Candidate | None:
+        """Choose what to evict. Hints that never led to a link go first, so that a flood of them displaces itself."""
+        unwanted = [candidate for candidate in self._table.values() if not candidate.is_wanted]
+        hints = [candidate for candidate in unwanted if not candidate.is_lasting]
+        for candidate in hints:
+            if not candidate.is_proven:
+                return candidate
+        if hints:
+            return hints[0]
+        if unwanted and may_be_lasting:
+            return unwanted[0]
+        return None
 
     def remove(self, candidate: Candidate) -> None:
         self._table.pop(candidate.key, None)

@@ -1,7 +1,8 @@
-"""Tries the addresses of a node in parallel.
+"""Tries the addresses of a node in parallel, because a host often has several and only some are reachable.
 
-A *round* goes over a candidate's addresses until one of them links (its owner then ends the round) or all failed.
-Happy Eyeballs (RFC 8305) for peers: a dead address costs the others one stagger, not its timeout.
+A *round* goes through a candidate's addresses until one gives a link or all have failed. As in Happy Eyeballs
+(RFC 8305), the attempts start a short time apart. A dead address thus delays the others by that time, and not by its
+whole timeout.
 """
 
 from __future__ import annotations
@@ -14,80 +15,89 @@ from .candidates import Candidate, Key
 from .config import DialerConfig
 from .opening import Opening
 
+_OTHER_NODE = ("selfie", "copied-key", "unexpected-peer")  # outcomes of an address at which a different node answers
 
-class Attempt:
-    """One address being tried: a dial, then a handshake (``opening``, set by whoever began it)."""
+
+class DialAttempt:
+    """An attempt to connect to one address: first a dial, then a handshake."""
 
     __slots__ = ("address", "dial", "is_hinted", "opening", "round")
 
-    def __init__(self, round: Round, address: str) -> None:
-        self.round, self.address = round, address
+    def __init__(self, round: DialRound, address: str) -> None:
+        self.round = round
+        self.address = address
+        # The candidate may become wanted meanwhile, but the attempt must release the kind of slot that it took.
         self.is_hinted = not round.candidate.is_wanted
         self.dial: Timer | None = None
-        self.opening: Opening | None = None
+        self.opening: Opening | None = None  # the handshake, which the dialer starts
 
     def abandon(self) -> None:
-        """Stop it; nobody is told."""
+        """Cancel the dial or the handshake, without any callback."""
         if self.dial is not None:
             self.dial.cancel()
         if self.opening is not None:
             self.opening.abandon()
 
 
-class Round:
-    """What is under way for one candidate."""
+class DialRound:
+    """One pass through the addresses of a candidate."""
 
-    __slots__ = ("attempts", "candidate", "has_told", "is_over", "outcomes", "pending", "stagger", "waits_in")
+    __slots__ = ("attempts", "candidate", "is_over", "is_reported", "outcomes", "pending", "stagger", "waits_in")
 
     def __init__(self, candidate: Candidate, addresses: list[str]) -> None:
         self.candidate = candidate
-        self.pending = deque(addresses)
-        self.attempts: dict[str, Attempt] = {}
-        self.outcomes: dict[str, str] = {}  # address -> how it failed
-        self.stagger: Timer | None = None
-        self.waits_in: deque[Round] | None = None  # the queue for a free dial that it stands in
+        self.pending = deque(addresses)  # not tried yet
+        self.attempts: dict[str, DialAttempt] = {}  # in progress, by address
+        self.outcomes: dict[str, str] = {}  # why each address failed
+        self.stagger: Timer | None = None  # starts the next attempt
+        self.waits_in: deque[DialRound] | None = None  # the queue in which it waits for a dial slot
         self.is_over = False
-        self.has_told = False  # its owner acted on an early outcome
+        self.is_reported = False  # the dialer has reported the failure before the round ended
 
     @property
     def is_committed(self) -> bool:
         """Whether the other end may hold the link by now."""
-        return any(each.opening is not None and each.opening.is_committed for each in self.attempts.values())
+        return any(attempt.opening is not None and attempt.opening.is_committed for attempt in self.attempts.values())
 
     @property
     def is_refused(self) -> bool:
-        """Every host answered that nobody listens there; addresses where somebody else lives do not count."""
-        of_it = [each for each in self.outcomes.values() if each not in ("selfie", "copied-key", "unexpected-peer")]
-        return bool(of_it) and all(each == DialFault.REFUSED.value for each in of_it)
+        """Whether every address refused the connection, except for those at which a different node answered."""
+        outcomes = [outcome for outcome in self.outcomes.values() if outcome not in _OTHER_NODE]
+        return bool(outcomes) and all(outcome == DialFault.REFUSED.value for outcome in outcomes)
 
 
-class Rounds:
-    """At most ``dials_max`` dials at once, ``hinted_dials_max`` of them for candidates that nobody wishes for. The
-    other rounds queue, one place each, so the queue is bounded by the table of candidates.
+class DialRounds:
+    """Runs all rounds, with at most ``dials_max`` attempts at a time.
 
-    ``is_moot`` says of a candidate whose turn it is whether a link to it is still worth a dial;
-    ``on_conduit`` begins the handshake of an attempt; ``on_attempt_failed`` and ``on_failed`` tell of one address and
-    of a whole round; ``on_freed`` that an attempt is over, however it ended. None is called inside ``start``.
+    Hints may take only ``hinted_dials_max`` of these slots, so that they cannot starve the links that the overlay
+    wants. Other rounds wait in a queue. A candidate has at most one round, so the table of candidates bounds the
+    queues. No callback runs inside ``start``.
     """
 
     def __init__(
         self, env: Env, config: DialerConfig, *,
-        on_conduit: Callable[[Attempt, Conduit], None], on_attempt_failed: Callable[[Attempt, str, str], None],
-        on_failed: Callable[[Round], None], on_freed: Callable[[Attempt], None],
-        is_moot: Callable[[Candidate], bool],
+        on_conduit: Callable[[DialAttempt, Conduit], None], on_attempt_failed: Callable[[DialAttempt, str, str], None],
+        on_failed: Callable[[DialRound], None], on_freed: Callable[[DialAttempt], None],
+        is_redundant: Callable[[Candidate], bool],
     ) -> None:  # fmt: skip
-        self._env, self._dials_max, self._hinted_max = env, config.dials_max, config.hinted_dials_max
-        self._stagger_ns, self._timeout_ns = round(config.stagger_s * SECOND), round(config.dial_timeout_s * SECOND)
-        self._on_conduit, self._on_attempt_failed = on_conduit, on_attempt_failed
-        self._on_failed, self._on_freed, self._is_moot = on_failed, on_freed, is_moot
-        self._rounds: dict[Key, Round] = {}
-        self._wanted: deque[Round] = deque()
-        self._hinted: deque[Round] = deque()
-        self._hinted_dials = 0
-        self.dials = 0  # now
+        self._env = env
+        self._dials_max = config.dials_max
+        self._hinted_max = config.hinted_dials_max
+        self._stagger_ns = round(config.stagger_s * SECOND)
+        self._timeout_ns = round(config.dial_timeout_s * SECOND)
+        self._on_conduit = on_conduit  # starts the handshake of an attempt
+        self._on_attempt_failed = on_attempt_failed
+        self._on_failed = on_failed  # all addresses of a round have failed
+        self._on_freed = on_freed  # an attempt has ended, in whatever way
+        self._is_redundant = is_redundant  # whether a queued hint is no longer worth a dial
+        self._rounds: dict[Key, DialRound] = {}
+        self._wanted: deque[DialRound] = deque()  # rounds for the overlay that wait for a slot
+        self._hinted: deque[DialRound] = deque()  # all other rounds that wait for one
+        self.dials = 0  # attempts in progress
+        self._hinted_dials = 0  # how many of them are for hints
 
-    def get(self, key: Key) -> Round | None:
-        """The round of this candidate, if one is under way."""
+    def get(self, key: Key) -> DialRound | None:
+        """Return the round that is in progress for this candidate, if any."""
         return self._rounds.get(key)
 
     @property
@@ -95,25 +105,26 @@ class Rounds:
         """Whether a round for a mere hint would have to queue."""
         return self.dials >= self._dials_max or self._hinted_dials >= self._hinted_max
 
-    def thin(self, keep: int) -> list[Candidate]:
-        """Call off the rounds for mere hints but the first ``keep``. Whose they were; each makes way once at most."""
-        hinted = [each for each in self._rounds.values() if each.candidate.is_mere_hint]
-        surplus = [each for each in hinted[keep:] if not (each.candidate.was_put_off or each.is_committed)]
-        for each in surplus:
-            del self._rounds[each.candidate.key]
-            self._end(each)
-        return [each.candidate for each in surplus]
+    def shed_hints(self, keep: int) -> list[Candidate]:
+        """Cancel the rounds for mere hints, except for the first ``keep``, and return their candidates."""
+        hinted = [round for round in self._rounds.values() if round.candidate.is_mere_hint]
+        # A candidate is deferred only once, so a steady stream of hints cannot starve it.
+        surplus = [round for round in hinted[keep:] if not (round.candidate.was_deferred or round.is_committed)]
+        for round in surplus:
+            del self._rounds[round.candidate.key]
+            self._end(round)
+        return [round.candidate for round in surplus]
 
     def start(self, candidate: Candidate, addresses: list[str]) -> None:
-        """Begin a round. One over no address at all fails on the next turn."""
-        round = self._rounds[candidate.key] = Round(candidate, addresses)
+        """Start a round. Without any address, it fails in the next turn of the loop."""
+        round = self._rounds[candidate.key] = DialRound(candidate, addresses)
         if addresses:
             self._step(round)
         else:
             self._env.call_at(self._env.mono(), lambda: self._step(round))
 
     def extend(self, key: Key, addresses: list[str]) -> None:
-        """More addresses for a round under way; and if the candidate is wished for by now, its place in the queue."""
+        """Add addresses to a round in progress. If its candidate has become wanted, it leaves the queue of hints."""
         round = self._rounds.get(key)
         if round is None:
             return
@@ -123,8 +134,8 @@ class Rounds:
         if round.pending and round.stagger is None:
             self._step(round)
 
-    def fail(self, attempt: Attempt, outcome: str, detail: str) -> None:
-        """This address came to nothing; the next one starts now."""
+    def fail(self, attempt: DialAttempt, outcome: str, detail: str) -> None:
+        """Record that ``attempt`` has failed, and try the next address at once."""
         if not self.free(attempt):
             return
         round = attempt.round
@@ -133,8 +144,8 @@ class Rounds:
         self._step(round)
         self._pump()
 
-    def free(self, attempt: Attempt) -> bool:
-        """Take an attempt out of its round; its dial is free. False when it was out already."""
+    def free(self, attempt: DialAttempt) -> bool:
+        """Remove an attempt from its round, and release its slot. Returns False if it was already removed."""
         if attempt.round.attempts.get(attempt.address) is not attempt:
             return False
         del attempt.round.attempts[attempt.address]
@@ -144,13 +155,13 @@ class Rounds:
         return True
 
     def stop(self, key: Key) -> None:
-        """End what is under way for a candidate, without a verdict."""
+        """Cancel the round of a candidate, without reporting a failure."""
         round = self._rounds.pop(key, None)
         if round is not None:
             self._end(round)
             self._pump()
 
-    def _end(self, round: Round) -> None:
+    def _end(self, round: DialRound) -> None:
         round.is_over = True
         round.candidate.ended_ns = self._env.mono()
         round.pending.clear()
@@ -162,16 +173,15 @@ class Rounds:
             attempt.abandon()
 
     def stop_all(self) -> None:
-        for round in list(self._rounds.values()):  # first out of the queues, so that none takes another's dial
+        # Empty the queues first. Otherwise each stopped round would pass its slot to one that then starts to dial.
+        for round in list(self._rounds.values()):
             self._leave_queue(round)
             round.pending.clear()
         for key in list(self._rounds):
             self.stop(key)
 
-    # -- inside ------------------------------------------------------------------------------------------------------
-
-    def _step(self, round: Round) -> None:
-        """Start the next address if a dial is free, else queue; end the round when nothing is left."""
+    def _step(self, round: DialRound) -> None:
+        """Dial the next address, or queue for a slot. Fail the round if no address and no attempt is left."""
         if round.is_over or round.waits_in is not None:
             return
         if round.stagger is not None:
@@ -187,7 +197,7 @@ class Rounds:
             round.waits_in = self._wanted if is_wanted else self._hinted
             round.waits_in.append(round)
             return
-        attempt = Attempt(round, round.pending.popleft())
+        attempt = DialAttempt(round, round.pending.popleft())
         if attempt.address in round.attempts:  # hinted again while it is tried
             self._step(round)
             return
@@ -200,11 +210,11 @@ class Rounds:
             attempt.address, lambda outcome: self._dialed(attempt, outcome), self._timeout_ns
         )
 
-    def _staggered(self, round: Round) -> None:
+    def _staggered(self, round: DialRound) -> None:
         round.stagger = None
         self._step(round)
 
-    def _dialed(self, attempt: Attempt, outcome: Conduit | DialFailed) -> None:
+    def _dialed(self, attempt: DialAttempt, outcome: Conduit | DialFailed) -> None:
         attempt.dial = None
         if isinstance(outcome, DialFailed):
             self.fail(attempt, outcome.fault.value, outcome.detail)
@@ -213,19 +223,19 @@ class Rounds:
         else:
             self._on_conduit(attempt, outcome)
 
-    def _leave_queue(self, round: Round) -> None:
+    def _leave_queue(self, round: DialRound) -> None:
         if round.waits_in is not None:
             round.waits_in.remove(round)
             round.waits_in = None
 
     def _pump(self) -> None:
-        """Give free dials to the rounds that wait, those wished for first."""
+        """Give free slots to the queued rounds, first to those that the overlay wants."""
         while self.dials < self._dials_max:
             if self._wanted:
                 round = self._wanted[0]
             elif self._hinted and self._hinted_dials < self._hinted_max:
                 round = self._hinted[0]
-                if self._is_moot(round.candidate):
+                if self._is_redundant(round.candidate):
                     del self._rounds[round.candidate.key]
                     self._end(round)
                     continue

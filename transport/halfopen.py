@@ -1,7 +1,7 @@
-"""Counts incoming connections whose handshake is not finished, in all and by host.
+"""Limits the incoming connections whose handshake is not finished, in total and for each host.
 
-A stranger over the bound is let in and the *oldest* of its host put out: an honest handshake takes milliseconds, so
-it is those who dawdle that lose their place, and a flood of half-open connections cannot lock others out.
+At the limit, the new connection is accepted and an old one is closed. An honest handshake takes milliseconds, so the
+slow connections lose their slots. Refusing the new one would let a flood of idle connections lock all nodes out.
 """
 
 from __future__ import annotations
@@ -13,24 +13,27 @@ from .opening import Opening
 
 
 class HalfOpen:
-    """At most ``size_max`` waiting, ``per_host_max`` of one host. Never refuses; ``evicted`` counts who was put out."""
+    """Holds at most ``size_max`` handshakes, and ``per_host_max`` from one host."""
 
     def __init__(self, size_max: int, per_host_max: int) -> None:
-        self._size_max, self._per_host_max = size_max, per_host_max
-        self._hosts: dict[str, dict[int, Opening]] = {}  # oldest first in each
-        self._count = self._number = 0
+        self._size_max = size_max
+        self._per_host_max = per_host_max
+        self._hosts: dict[str, dict[int, Opening]] = {}  # by host and serial number, the oldest first
+        self._count = 0
+        self._number = 0  # the last serial number
         self.evicted = 0
 
     def __len__(self) -> int:
         return self._count
 
     def enter(self, remote: str, begin: Callable[[Callable[[], None]], Opening]) -> None:
-        """Let one in. ``begin`` gets the callback for its end, whatever it is, and returns the opening."""
+        """Admit a connection. ``begin`` starts its handshake, and gets a function to call when that has ended."""
         host = host_of(remote)
         if len(self._hosts.get(host, ())) >= self._per_host_max:
             self._evict(host)
         elif self._count >= self._size_max:
-            self._evict(max(self._hosts, key=lambda each: len(self._hosts[each])))
+            busiest = max(self._hosts, key=lambda other: len(self._hosts[other]))
+            self._evict(busiest)
         self._number += 1
         number = self._number
         opening = begin(lambda: self._leave(host, number))
@@ -38,7 +41,7 @@ class HalfOpen:
         self._count += 1
 
     def clear(self) -> None:
-        """Put everybody out."""
+        """Abandon all handshakes."""
         while self._hosts:
             self._evict(next(iter(self._hosts)))
 

@@ -1,4 +1,8 @@
-"""Runs the handshake on a new connection, which then becomes a link. It works by callbacks, without tasks."""
+"""Runs the handshake on a new connection, which then becomes a link.
+
+``handshake`` only turns messages into messages. This module adds the conduit, the timeout and the owner's decision. It
+works by callbacks, without tasks.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +32,14 @@ HANDSHAKE_TIMEOUT_NS = 5 * SECOND
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """A conversation that did not become a link: the audit line."""
+    """The report of a failed handshake."""
 
     address: str
     reason: str  # of ``transport.errors.HandshakeError``
-    peer: NodeId | None  # who it is or claims to be, if that much was said
+    peer: NodeId | None  # the id that the other end has claimed, which may be unproven
     detail: str
     error: HandshakeError
-    is_clone: bool = False  # see ``Handshake``
+    is_clone: bool = False  # the peer has proven that another process had this node's key first
 
 
 KeyCheck = Callable[[Proven, Callable[[bool], None]], None]
@@ -47,12 +51,13 @@ def assume_unused(proven: Proven, done: Callable[[bool], None]) -> None:
 
 
 class Opening:
-    """Finds out who is at the other end of ``conduit``; then exactly one of ``on_link`` and ``on_refused``, later.
+    """Authenticates the other end of ``conduit``, and later calls either ``on_link`` or ``on_refused``, once.
 
-    Any conduit will do: a WebSocket, a pair in memory, a simulated one. ``admit`` is asked when the peer is proven and
-    before this side commits: ``None`` goes on, a word declines with it, "" ends in silence. ``on_end`` follows the
-    link's own ``on_close``. The owner sets the link's callbacks inside ``on_link``. If the first message asks for
-    pairing, ``on_knock`` gets the conduit, and no other callback follows.
+    ``admit`` is called when the peer is proven, and before this side commits. It returns None to accept, a reason to
+    decline, or "" to close without any message or callback. The owner must set the link's callbacks inside
+    ``on_link``. ``on_end`` is called after the link's own ``on_close``.
+
+    If the first message asks for pairing, ``on_knock`` gets the conduit, and no other callback follows.
     """
 
     __slots__ = ("_admit", "_asked_ns", "_check_key", "_conduit", "_env", "_handshake", "_lanes", "_on_end",
@@ -67,8 +72,14 @@ class Opening:
         gate: Gate | None = None, check_key: KeyCheck = assume_unused, running_ms: Callable[[], int] = lambda: 0,
         on_knock: Callable[[Conduit], None] | None = None,
     ) -> None:  # fmt: skip
-        self._env, self._conduit, self.dialed, self._lanes = env, conduit, dialed, lanes
-        self._on_link, self._on_refused, self._on_end, self._admit = on_link, on_refused, on_end, admit
+        self._env = env
+        self._conduit = conduit
+        self.dialed = dialed
+        self._lanes = lanes
+        self._on_link = on_link
+        self._on_refused = on_refused
+        self._on_end = on_end
+        self._admit = admit
         self._check_key = check_key
         self._on_knock = on_knock
         versions = (*VERSIONS, ON_DEMAND_VERSION) if on_demand else VERSIONS
@@ -77,25 +88,29 @@ class Opening:
             expected=expected, insist=insist, versions=(CLIENT_VERSION,) if as_client else versions, gate=gate,
             running_ms=running_ms(),
         )  # fmt: skip
-        self._asked_ns, self._rtt_ns = env.mono(), 0
-        self.is_committed = False  # our last word is sent: to the other end this is a link, as soon as it arrives
-        self._timer: Timer | None = env.call_at(env.mono() + timeout_ns, self._on_timeout)
-        conduit.on_message, conduit.on_close, conduit.on_drained = self._on_message, self._on_closed, ignore
-        opening = self._handshake.open()
-        if opening is not None:
-            conduit.send(opening)
+        self._asked_ns = env.mono()  # when the message was sent by which the round trip is measured
+        self._rtt_ns = 0
+        self.is_committed = False  # this side has sent its last message, so the peer may already have a link
+        self._timer: Timer | None = env.call_at(env.mono() + timeout_ns, self._on_timeout)  # None after the end
+        conduit.on_message = self._on_message
+        conduit.on_close = self._on_closed
+        conduit.on_drained = ignore
+        hello = self._handshake.open()
+        if hello is not None:
+            conduit.send(hello)
 
     @property
     def claimed(self) -> NodeId | None:
-        """Who the other end says it is; beyond doubt once ``admit`` was asked."""
+        """The id that the other end claims. It is proven once ``admit`` has been called."""
         return self._handshake.claimed
 
     def abandon(self, reason: str = "closed") -> None:
-        """Stop it in silence: neither callback follows, and the other side sees the conduit end."""
+        """Close the conduit without any callback, and without sending a refusal."""
         if self._stop():
             self._conduit.close(reason)
 
     def _stop(self) -> bool:
+        """Release the timer and the conduit. Only the first call returns True, so at most one outcome is reported."""
         if self._timer is None:
             return False
         self._timer.cancel()
@@ -122,7 +137,7 @@ class Opening:
             self._finish()
             return
         proven = handshake.proven
-        assert proven is not None  # nothing to send and not up: it is ours to commit
+        assert proven is not None  # there is no reply and no link, so the handshake waits for this side's decision
         self._rtt_ns = self._env.mono() - self._asked_ns
         check = assume_unused if proven.version == CLIENT_VERSION else self._check_key
         check(proven, lambda is_in_use: self._decide(proven, is_in_use))
@@ -138,7 +153,7 @@ class Opening:
             self._refuse(self._handshake.decline(verdict))
         elif verdict is not None:
             self.abandon()
-        elif not self._has_ended():
+        elif not self._has_ended():  # ``admit`` may have abandoned this opening
             self._conduit.send(self._handshake.commit())
             self.is_committed = True
             self._finish()
@@ -167,9 +182,10 @@ class Opening:
     def _refuse(self, error: HandshakeError) -> None:
         if not self._stop():
             return
-        told = refusal(error)
-        if told is not None and not self.is_committed:  # on a link a word of the handshake would be a broken rule
-            self._conduit.send(told)
+        message = refusal(error)
+        # After the commit the peer may already have a link, on which a handshake message is a protocol violation.
+        if message is not None and not self.is_committed:
+            self._conduit.send(message)
         self._conduit.close(error.reason)
         is_clone = self._handshake.is_clone
         self._on_refused(Refusal(self._conduit.remote, error.reason, error.peer, error.detail, error, is_clone))

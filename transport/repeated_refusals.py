@@ -1,4 +1,4 @@
-"""Limits repeated reports of refused connections."""
+"""Suppresses repeated reports of refused connections, so that a node that keeps retrying cannot flood the log."""
 
 from __future__ import annotations
 
@@ -6,39 +6,42 @@ from .address import host_of
 from .identity import NodeId
 from .opening import Refusal
 
-SILENT = ("declined", "closed")  # nobody's fault: counted, never told
-LINES_PER_HOST_MAX = 16  # keys are only claimed before the proof, so a stranger has as many as it likes
+SILENT = ("declined", "closed")  # these occur in normal operation, so they are counted but never reported
+LINES_PER_HOST_MAX = 16  # a host can claim any number of keys, so a limit for each key alone would bound nothing
 
 
-class Audit:
-    """Remembers what was told, for ``again_ns`` and at most ``size_max`` lines, the oldest forgotten first."""
+class RefusalFilter:
+    """Remembers each report for ``again_ns``. Beyond ``size_max`` reports, the oldest is forgotten."""
 
     def __init__(self, size_max: int, again_ns: int) -> None:
-        self._size_max, self._again_ns = size_max, again_ns
-        self._told: dict[tuple[str, str, NodeId | None], int] = {}
-        self.counts: dict[str, int] = {}  # reason -> how many, those not told included
+        self._size_max = size_max
+        self._again_ns = again_ns
+        self._reported: dict[tuple[str, str, NodeId | None], int] = {}  # the time, by host, reason and peer
+        self.counts: dict[str, int] = {}  # all refusals by reason, including the suppressed ones
 
-    def is_news(self, refusal: Refusal, now_ns: int) -> bool:
-        """Whether to tell of it: not if the same host was refused for the same reason under the same key lately, nor
-        without a key if it was under any."""
+    def should_report(self, refusal: Refusal, now_ns: int) -> bool:
+        """Count ``refusal``, and return whether it differs from the recent reports in host, reason or peer."""
         self.counts[refusal.reason] = self.counts.get(refusal.reason, 0) + 1
         if refusal.reason in SILENT:
             return False
         self._forget(now_ns)
         host = host_of(refusal.address)
-        of_host = [(reason, peer) for at, reason, peer in self._told if at == host]
-        same = [peer for reason, peer in of_host if reason == refusal.reason]
-        if len(of_host) >= LINES_PER_HOST_MAX or None in same or refusal.peer in same or (same and not refusal.peer):
+        of_host = [(reason, peer) for other_host, reason, peer in self._reported if other_host == host]
+        if len(of_host) >= LINES_PER_HOST_MAX:
             return False
-        if len(self._told) >= self._size_max:
-            del self._told[next(iter(self._told))]
-        self._told[host, refusal.reason, refusal.peer] = now_ns
+        for reason, peer in of_host:
+            may_be_same_peer = peer is None or refusal.peer is None or peer == refusal.peer
+            if reason == refusal.reason and may_be_same_peer:
+                return False
+        if len(self._reported) >= self._size_max:
+            del self._reported[next(iter(self._reported))]
+        self._reported[host, refusal.reason, refusal.peer] = now_ns
         return True
 
     def _forget(self, now_ns: int) -> None:
-        """Lines are in order of time, so the old ones are in front."""
-        while self._told:
-            first = next(iter(self._told))
-            if now_ns - self._told[first] < self._again_ns:
+        """Remove the expired reports. They are at the front, since reports are inserted in order of time."""
+        while self._reported:
+            first = next(iter(self._reported))
+            if now_ns - self._reported[first] < self._again_ns:
                 return
-            del self._told[first]
+            del self._reported[first]
