@@ -136,8 +136,8 @@ answered = attrgetter("_answered")
 entries = attrgetter("_entries")
 genuine = attrgetter("_genuine")
 refresh = attrgetter("_refresh")
-sides = attrgetter("_sides")
-told = attrgetter("_told")
+scout_sockets = attrgetter("_sockets")
+hinted = attrgetter("_hinted")
 
 # The simulator, and asyncio
 changed = attrgetter("_changed")

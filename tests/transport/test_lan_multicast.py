@@ -22,7 +22,7 @@ from mesh.transport.discovery.lan_multicast_core import (
     DATAGRAM_BYTES_MAX,
     REMEMBERED,
     Answer,
-    Found,
+    NodeFound,
     ScoutCore,
 )
 from mesh.transport.identity import NodeId
@@ -44,11 +44,11 @@ def core(number: int, *, tag: bytes = b"mesh-tag", loopback_only: bool = False, 
     return ScoutCore(made, bytes([number]) * 8, Random(number), now)
 
 
-def found_by(effects: list[Answer | Found]) -> list[Hint]:
-    return [effect.hint for effect in effects if isinstance(effect, Found)]
+def found_by(effects: list[Answer | NodeFound]) -> list[Hint]:
+    return [effect.hint for effect in effects if isinstance(effect, NodeFound)]
 
 
-def answers_in(effects: list[Answer | Found]) -> list[bytes]:
+def answers_in(effects: list[Answer | NodeFound]) -> list[bytes]:
     return [effect.datagram for effect in effects if isinstance(effect, Answer)]
 
 
@@ -85,10 +85,10 @@ def test_a_long_interval_applies_only_to_a_node_that_has_a_mesh(size: int, pause
 def test_of_two_who_hear_of_each_other_at_once_the_greater_key_holds_back() -> None:
     one, two = core(1), core(2)
     [there, answer] = two.on_datagram(0, one.ask(0), "10.0.0.1")
-    assert isinstance(there, Found)
+    assert isinstance(there, NodeFound)
     assert isinstance(answer, Answer)
     [here] = one.on_datagram(0, answer.datagram, "10.0.0.2")
-    assert isinstance(here, Found)
+    assert isinstance(here, NodeFound)
     waits = {identity(1).id: here.after_ns, identity(2).id: there.after_ns}
     assert waits[min(waits)] == 0 < waits[max(waits)]
 
@@ -212,7 +212,7 @@ def test_a_flood_costs_a_bounded_number_of_verifications_answers_and_entries() -
     assert me.counts["verifies_limited"] + me.counts["left_to_others"] >= 2 * lan_multicast_core.VERIFIES_PER_S
     assert all(
         len(inside.entries(memory)) <= REMEMBERED
-        for memory in (inside.genuine(me), inside.answered(me), inside.told(me))
+        for memory in (inside.genuine(me), inside.answered(me), inside.hinted(me))
     )
     later = ScoutCore(announcement(3), bytes(8), Random(0), 0).ask(0)
     assert len(me.on_datagram(SECOND, later, "10.0.0.3")) == 2  # honest ones get through again
@@ -277,7 +277,7 @@ def test_a_group_is_left_with_the_last_address_of_an_interface(version: int) -> 
     now: list[Interface] = []
     scout = Scout(FakeEnv(), interfaces=lambda: now)
     heard: set[int] = set()  # as the kernel keeps it: by interface
-    inside.sides(scout)[version] = SimpleNamespace(
+    inside.scout_sockets(scout)[version] = SimpleNamespace(
         join=lambda each: heard.add(each.index), leave=lambda each: heard.remove(each.index)
     )
     for addresses in ([one, two, three], [two, three], [three, other], [other], [], [one], [two]):

@@ -16,7 +16,7 @@ from zeroconf import DNSIncoming, DNSOutgoing, DNSRecord
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.discovery.mdns import MulticastDns
 from mesh.transport.discovery.mdns_core import MdnsCore, Send
-from mesh.transport.discovery.mdns_records import INSTANCES_MAX, OwnRecords, Services, decode, question
+from mesh.transport.discovery.mdns_records import INSTANCES_MAX, MdnsServices, OwnRecords, decode, question
 from mesh.transport.interfaces import Interface
 from tests.transport.scouting import announcement, env, eventually, in_namespace
 from tests.transport.sockets import WAIT_S
@@ -102,7 +102,7 @@ def test_a_node_that_is_known_does_not_answer() -> None:
 
 def test_records_that_come_one_by_one_are_asked_for_once_and_collected() -> None:
     pointer, _, place, text, address, *_ = DNSIncoming(*RECORDS.announcement()).answers()
-    services = Services()
+    services = MdnsServices()
     asked = []
     for record in (pointer, text, place, place):
         complete, queries = services.read(response(record))
@@ -115,7 +115,7 @@ def test_records_that_come_one_by_one_are_asked_for_once_and_collected() -> None
 
 
 def test_a_goodbye_names_no_node_and_a_flood_of_names_is_forgotten() -> None:
-    services = Services()
+    services = MdnsServices()
     *_, address, _, _ = DNSIncoming(*RECORDS.announcement()).answers()
     services.read(DNSIncoming(*RECORDS.announcement()))
     assert services.read(DNSIncoming(*RECORDS.goodbye())) == ([], [])
@@ -132,7 +132,7 @@ def test_no_altered_announcement_spoils_the_next_question(position: int, byte: i
     altered = bytearray(*RECORDS.announcement())
     altered[position % len(altered)] = byte
     message = decode(bytes(altered))
-    known = [service.instance for service in Services().read(message)[0]] if message else []
+    known = [service.instance for service in MdnsServices().read(message)[0]] if message else []
     assert [pointer.alias for pointer in DNSIncoming(*question(known)).answers()] == known
 
 

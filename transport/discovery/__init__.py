@@ -1,8 +1,8 @@
 """Finds other nodes: multicast, mDNS, given addresses, and members known from the last run.
 
-Each source is a ``transport.base.Discovery``; all run at once and feed one candidate table. A source that fails or
-hangs says so in ``explain`` and hurts no other. The list needs no network and is exported here; the other two are
-imported where a real one is meant (``transport.system_env``).
+Each source is a ``transport.base.Discovery``. All run concurrently, and pass their hints to the dialer. A source that
+fails reports that in ``explain``, and does not affect the others. Only ``Bootstrap`` is exported here, since it needs
+no network. ``transport.system_env`` creates the other two.
 """
 
 from __future__ import annotations

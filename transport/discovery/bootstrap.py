@@ -1,6 +1,6 @@
-"""Addresses given with ``bootstrap`` or ``--join``, and members known from the last run.
+"""Turns the addresses of ``bootstrap`` or ``--join``, and the peers of the last run, into hints.
 
-They do not retry by themselves: a hint enters the candidate table, and the dialer never gives up on what is there.
+This source needs no retries of its own, because the dialer retries its hints without limit.
 """
 
 from __future__ import annotations
@@ -13,16 +13,15 @@ from ..address import split_address
 from ..base import Announcement, Hint
 from ..identity import NodeId
 
-KNOWN_MAX = 256  # guess: more than any mesh one rejoins by hand; the first ones given count
+KNOWN_MAX = 256  # peers of the last run that are used (guess)
 
 
 class Bootstrap:
-    """``transport.base.Discovery`` of what was told: the addresses of ``bootstrap=`` and ``--join``, and ``known``,
-    last time's peers with the addresses where they were reached. The peer is None for an address that was given then.
+    """A ``Discovery`` with a fixed list of hints.
 
-    Each bootstrap address is a hint of its own (source "bootstrap"), so that a wrong one holds up none; a known peer is
-    one hint (source "known"). Raises ``ValueError`` for a bootstrap address that is none: a typing error is told at
-    once, not retried for ever.
+    ``known`` has the peers of the last run with their addresses. The peer is None for a bootstrap address of that run.
+    Each of ``addresses`` is a separate hint, so a wrong one delays no other. A malformed one raises ``ValueError``, so
+    that a typing error is reported at once.
     """
 
     name = "bootstrap"
@@ -31,36 +30,35 @@ class Bootstrap:
         unique = list(dict.fromkeys(addresses))
         for address in unique:
             split_address(address)
-        peers = [Hint("known", tuple(each), node) for node, each in known if each]
+        peers = [Hint("known", tuple(last_addresses), node) for node, last_addresses in known if last_addresses]
         self._hints = [*(Hint("bootstrap", (address,)) for address in unique), *peers[:KNOWN_MAX]]
         self._on_hint: Callable[[Hint], None] | None = None
-        self._told = 0
+        self._hints_given = 0
 
     async def start(self, announcement: Announcement, on_hint: Callable[[Hint], None]) -> None:
-        """Tell every hint, soon. One that names the node itself is left out."""
+        """Pass on all hints, except one for this node itself."""
         self._hints = [hint for hint in self._hints if hint.node != announcement.node]
         self._on_hint = on_hint
         self.rescan()
 
     def rescan(self) -> None:
-        """Tell them all again, after this call."""
+        """Pass on all hints again, in the next turn of the loop."""
         if self._on_hint is not None:
-            asyncio.get_running_loop().call_soon(self._tell)
+            asyncio.get_running_loop().call_soon(self._give_hints)
 
     def explain(self) -> Mapping[str, Any]:
-        """What it offers and how often it did."""
+        """Return the addresses by source, and the number of hints that were passed on."""
         offered = {
             source: [address for hint in self._hints if hint.source == source for address in hint.addresses]
             for source in ("bootstrap", "known")
         }
-        return {**offered, "told": self._told}
+        return {**offered, "told": self._hints_given}
 
     async def stop(self) -> None:
-        """No hint comes after this."""
         self._on_hint = None
 
-    def _tell(self) -> None:
+    def _give_hints(self) -> None:
         for hint in self._hints:
             if self._on_hint is not None:
-                self._told += 1
+                self._hints_given += 1
                 self._on_hint(hint)

@@ -1,6 +1,7 @@
-"""Finds nodes on the LAN by multicast.
+"""Finds nodes on the LAN by multicast. This source is called the *scout*.
 
-An interface that fails is noted and hurts no other.
+``lan_multicast_core`` decides when to ask and whom to answer. This module adds the sockets and timers, and follows the
+network interfaces as they change. The failure of one interface is recorded, and does not affect the others.
 """
 
 from __future__ import annotations
@@ -13,21 +14,21 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from ..base import MILLISECOND, SECOND, Announcement, Env, Hint, Timer
-from ..discovery.lan_multicast_core import NONCE_BYTES, Answer, Found, ScoutCore
-from ..discovery.multicast_sockets import GROUP_V4, GROUP_V6, Side, SideV4, SideV6
+from ..discovery.lan_multicast_core import NONCE_BYTES, Answer, NodeFound, ScoutCore
+from ..discovery.multicast_sockets import GROUP_V4, GROUP_V6, MulticastSockets, SocketsV4, SocketsV6
 from ..identity import NodeId
 from ..interfaces import Interface, Interfaces, system_interfaces
 
 PORT = 17471
-GATHER_NS = 2 * MILLISECOND  # several addresses of one node, heard within this, are dialled in turn and not at once
-REREAD_NS = 3 * SECOND  # guess: a new address is used this late at most; a reading costs 0.5 ms
-UNRETURNED_MAX = 2  # questions in a row that did not come back; the last one may be under way
+GATHER_NS = 2 * MILLISECOND  # addresses of a node that arrive within this time form one hint
+REREAD_NS = 3 * SECOND  # between readings of the interfaces, which take 0.5 ms each (guess)
+UNRETURNED_MAX = 2  # consecutive questions that may fail to loop back; the last one may still be in flight
 _ERRORS_MAX = 64
-_Place: TypeAlias = tuple[int, int | str]  # IP version, and the interface's number, or the address of one without
+_InterfaceKey: TypeAlias = tuple[int, int | str]  # the IP version, and the interface's index or else its address
 
 
 class Scout:
-    """``transport.base.Discovery`` by signed multicast. ``start`` never raises: what fails is in ``explain``."""
+    """A ``Discovery`` by signed multicast. ``start`` never raises, and ``explain`` shows any failures."""
 
     name = "scout"
 
@@ -35,17 +36,17 @@ class Scout:
         self._env = env
         self._read_interfaces = interfaces
         self._port = port
-        self._core: ScoutCore | None = None
+        self._core: ScoutCore | None = None  # only between ``start`` and ``stop``
         self._on_hint: Callable[[Hint], None] = _ignore
         self._loopback_only = False
         self._listens_at: Callable[[str], bool] = lambda host: True
-        self._sides: dict[int, Side] = {}  # by IP version
+        self._sockets: dict[int, MulticastSockets] = {}  # by IP version
         self._interfaces: list[Interface] = []
-        self._joined: dict[_Place, Interface] = {}  # where the group is heard, and by which address it was joined
-        self._errors: dict[str, str] = {}
-        self._gathered: dict[NodeId, Hint] = {}  # for 0.1 s at most, so at most as many as the core verifies by then
+        self._joined: dict[_InterfaceKey, Interface] = {}  # the address with which each interface joined the group
+        self._errors: dict[str, str] = {}  # the last error of each operation, until it succeeds
+        self._gathered: dict[NodeId, Hint] = {}  # kept for at most 0.1 s, so the core's rate limit bounds their number
         self._sent = 0
-        self._question = b""
+        self._question = b""  # the last one that was sent
         self._unreturned: Counter[str] = Counter()  # by the name of an interface
         self._timers: dict[str, Timer] = {}
 
@@ -57,34 +58,34 @@ class Scout:
         self._core = ScoutCore(
             announcement, self._env.entropy(NONCE_BYTES), self._env.rng("discovery/scout"), self._env.mono()
         )
-        for version, make in ((4, SideV4), (6, SideV6)):
-            side = make(self._port, self._on_datagram)
+        for version, make in ((4, SocketsV4), (6, SocketsV6)):
+            sockets = make(self._port, self._on_datagram)
             try:
-                await side.open()
+                await sockets.open()
             except OSError as failed:
-                side.close()
+                sockets.close()
                 self._note(f"IPv{version}", failed)
             else:
-                self._sides[version] = side
+                self._sockets[version] = sockets
         self._reread()
         self._ask()
 
     def rescan(self) -> None:
-        """Read the interfaces anew and ask as after a start."""
+        """Read the interfaces again, and ask as after a start."""
         if self._core is not None:
             self._refresh()
             self._core.restart(self._env.mono())
             self._arm("ask", self._core.next_ask_ns, self._ask)
 
     def explain(self) -> Mapping[str, Any]:
-        """Interfaces used, datagrams sent, heard and refused by reason, and what the system last said no to.
+        """Return the interfaces in use, the counts of datagrams, and the last errors.
 
-        The system hands each question back to its sender, through the firewall. ``filtered`` names the interfaces on
-        which that has failed.
+        The system loops each question back to its sender, through the firewall. ``filtered`` names the interfaces on
+        which the questions do not return.
         """
         return {
             "groups": [f"{GROUP_V4}:{self._port}", f"[{GROUP_V6}]:{self._port}"],
-            "interfaces": [f"{each.host} ({each.name})" for each in self._interfaces],
+            "interfaces": [_label(interface) for interface in self._interfaces],
             "sent": self._sent,
             "errors": dict(self._errors),
             "filtered": [name for name, count in self._unreturned.items() if count > UNRETURNED_MAX],
@@ -92,17 +93,17 @@ class Scout:
         }
 
     async def stop(self) -> None:
-        """Close everything; no hint comes after this."""
+        """Close the sockets and cancel the timers. No hint follows."""
         self._on_hint = _ignore
         self._core = None
         for timer in self._timers.values():
             timer.cancel()
-        for side in self._sides.values():
-            side.close()
-        self._sides.clear()
+        for sockets in self._sockets.values():
+            sockets.close()
+        self._sockets.clear()
         self._joined.clear()
 
-    def _on_datagram(self, side: Side, raw: bytes, source: tuple[Any, ...]) -> None:
+    def _on_datagram(self, sockets: MulticastSockets, raw: bytes, source: tuple[Any, ...]) -> None:
         if self._core is None:
             return
         if raw == self._question:
@@ -110,29 +111,32 @@ class Scout:
         for effect in self._core.on_datagram(self._env.mono(), raw, _host_of(source)):
             match effect:
                 case Answer(datagram):
-                    self._send(f"answer to {source[0]}", lambda: side.voice.sendto(datagram, source))
-                case Found(hint, after_ns):
+                    self._send(f"answer to {source[0]}", lambda: sockets.unicast.sendto(datagram, source))
+                case NodeFound(hint, after_ns):
                     self._gather(hint, max(after_ns, GATHER_NS))
 
     def _on_returned(self, source: tuple[Any, ...]) -> None:
-        if len(source) == 4:  # a link-local IPv6 address, with the number of its interface
-            returned = [each for each in self._interfaces if each.index == source[3]]
+        """Record that this node's own question has looped back, so no firewall filters its interface."""
+        if len(source) == 4:  # a link-local IPv6 address
+            _, _, _, index = source
+            returned = [interface for interface in self._interfaces if interface.index == index]
         else:
-            returned = [each for each in self._interfaces if each.host == source[0]]
-        for each in returned:
-            del self._unreturned[each.name]
+            host, _ = source
+            returned = [interface for interface in self._interfaces if interface.host == host]
+        for interface in returned:
+            del self._unreturned[interface.name]
 
     def _gather(self, hint: Hint, after_ns: int) -> None:
-        """Tell all addresses of one node as one hint: they come within a millisecond, by every interface."""
+        """Merge the addresses of a node into one hint, so that they are dialed in turn, and not all at once."""
         assert hint.node is not None
         known = self._gathered.get(hint.node)
         if known is None:
             self._gathered[hint.node] = hint
-            self._env.call_at(self._env.mono() + after_ns, partial(self._tell, hint.node))
+            self._env.call_at(self._env.mono() + after_ns, partial(self._give_hint, hint.node))
         else:
             self._gathered[hint.node] = replace(known, addresses=(*known.addresses, *hint.addresses))
 
-    def _tell(self, node: NodeId) -> None:
+    def _give_hint(self, node: NodeId) -> None:
         self._on_hint(self._gathered.pop(node))
 
     def _ask(self) -> None:
@@ -141,14 +145,17 @@ class Scout:
         datagram = self._core.ask(self._env.mono())
         if datagram:
             self._question = datagram
-            asked = [each for each in self._interfaces if self._ask_on(each)]
-            due_back = [each.name for each in asked if _place(each) in self._joined and not each.is_loopback]
-            self._unreturned.update(dict.fromkeys(due_back, 1))
+            expected_back: dict[str, int] = {}  # an interface counts once, even if it has several addresses
+            for interface in self._interfaces:
+                was_sent = self._ask_on(interface)
+                if was_sent and _key_of(interface) in self._joined and not interface.is_loopback:
+                    expected_back[interface.name] = 1
+            self._unreturned.update(expected_back)
         self._arm("ask", self._core.next_ask_ns, self._ask)
 
-    def _ask_on(self, each: Interface) -> bool:
-        side = self._sides.get(each.version)
-        return side is not None and self._send(f"{each.host} ({each.name})", partial(side.ask, each, self._question))
+    def _ask_on(self, interface: Interface) -> bool:
+        sockets = self._sockets.get(interface.version)
+        return sockets is not None and self._send(_label(interface), partial(sockets.ask, interface, self._question))
 
     def _reread(self) -> None:
         if self._core is None:
@@ -159,40 +166,46 @@ class Scout:
         self._arm("reread", self._env.mono() + REREAD_NS, self._reread)
 
     def _refresh(self) -> bool:
-        """Join what is new, forget what is gone. Whether anything is new."""
+        """Read the interfaces, and update the group memberships. Return whether any address is new."""
         try:
-            found = [each for each in self._read_interfaces() if self._is_used(each)]
+            found = [interface for interface in self._read_interfaces() if self._is_used(interface)]
         except OSError as failed:
             self._note("interfaces", failed)
             return False
-        known, self._interfaces = self._interfaces, found
-        for each in known:
-            if each not in found:
-                self._errors.pop(f"{each.host} ({each.name})", None)
-                del self._unreturned[each.name]
-        self._hear_on({_place(each): each for each in found})
+        known = self._interfaces
+        self._interfaces = found
+        for interface in known:
+            if interface not in found:
+                self._errors.pop(_label(interface), None)
+                del self._unreturned[interface.name]
+        self._update_memberships({_key_of(interface): interface for interface in found})
         return not set(found) <= set(known)
 
-    def _hear_on(self, wanted: dict[_Place, Interface]) -> None:
-        """Belong to the group on these interfaces. A membership is an interface's, not that of one of its addresses:
-        those come and go, for privacy daily."""
-        for place in [each for each in self._joined if each not in wanted]:
-            self._sides[place[0]].leave(self._joined.pop(place))
-        for place, each in wanted.items():
-            if place in self._joined or place[0] not in self._sides:
-                continue
-            try:
-                self._sides[place[0]].join(each)
-            except OSError as failed:
-                self._note(f"join {each.name}, IPv{each.version}", failed)
-            else:
-                self._joined[place] = each
-                self._errors.pop(f"join {each.name}, IPv{each.version}", None)
+    def _update_memberships(self, wanted: dict[_InterfaceKey, Interface]) -> None:
+        """Join the group on the ``wanted`` interfaces, and leave it on all others.
 
-    def _is_used(self, each: Interface) -> bool:
-        if each.is_loopback:
-            return each.version == 4  # Linux routes no ff02:: over lo; IPv4 reaches every node of this host
-        return not self._loopback_only and self._listens_at(each.bare)  # others dial the source of its datagrams
+        A membership belongs to the interface, so it stays when an address changes, as IPv6 privacy addresses do daily.
+        """
+        for key in [key for key in self._joined if key not in wanted]:
+            interface = self._joined.pop(key)
+            self._sockets[interface.version].leave(interface)
+        for key, interface in wanted.items():
+            if key in self._joined or interface.version not in self._sockets:
+                continue
+            operation = f"join {interface.name}, IPv{interface.version}"
+            try:
+                self._sockets[interface.version].join(interface)
+            except OSError as failed:
+                self._note(operation, failed)
+            else:
+                self._joined[key] = interface
+                self._errors.pop(operation, None)
+
+    def _is_used(self, interface: Interface) -> bool:
+        if interface.is_loopback:
+            return interface.version == 4  # Linux routes no ff02:: over lo; IPv4 reaches every node of this host
+        # Other nodes dial the source address of a datagram, so this node must listen there.
+        return not self._loopback_only and self._listens_at(interface.bare)
 
     def _send(self, what: str, send: Callable[[], object]) -> bool:
         try:
@@ -210,26 +223,31 @@ class Scout:
         if len(self._errors) > _ERRORS_MAX:
             del self._errors[next(iter(self._errors))]
 
-    def _arm(self, name: str, when_ns: int, ring: Callable[[], None]) -> None:
-        if (old := self._timers.get(name)) is not None:
-            old.cancel()
-        self._timers[name] = self._env.call_at(when_ns, ring)
+    def _arm(self, name: str, when_ns: int, callback: Callable[[], None]) -> None:
+        if name in self._timers:
+            self._timers[name].cancel()
+        self._timers[name] = self._env.call_at(when_ns, callback)
 
 
-def _place(each: Interface) -> _Place:
-    return each.version, each.index or each.host
+def _key_of(interface: Interface) -> _InterfaceKey:
+    return interface.version, interface.index or interface.host
+
+
+def _label(interface: Interface) -> str:
+    return f"{interface.host} ({interface.name})"
 
 
 def _host_of(source: tuple[Any, ...]) -> str:
-    """The host one would dial to reach whoever sent from ``source``."""
+    """Return the host to dial for the socket address ``source``, with its scope if it is link-local."""
     host = str(source[0]).partition("%")[0]
-    if len(source) == 4 and source[3]:
+    index = source[3] if len(source) == 4 else 0  # only an IPv6 address names its interface
+    if index:
         try:
-            return f"{host}%{socket.if_indextoname(source[3])}"
+            return f"{host}%{socket.if_indextoname(index)}"
         except OSError:
-            pass  # the interface is gone; so is the way to that address
+            pass  # the interface was removed, so the address is unreachable anyway
     return host
 
 
 def _ignore(_: Hint) -> None:
-    """Where hints go after the end."""
+    """Drop a hint that arrives after ``stop``."""

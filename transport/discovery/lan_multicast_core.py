@@ -1,16 +1,17 @@
 """The decisions of LAN discovery: when to ask, whom to answer. Pure code.
 
-One multicast datagram asks "who is of this mesh?"; who is, answers by unicast. So two nodes know of each other after
-one round trip (measured on Zenoh, which does the like: 3-15 ms; mDNS needs up to 1.2 s). Every datagram is
+A node multicasts a question with the tag of its mesh, and the members answer by unicast. So two nodes know each other
+after one round trip. Zenoh works similarly and was measured at 3 to 15 ms, whereas mDNS needs up to 1.2 s.
+Every datagram is an
 
     array of  body       MessagePack array: version, kind, mesh tag, node key, port, nonce, echo
               signature  the node's, for the purpose "scout", over the body
 
-In a large mesh not everybody asks as often, answers and dials: each does so by a draw, such that about as many do as
-there are in one of ``VOICES``. Else a thousand nodes would send each other a hundred thousand datagrams a second.
+In a large mesh, nodes ask less often, and answer only a random sample of the questions. The total traffic thus stays
+near that of a mesh of ``VOICES`` nodes. Otherwise a thousand nodes would exchange 100,000 datagrams a second.
 
-A hint is only a hint until the handshake: a replayed or relayed datagram leads at worst to one dial that fails. The
-address is the datagram's source and the announced port, so a host with many interfaces is named by the one that works.
+Only the handshake authenticates a peer, so a replayed or relayed datagram causes at worst a failed dial. A hint has the
+datagram's source address and the announced port. For a host with many interfaces, that selects one that works.
 """
 
 from __future__ import annotations
@@ -33,19 +34,20 @@ from ..identity import SIGNATURE_BYTES, NodeId
 VERSION = 1
 DATAGRAM_BYTES_MAX = 512
 NONCE_BYTES = 8
-ASK, ANSWER = 0, 1
+ASK = 0
+ANSWER = 1
 
-ASK_AT_NS = tuple(ms * MILLISECOND for ms in (0, 50, 200, 800))  # then slower, for ever
-ASK_SLOWEST_NS = 10 * SECOND  # guess: a node that nobody heard at start is found this late at most
-RESTART_NS = SECOND  # asking anew from the start happens at most this often
-ANSWER_AGAIN_NS = 20 * MILLISECOND  # copies of one ask that came over several interfaces get one answer
-ANSWER_LINKED_NS = 600 * SECOND  # a linked node that repeats its ask from the same host has found this one
-HINT_AGAIN_NS = SECOND  # what is known already is said again at most this often
+ASK_AT_NS = tuple(ms * MILLISECOND for ms in (0, 50, 200, 800))  # the first questions; then the interval doubles
+ASK_SLOWEST_NS = 10 * SECOND  # the longest interval of a node that is alone (guess)
+RESTART_NS = SECOND  # the least time between restarts of that schedule
+ANSWER_AGAIN_NS = 20 * MILLISECOND  # copies of a question that arrive on several interfaces get one answer
+ANSWER_LINKED_NS = 600 * SECOND  # between answers to a node that is already linked, and asks from the same host
+HINT_AGAIN_NS = SECOND  # the least time between equal hints
 CROSSED_NS = 100 * MILLISECOND  # guess: 10 times what a dial and a handshake take on a LAN
-VERIFIES_PER_S = 500  # 40 us each: strangers cost at most 2 % of a core
+VERIFIES_PER_S = 500  # at 40 us each, strangers can use at most 2 % of a core
 ANSWERS_PER_S = 200
-VOICES = 16  # guess: of a larger mesh so many answer a question; nobody does once in nine million
-REMEMBERED = 512  # entries of each memory below: about 100 KB in all
+VOICES = 16  # nodes of a large mesh that answer on average; the chance that none does is 1 in 9 million (guess)
+REMEMBERED = 512  # entries in each cache, which take about 100 KB in all
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
@@ -53,24 +55,24 @@ Key32: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
 def is_voice(node: NodeId, size: int) -> bool:
-    """Whether ``node`` is one of about ``VOICES`` that speak for a mesh of ``size``, the same ones each time."""
+    """Whether ``node`` is among the about ``VOICES`` nodes that announce a mesh of ``size``. Its id decides."""
     return size <= VOICES or int.from_bytes(node[:8], "big") * size < VOICES << 64
 
 
 class Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a datagram says. Fields after these, of a newer version, are ignored."""
+    """The signed content of a datagram. Further fields of a newer version are ignored."""
 
     version: Annotated[int, Meta(ge=0, le=255)]
     kind: Annotated[int, Meta(ge=0, le=255)]
     mesh_tag: Annotated[bytes, Meta(min_length=8, max_length=8)]
     node: Key32
     port: Annotated[int, Meta(ge=1, le=65535)]
-    nonce: Annotated[bytes, Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]  # of the sender's boot
-    echo: Annotated[bytes, Meta(max_length=NONCE_BYTES)]  # in an answer: the nonce that asked
+    nonce: Annotated[bytes, Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]  # new at each start of the sender
+    echo: Annotated[bytes, Meta(max_length=NONCE_BYTES)]  # in an answer, the nonce of the question
 
 
 class Datagram(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Body and signature as they travel."""
+    """An encoded body and its signature."""
 
     body: Annotated[bytes, Meta(max_length=DATAGRAM_BYTES_MAX)]
     signature: Annotated[bytes, Meta(min_length=SIGNATURE_BYTES, max_length=SIGNATURE_BYTES)]
@@ -78,14 +80,14 @@ class Datagram(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """Send ``datagram`` back to where the ask came from."""
+    """Send ``datagram`` to the source of the question."""
 
     datagram: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
-    """Tell the owner, ``after_ns`` from now."""
+class NodeFound:
+    """Pass ``hint`` to the dialer, ``after_ns`` from now."""
 
     hint: Hint
     after_ns: int = 0
@@ -96,29 +98,29 @@ _datagrams = msgspec.msgpack.Decoder(Datagram)
 _bodies = msgspec.msgpack.Decoder(Body)
 
 
-@lru_cache(1024)  # nodes in one process, as in a simulated world, hear the same ones
+@lru_cache(1024)  # nodes in one process, as in the simulator, receive the same datagrams
 def _decode(raw: bytes) -> tuple[Datagram, Body]:
     datagram = _datagrams.decode(raw)
     return datagram, _bodies.decode(datagram.body)
 
 
 class ScoutCore:
-    """One node's scout between start and stop. ``nonce``: ``NONCE_BYTES`` of entropy, fresh each boot."""
+    """The state of one node's scout. ``nonce`` must be ``NONCE_BYTES`` random bytes, new at each start."""
 
     def __init__(self, announcement: Announcement, nonce: bytes, rng: Random, now: int) -> None:
-        self.counts: Counter[str] = Counter()  # what was heard and what became of it
+        self.counts: Counter[str] = Counter()  # received datagrams, by their outcome
         self._announcement = announcement
         self._nonce = nonce
         self._rng = rng
         self._started_ns = now
-        self._asked = 0
+        self._asked = 0  # questions since the last start or restart
         self._next_ask_ns = now
         self._ask = self._make(ASK, b"")
-        self._genuine: _Memory[bytes, Body] = _Memory()  # a node's datagrams repeat byte for byte
-        self._answered: _Memory[tuple[bytes, str], int] = _Memory()
-        self._told: _Memory[tuple[bytes, bytes, str], int] = _Memory()
-        self._verifies = _Bucket(VERIFIES_PER_S, now)
-        self._answers = _Bucket(ANSWERS_PER_S, now)
+        self._genuine: _LruCache[bytes, Body] = _LruCache()  # verified datagrams, which a node repeats byte for byte
+        self._answered: _LruCache[tuple[bytes, str], int] = _LruCache()  # when, by nonce and host
+        self._hinted: _LruCache[tuple[bytes, bytes, str], int] = _LruCache()  # when, by node, nonce and address
+        self._verifies = _TokenBucket(VERIFIES_PER_S, now)
+        self._answers = _TokenBucket(ANSWERS_PER_S, now)
 
     @property
     def next_ask_ns(self) -> int:
@@ -126,44 +128,46 @@ class ScoutCore:
         return self._next_ask_ns
 
     def ask(self, now: int) -> bytes:
-        """The datagram for every interface, or nothing; sets when the next one is due. In a large mesh a node is heard
-        the first time: what follows soon is for the first ones of a mesh."""
+        """Return the question to send on every interface, or b"" to skip it, and schedule the next one."""
         self._asked += 1
         size = self._announcement.size()
         crowd = max(VOICES, size)
         slowest_ns = int(self._announcement.interval_s * SECOND) if size > 1 else ASK_SLOWEST_NS
-        is_heard = self._asked > 1 and crowd > VOICES and now < self._started_ns + SECOND
-        if crowd > VOICES:  # at any time: those that started together shall not all ask together again
+        # The quick repeats help the first nodes of a mesh. A node that has already found a large one skips them.
+        is_skipped = self._asked > 1 and crowd > VOICES and now < self._started_ns + SECOND
+        if crowd > VOICES:
+            # The wide jitter keeps nodes that started together from asking together again.
             self._next_ask_ns = now + SECOND + int(slowest_ns * self._rng.uniform(0, 1.75)) * crowd // VOICES
         elif self._asked < len(ASK_AT_NS):
             self._next_ask_ns = max(now, self._started_ns + ASK_AT_NS[self._asked])
         else:
             slower = min(slowest_ns, ASK_AT_NS[-1] << max(0, self._asked - len(ASK_AT_NS) + 1))
             self._next_ask_ns = now + int(slower * self._rng.uniform(0.75, 1.0))
-        return b"" if is_heard else self._ask
+        return b"" if is_skipped else self._ask
 
     def restart(self, now: int) -> None:
-        """Ask as after a start: the network changed, or nobody is in sight. Too often is as once."""
+        """Ask as after a start, because the network has changed or no peer is left. Frequent calls are ignored."""
         if now >= self._started_ns + RESTART_NS:
-            self._started_ns = self._next_ask_ns = now
+            self._started_ns = now
+            self._next_ask_ns = now
             self._asked = 0
 
-    def on_datagram(self, now: int, raw: bytes, host: str) -> list[Answer | Found]:
-        """What ``raw``, from ``host``, leads to. Any bytes are welcome; the bad ones are counted by reason."""
+    def on_datagram(self, now: int, raw: bytes, host: str) -> list[Answer | NodeFound]:
+        """Return the effects of a datagram from ``host``. An invalid one is counted by reason, and never raises."""
         body = self._read(now, raw, host)
         if isinstance(body, str):
             self.counts[body] += 1
             return []
         self.counts["asks_heard" if body.kind == ASK else "answers_heard"] += 1
-        found: list[Answer | Found] = []
+        found: list[Answer | NodeFound] = []
         address = join_address(host, body.port)
-        if self._told.is_due((body.node, body.nonce, address), now, HINT_AGAIN_NS):
+        if self._hinted.is_due((body.node, body.nonce, address), now, HINT_AGAIN_NS):
             self.counts["hints"] += 1
-            # A question and its answer tell both ends within a millisecond. If both dialled, one conduit of two would
-            # be thrown away; the smaller key's is the one that stays, so the other end holds back a little.
+            # Both nodes learn of each other within a millisecond. If both dialed, only the connection from the smaller
+            # key would be kept, so the node with the larger key waits a little.
             holds_back = self._announcement.node > body.node
             hint = Hint("scout", (address,), NodeId(body.node))
-            found.append(Found(hint, CROSSED_NS if holds_back else 0))
+            found.append(NodeFound(hint, CROSSED_NS if holds_back else 0))
         again_ns = ANSWER_LINKED_NS if self._announcement.is_linked(NodeId(body.node)) else ANSWER_AGAIN_NS
         if body.kind == ASK and self._answered.is_due((body.nonce, host), now, again_ns):
             if self._answers.take(now):
@@ -174,12 +178,12 @@ class ScoutCore:
         return found
 
     def _read(self, now: int, raw: bytes, host: str) -> Body | str:
-        """The body, if it is genuine and meant for us; else why not. The signature, the dear part, comes last."""
+        """Return the body, or the reason to ignore the datagram. The expensive check of the signature comes last."""
         if self._announcement.loopback_only and not _is_loopback(host):
             return "not_loopback"
         known = self._genuine.get(raw)
         if known is not None:
-            return known if known.kind == ANSWER or self._is_drawn(now) else "left_to_others"
+            return known if known.kind == ANSWER or self._is_sampled(now) else "left_to_others"
         if len(raw) > DATAGRAM_BYTES_MAX:
             return "bad_size"
         try:
@@ -194,7 +198,7 @@ class ScoutCore:
             return "own"  # with another nonce it is another process, which has a copy of our key
         if body.kind == ANSWER and body.echo != self._nonce:
             return "not_asked"
-        if body.kind == ASK and not self._is_drawn(now):
+        if body.kind == ASK and not self._is_sampled(now):
             return "left_to_others"
         if not self._verifies.take(now):
             return "verifies_limited"
@@ -203,12 +207,13 @@ class ScoutCore:
         self._genuine.put(raw, body)
         return body
 
-    def _is_drawn(self, now: int) -> bool:
-        """Whether a question is this node's to hear: always in a small mesh. As a large one starts, its members are not
-        known yet, but many have just asked and answered."""
+    def _is_sampled(self, now: int) -> bool:
+        """Decide at random whether to handle a question. In a small mesh, the answer is always yes."""
         size = self._announcement.size()
         if size <= VOICES:
-            crowd = self._verifies.taken(now) // 2  # only those that were drawn: so the chance has to fall steeply
+            # While a large mesh starts, its size is not known yet. Estimate it from the recent verifications. They
+            # count only the sampled questions, so the probability must fall steeply.
+            crowd = self._verifies.taken(now) // 2
             return crowd <= VOICES or self._rng.random() * crowd**8 < VOICES**8
         return self._rng.random() * size < VOICES
 
@@ -222,8 +227,8 @@ def _is_loopback(host: str) -> bool:
     return ipaddress.ip_address(host.partition("%")[0]).is_loopback
 
 
-class _Memory(Generic[K, V]):
-    """The last ``REMEMBERED`` keys used; the one not used for longest goes first."""
+class _LruCache(Generic[K, V]):
+    """Keeps the ``REMEMBERED`` most recently used entries."""
 
     def __init__(self) -> None:
         self._entries: dict[K, V] = {}
@@ -240,8 +245,8 @@ class _Memory(Generic[K, V]):
         if len(self._entries) > REMEMBERED:
             del self._entries[next(iter(self._entries))]
 
-    def is_due(self: _Memory[K, int], key: K, now: int, again_ns: int) -> bool:
-        """Whether ``key`` was not let through within ``again_ns``; if so it is now."""
+    def is_due(self: _LruCache[K, int], key: K, now: int, again_ns: int) -> bool:
+        """Return True at most once in ``again_ns`` for each ``key``."""
         last = self.get(key)
         if last is not None and now < last + again_ns:
             return False
@@ -249,16 +254,16 @@ class _Memory(Generic[K, V]):
         return True
 
 
-class _Bucket:
-    """At most ``per_s`` a second, as many at once."""
+class _TokenBucket:
+    """A token bucket with a rate of ``per_s`` a second, and a burst of the same size."""
 
     def __init__(self, per_s: int, now: int) -> None:
         self._per_s = per_s
-        self._left_ns = SECOND  # in ns of earned time; one costs SECOND / per_s
+        self._left_ns = SECOND  # the tokens, as the time that it took to earn them
         self._at = now
 
     def taken(self, now: int) -> int:
-        """How many are still to be earned again."""
+        """Refill the bucket, and return how many tokens are still missing."""
         self._left_ns = min(SECOND, self._left_ns + max(0, now - self._at))
         self._at = now
         return (SECOND - self._left_ns) * self._per_s // SECOND

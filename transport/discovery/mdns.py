@@ -1,7 +1,10 @@
 """Discovery by mDNS and DNS-SD: for firewalls and networks that admit no other multicast, and for tools that show it.
 
 zeroconf's own engine is not used. It announces every address on every interface, takes unicast queries away from the
-system's responder, and cannot run in the simulator. An interface that fails is noted and hurts no other.
+system's responder, and cannot run in the simulator.
+
+This module keeps one ``MdnsLink`` for each interface, so the failure of one does not affect the others. That class is
+in a separate module because it needs zeroconf, which is slow to import.
 """
 
 from __future__ import annotations
@@ -22,8 +25,8 @@ from .mdns_core import ROUND_NS
 if TYPE_CHECKING:
     from .mdns_link import MdnsLink
 
-CLOSE_S = 2.0  # at most, for its task to end
-REREAD_S = 5.0  # guess: how late a change of addresses is seen
+CLOSE_S = 2.0  # the longest wait for the task to end
+REREAD_S = 5.0  # between readings of the interfaces (guess)
 
 
 class MulticastDns:
@@ -39,19 +42,20 @@ class MulticastDns:
         self._ended = asyncio.Event()
         self._changed = asyncio.Event()
         self._state = "not started"
-        self._is_awaited = False  # by the search. On loopback no firewall stops the scout
+        # Whether a new node's search waits for mDNS. On loopback it need not, since no firewall blocks the scout there.
+        self._is_awaited = False
         self._links: dict[tuple[Interface, ...], MdnsLink] = {}  # by the addresses of one interface
         self._counts: Counter[str] = Counter(services_heard=0, hints=0, other_mesh=0)
-        self._errors: list[str] = []  # of the last look at the interfaces
+        self._errors: list[str] = []  # from the last reading of the interfaces
 
     async def start(self, announcement: Announcement, on_hint: Callable[[Hint], None]) -> None:
-        """Begin in the background."""
+        """Start the background task."""
         self._on_hint = on_hint
         self._is_awaited = not announcement.loopback_only
         self._task = self._env.spawn(self._run(announcement), "mdns")
 
     def round_left_s(self) -> float:
-        """See ``transport.base.HasRound``."""
+        """Return for how long answers to the first questions may still arrive."""
         if not self._is_awaited:
             return 0.0
         if self._state in ("not started", "starting"):
@@ -59,28 +63,28 @@ class MulticastDns:
         return max((link.round_left_ns() for link in self._links.values()), default=0) / SECOND
 
     def rescan(self) -> None:
-        """Read the interfaces anew, and ask as after a start."""
+        """Read the interfaces again, and ask as after a start."""
         self._changed.set()
         for link in self._links.values():
             link.restart()
 
     def explain(self) -> Mapping[str, Any]:
-        """Where it stands, on which interfaces, and what fails."""
+        """Return the state, the interfaces in use, the counts and the errors."""
         announced = [link.instance for link in self._links.values() if link.is_announced]
         return {
             "state": "announced" if announced else self._state,
             "service": announced[0] if announced else "_gossamer._tcp.local.",
-            "interfaces": [f"{each.host} ({each.name})" for addresses in self._links for each in addresses],
+            "interfaces": [f"{address.host} ({address.name})" for addresses in self._links for address in addresses],
             **self._counts,
             "errors": [*self._errors, *(error for link in self._links.values() for error in link.errors.values())],
         }
 
     async def stop(self) -> None:
-        """Say goodbye; no hint comes after this."""
+        """Withdraw the records, and close the sockets. No hint follows."""
         self._on_hint = _ignore
         if self._task is not None:
             self._task.cancel()
-        if self._state != "not started":  # else it was cancelled before its first step
+        if self._state != "not started":  # a task that is cancelled before its first step never sets the event
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CLOSE_S):
                     await self._ended.wait()
@@ -94,7 +98,12 @@ class MulticastDns:
             while True:
                 self._changed.clear()
                 await self._refresh(announcement)
-                self._state = "asking" if self._links else "failed" if self._errors else "no interface"
+                if self._links:
+                    self._state = "asking"
+                elif self._errors:
+                    self._state = "failed"
+                else:
+                    self._state = "no interface"
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(REREAD_S):
                         await self._changed.wait()
@@ -103,7 +112,8 @@ class MulticastDns:
         finally:
             self._state = "failed"
             while self._links:
-                self._links.popitem()[1].close()
+                _, link = self._links.popitem()
+                link.close()
             self._ended.set()
 
     async def _refresh(self, announcement: Announcement) -> None:
@@ -111,7 +121,7 @@ class MulticastDns:
         from .mdns_link import MdnsLink
 
         try:
-            wanted = _by_interface([each for each in self._read_interfaces() if _is_used(each, announcement)])
+            wanted = _by_interface([address for address in self._read_interfaces() if _is_used(address, announcement)])
         except OSError as failed:
             self._errors = [f"interfaces: {failed}"]
             return
@@ -119,7 +129,7 @@ class MulticastDns:
         for addresses in [addresses for addresses in self._links if addresses not in wanted]:
             self._links.pop(addresses).close()
         for addresses in [addresses for addresses in wanted if addresses not in self._links]:
-            # Random, never the host's name: it clashes with no other, and tells the network nothing.
+            # Unlike the host's name, a random one cannot conflict with another, and reveals nothing.
             label = base64.b32encode(self._env.entropy(16)).decode().rstrip("=").lower()
             link = MdnsLink(self._env, announcement, addresses, label, self._counts, self._on_found)
             self._links[addresses] = link
@@ -145,4 +155,4 @@ def _by_interface(addresses: list[Interface]) -> list[tuple[Interface, ...]]:
 
 
 def _ignore(_: Hint) -> None:
-    """Where hints go after the end."""
+    """Drop a hint that arrives after ``stop``."""

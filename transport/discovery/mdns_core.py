@@ -25,7 +25,7 @@ REPEAT_NS = SECOND  # otherwise a record is sent at most this often (section 6)
 # The search lasts longer, and so gets the answers to that probe too, unless mDNS has started late.
 ROUND_NS = (PROBES - 1) * PROBE_NS
 ANNOUNCE_NS = 500 * MILLISECOND  # by then a new node knows whether its mesh is so large that it can be silent
-SILENT_NS = 5 * SECOND  # so often a silent node checks whether the mesh has shrunk
+SILENT_NS = 5 * SECOND  # between a silent node's checks whether the mesh has shrunk
 ANNOUNCEMENTS = 2  # without a question (section 8.3)
 KNOWN_MAX = 24  # names in a question, which then fits in one datagram
 
@@ -39,7 +39,7 @@ class Send(enum.Enum):
 
 
 class MdnsCore:
-    """Without ``announces`` it only asks: the node does not listen on this interface."""
+    """The timers of one interface. If the node does not listen there, ``announces`` is False, and it only asks."""
 
     def __init__(self, announcement: Announcement, rng: Random, now: int, *, announces: bool = True) -> None:
         self.known: dict[str, None] = {}  # instances that need not answer the next question (section 7.1)
@@ -59,14 +59,14 @@ class MdnsCore:
         return self._ask_at if self._announce_at is None else min(self._ask_at, self._announce_at)
 
     def round_left_ns(self, now: int) -> int:
-        """For how long an answer to the first questions may still come."""
+        """Return for how long answers to the first questions may still arrive."""
         if not self._probes_left:
             return 0
         until_next_ns = max(1, self._ask_at - now)  # the round is not over while a probe is overdue
         return until_next_ns + (self._probes_left - 1) * PROBE_NS
 
     def due(self, now: int) -> list[Send]:
-        """What to send now."""
+        """Return what must be sent now, and schedule what follows."""
         sends = []
         if now >= self._ask_at:
             sends += self._probe(now) if self._probes_left else self._ask(now)
@@ -75,7 +75,7 @@ class MdnsCore:
         return sends
 
     def on_question(self, now: int, *, is_probe: bool = False) -> None:
-        """A node has asked for records of this one that it lacks."""
+        """Schedule an answer, because another node has asked for records of this one."""
         if not self.is_announced:
             return
         allowed_at = self._announced_at + (PROBE_NS if is_probe else REPEAT_NS)
@@ -84,7 +84,7 @@ class MdnsCore:
             self._announce_at = answer_at
 
     def on_service(self, instance: str) -> None:
-        """All records of ``instance`` have arrived."""
+        """Note that all records of ``instance`` have arrived, so that it need not answer again."""
         if len(self.known) < KNOWN_MAX:
             self.known[instance] = None
 

@@ -11,12 +11,12 @@ from ..identity import NodeId
 from ..interfaces import Interface
 from . import mdns_records
 from .mdns_core import MdnsCore, Send
-from .mdns_records import OwnRecords, Service, Services
+from .mdns_records import MdnsService, MdnsServices, OwnRecords
 from .mdns_socket import PORT, MdnsSocket, Source
 
 
 class MdnsLink:
-    """``addresses`` are those of one interface. ``on_found`` gets the name of an instance, and its hint."""
+    """Runs mDNS on the interface with these ``addresses``. ``on_found`` gets the name and hint of each instance."""
 
     def __init__(
         self,
@@ -36,7 +36,7 @@ class MdnsLink:
         self._on_found = on_found
         self._core = MdnsCore(announcement, env.rng("discovery/mdns"), env.mono(), announces=bool(hosts))
         self._own = OwnRecords(label, announcement, hosts)
-        self._others = Services()
+        self._others = MdnsServices()
         self._sockets: list[MdnsSocket] = []
         self._timer: Timer | None = None
 
@@ -110,7 +110,8 @@ class MdnsLink:
         message = mdns_records.decode(datagram)
         if message is None:
             return []
-        is_from_mdns = source[1] == PORT
+        _, port, *_ = source
+        is_from_mdns = port == PORT
         if message.is_query():
             if not (self.is_announced and self._own.are_asked_for(message)):
                 return []
@@ -125,10 +126,15 @@ class MdnsLink:
         services, questions = self._others.read(message)
         if questions:
             self._send(socket, questions)
-        others = [service for service in services if service.instance != self.instance]
-        return [(service.instance, hint) for service in others if (hint := self._hint(service))]
+        found = []
+        for service in services:
+            if service.instance != self.instance:
+                hint = self._hint(service)
+                if hint is not None:
+                    found.append((service.instance, hint))
+        return found
 
-    def _hint(self, service: Service) -> Hint | None:
+    def _hint(self, service: MdnsService) -> Hint | None:
         properties = service.properties or {}
         self._counts["services_heard"] += 1
         self._core.on_service(service.instance)
@@ -144,8 +150,8 @@ class MdnsLink:
             return None
         return Hint("mdns", tuple(join_address(host, service.port) for host in hosts), node)
 
-    def _hosts_of(self, service: Service) -> list[str]:
-        """Its addresses as they are dialled from here, best first. A link-local one gets this interface's scope."""
+    def _hosts_of(self, service: MdnsService) -> list[str]:
+        """Return the hosts at which to dial ``service``, best first. A link-local one gets this interface's scope."""
         scope = next((own.host.partition("%")[2] for own in self._addresses if "%" in own.host), "")
         hosts = []
         for address in sorted(service.addresses, key=lambda address: (address.is_link_local, address.version)):

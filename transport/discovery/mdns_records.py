@@ -24,13 +24,29 @@ from ..base import Announcement
 SERVICE = "_gossamer._tcp.local."
 ALL_SERVICES = "_services._dns-sd._udp.local."  # what tools ask for to list the types of services
 VERSION = b"1"
-HOST_TTL_S, OTHER_TTL_S, LEGACY_TTL_S = 120, 4500, 10  # RFC 6762, sections 10 and 6.7
-INSTANCES_MAX = 256  # whose records are kept for one interface; the oldest go first
+# Times to live, from RFC 6762, sections 10 and 6.7.
+HOST_TTL_S = 120
+OTHER_TTL_S = 4500
+LEGACY_TTL_S = 10
+INSTANCES_MAX = 256  # whose records are kept for one interface; the oldest is dropped first
 ADDRESSES_MAX = 16  # of one instance
 
-_INSTANCE = re.compile(rf"[a-z0-9-]{{1,63}}\.{re.escape(SERVICE)}")  # others might not be encoded again in a question
-_QUERY, _RESPONSE = 0, 0x8400  # flags of a message
-_A, _PTR, _TXT, _AAAA, _SRV, _NSEC, _ANY = 1, 12, 16, 28, 33, 47, 255
+# Known instances are listed in later questions, so accept only names that can certainly be encoded again.
+_INSTANCE = re.compile(rf"[a-z0-9-]{{1,63}}\.{re.escape(SERVICE)}")
+
+# Flags of a message.
+_QUERY = 0
+_RESPONSE = 0x8400
+
+# Types of records.
+_A = 1
+_PTR = 12
+_TXT = 16
+_AAAA = 28
+_SRV = 33
+_NSEC = 47
+_ANY = 255
+
 _IN = 1  # as the class of a question, it asks for a multicast answer: a firewall drops a unicast one
 _IN_UNIQUE = 0x8001
 
@@ -38,7 +54,7 @@ Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 def decode(datagram: bytes) -> DNSIncoming | None:
-    """None if it is no DNS message."""
+    """Return the DNS message in ``datagram``, or None if it is invalid."""
     message = DNSIncoming(datagram)
     return message if message.valid else None
 
@@ -77,7 +93,7 @@ class OwnRecords:
         return _packets(DNSOutgoing(_RESPONSE), [*self._pointers(), *self._details()])
 
     def goodbye(self) -> list[bytes]:
-        """It leaves out the pointer to the type of service, which other nodes share."""
+        """Return the packets that withdraw the records, except the pointer to the service type, which is shared."""
         pointer, _ = self._pointers(0)
         return _packets(DNSOutgoing(_RESPONSE), [pointer, *self._details(0, 0)])
 
@@ -114,8 +130,8 @@ class OwnRecords:
 
 
 @dataclass(slots=True)
-class Service:
-    """What has been heard of one instance. Any host of the network may have sent it."""
+class MdnsService:
+    """The records that were received for one instance. They are not authenticated."""
 
     instance: str
     host: str = ""
@@ -134,16 +150,20 @@ class Service:
         return missing
 
 
-class Services:
+class MdnsServices:
     """Collects the records of other nodes. A node sends all at once, but a gateway between networks may not."""
 
     def __init__(self) -> None:
-        self._services: dict[str, Service] = {}
+        self._services: dict[str, MdnsService] = {}
 
-    def read(self, response: DNSIncoming) -> tuple[list[Service], list[bytes]]:
-        """The complete services of which ``response`` has a record, and the questions for what the others lack."""
+    def read(self, response: DNSIncoming) -> tuple[list[MdnsService], list[bytes]]:
+        """Return the complete services that ``response`` mentions, and queries for the records that the others lack."""
         records = response.answers()
-        named = {service.instance: service for record in records if (service := self._read_detail(record))}
+        named = {}
+        for record in records:
+            service = self._read_detail(record)
+            if service is not None:
+                named[service.instance] = service
         named |= self._read_addresses(records)
         query = DNSOutgoing(_QUERY)
         for service in named.values():
@@ -154,7 +174,7 @@ class Services:
         complete = [service for service in named.values() if not service.missing()]
         return complete, query.packets() if query.questions else []
 
-    def _read_detail(self, record: DNSRecord) -> Service | None:
+    def _read_detail(self, record: DNSRecord) -> MdnsService | None:
         if isinstance(record, DNSPointer) and record.key == SERVICE:
             instance = record.alias.lower()
         elif isinstance(record, DNSService | DNSText):
@@ -166,18 +186,19 @@ class Services:
         if record.ttl == 0:
             self._services.pop(instance, None)
             return None
-        service = self._services.setdefault(instance, Service(instance))
+        service = self._services.setdefault(instance, MdnsService(instance))
         if len(self._services) > INSTANCES_MAX:
             del self._services[next(iter(self._services))]
         if isinstance(record, DNSService):
-            service.host, service.port = record.server.lower(), record.port
+            service.host = record.server.lower()
+            service.port = record.port
         elif isinstance(record, DNSText):
             service.properties = _properties(record.text)
         else:
             service.asked.clear()
         return service
 
-    def _read_addresses(self, records: Sequence[DNSRecord]) -> dict[str, Service]:
+    def _read_addresses(self, records: Sequence[DNSRecord]) -> dict[str, MdnsService]:
         addresses: dict[str, list[Address]] = {}
         for record in records:
             if isinstance(record, DNSAddress) and record.ttl and len(record.address) in (4, 16):

@@ -18,14 +18,15 @@ from ..process_forks import hold
 from ..system.network import bind_to_group, ignore_unreachable, membership_v4, share_port
 
 PORT = 5353
-GROUP_V4, GROUP_V6 = "224.0.0.251", "ff02::fb"
+GROUP_V4 = "224.0.0.251"
+GROUP_V6 = "ff02::fb"
 HOPS = 255  # section 11
 
 Source = tuple[Any, ...]
 
 
 class MdnsSocket(asyncio.DatagramProtocol):
-    """It uses the interface and the IP version of ``interface``. macOS hears no IPv4 group on a dual-stack socket."""
+    """Serves one interface and IP version, because macOS receives no IPv4 multicast on a dual-stack socket."""
 
     def __init__(self, interface: Interface, on_datagram: Callable[[MdnsSocket, bytes, Source], None]) -> None:
         self.interface = interface
@@ -34,7 +35,7 @@ class MdnsSocket(asyncio.DatagramProtocol):
         self._transport: asyncio.DatagramTransport | None = None
 
     async def open(self) -> None:
-        """Raises ``OSError``."""
+        """Join the group, and start to receive. Raises ``OSError``."""
         receiver = hold(self._socket())
         try:
             self._join(receiver)
@@ -68,7 +69,8 @@ class MdnsSocket(asyncio.DatagramProtocol):
         return made
 
     def _join(self, receiver: socket.socket) -> None:
-        host, index = self.interface.host, self.interface.index
+        host = self.interface.host
+        index = self.interface.index
         ignore_unreachable(receiver.fileno())
         if self._is_v4:
             bind_to_group(receiver, GROUP_V4, PORT)

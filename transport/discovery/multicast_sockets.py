@@ -1,7 +1,7 @@
-"""Multicast on one link: for each IP version two sockets, as the scout uses them.
+"""The UDP sockets of the scout, two for each IP version.
 
-*Ears* are bound to the group's port and joined on every usable interface (all nodes of one host hear every question); a
-*voice* on a port of its own asks, answers, and hears the answers.
+The *multicast* socket receives questions. All nodes of a host share its port, so it cannot receive an answer that is
+meant for one of them. The *unicast* socket has a port of its own. It sends questions and answers, and receives answers.
 """
 
 from __future__ import annotations
@@ -22,47 +22,48 @@ GROUP_V4 = "239.255.71.83"  # site-local scope, kept on the link by its ttl of 1
 GROUP_V6 = "ff02::6753"  # link-local scope
 
 
-class Side(ABC):
+class MulticastSockets(ABC):
     """The two sockets of one IP version."""
 
     family: socket.AddressFamily
     group: str
-    ears: socket.socket
-    voice: socket.socket
+    multicast: socket.socket
+    unicast: socket.socket
 
-    def __init__(self, port: int, on_datagram: Callable[[Side, bytes, tuple[Any, ...]], None]) -> None:
+    def __init__(self, port: int, on_datagram: Callable[[MulticastSockets, bytes, tuple[Any, ...]], None]) -> None:
         self.port = port
         self._on_datagram = on_datagram
         self._transports: list[asyncio.DatagramTransport] = []
         self._sockets: list[socket.socket] = []
 
     async def open(self) -> None:
-        """Make, bind and read both. Raises ``OSError``; ``close`` is due all the same."""
-        self.ears, self.voice = self._socket(), self._socket()
+        """Create and bind both sockets, and start to receive. Call ``close`` even if this raises ``OSError``."""
+        self.multicast = self._socket()
+        self.unicast = self._socket()
         self._tune()
-        bind_to_group(self.ears, self.group, self.port)
-        self.voice.bind(("", 0))
+        bind_to_group(self.multicast, self.group, self.port)
+        self.unicast.bind(("", 0))
         loop = asyncio.get_running_loop()
-        for each in (self.ears, self.voice):
-            transport, _ = await loop.create_datagram_endpoint(lambda: _Ears(self), sock=each)
+        for sock in (self.multicast, self.unicast):
+            transport, _ = await loop.create_datagram_endpoint(lambda: _ScoutProtocol(self), sock=sock)
             self._transports.append(transport)
 
-    def heard(self, raw: bytes, source: tuple[Any, ...]) -> None:
+    def receive(self, raw: bytes, source: tuple[Any, ...]) -> None:
         self._on_datagram(self, raw, source)
 
     def close(self) -> None:
         for transport in self._transports:
             transport.abort()
-        for each in self._sockets[len(self._transports) :]:  # what no transport owns is ours to close
-            each.close()
+        for sock in self._sockets[len(self._transports) :]:  # those that no transport has taken over
+            sock.close()
 
     @abstractmethod
     def ask(self, interface: Interface, datagram: bytes) -> None:
-        """To the group, out of ``interface``. Raises ``OSError``."""
+        """Send ``datagram`` to the group through ``interface``. Raises ``OSError``."""
 
     @abstractmethod
     def join(self, interface: Interface) -> None:
-        """Hear the group on ``interface``. Raises ``OSError``."""
+        """Join the group on ``interface``. Raises ``OSError``."""
 
     @abstractmethod
     def leave(self, interface: Interface) -> None:
@@ -70,7 +71,7 @@ class Side(ABC):
 
     @abstractmethod
     def _tune(self) -> None:
-        """Set what both sockets need before they are bound."""
+        """Set the options of both sockets, before they are bound."""
 
     def _socket(self) -> socket.socket:
         made = hold(socket.socket(self.family, socket.SOCK_DGRAM))
@@ -80,61 +81,61 @@ class Side(ABC):
         return made
 
 
-class SideV4(Side):
+class SocketsV4(MulticastSockets):
     family = socket.AF_INET
     group = GROUP_V4
 
     def ask(self, interface: Interface, datagram: bytes) -> None:
-        # By address, not by index: then that address is the datagram's source, and what the other end dials.
-        self.voice.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(interface.host))
-        self.voice.sendto(datagram, (GROUP_V4, self.port))
+        # Select the interface by address. That makes it the datagram's source, which the other node will dial.
+        self.unicast.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(interface.host))
+        self.unicast.sendto(datagram, (GROUP_V4, self.port))
 
     def join(self, interface: Interface) -> None:
-        self.ears.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, self._membership(interface))
+        self.multicast.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, self._membership(interface))
 
     def leave(self, interface: Interface) -> None:
         with contextlib.suppress(OSError):
-            self.ears.setsockopt(socket.IPPROTO_IP, socket.IP_DROP_MEMBERSHIP, self._membership(interface))
+            self.multicast.setsockopt(socket.IPPROTO_IP, socket.IP_DROP_MEMBERSHIP, self._membership(interface))
 
     def _membership(self, interface: Interface) -> bytes:
         return membership_v4(GROUP_V4, interface.host, interface.index)
 
     def _tune(self) -> None:
-        self.voice.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, 1)
-        self.voice.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 1)
+        self.unicast.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, 1)
+        self.unicast.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 1)
 
 
-class SideV6(Side):
+class SocketsV6(MulticastSockets):
     family = socket.AF_INET6
     group = GROUP_V6
 
     def ask(self, interface: Interface, datagram: bytes) -> None:
-        self.voice.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, struct.pack("@I", interface.index))
-        self.voice.sendto(datagram, (GROUP_V6, self.port, 0, interface.index))
+        self.unicast.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, struct.pack("@I", interface.index))
+        self.unicast.sendto(datagram, (GROUP_V6, self.port, 0, interface.index))
 
     def join(self, interface: Interface) -> None:
-        self.ears.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, self._membership(interface))
+        self.multicast.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, self._membership(interface))
 
     def leave(self, interface: Interface) -> None:
         with contextlib.suppress(OSError):
-            self.ears.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_LEAVE_GROUP, self._membership(interface))
+            self.multicast.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_LEAVE_GROUP, self._membership(interface))
 
     def _membership(self, interface: Interface) -> bytes:
         return socket.inet_pton(socket.AF_INET6, GROUP_V6) + struct.pack("@I", interface.index)
 
     def _tune(self) -> None:
-        for each in (self.ears, self.voice):
-            each.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        self.voice.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 1)
-        self.voice.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 1)
+        for sock in (self.multicast, self.unicast):
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        self.unicast.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 1)
+        self.unicast.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 1)
 
 
-class _Ears(asyncio.DatagramProtocol):
-    def __init__(self, side: Side) -> None:
-        self._side = side
+class _ScoutProtocol(asyncio.DatagramProtocol):
+    def __init__(self, owner: MulticastSockets) -> None:
+        self._owner = owner
 
     def datagram_received(self, data: bytes, addr: tuple[Any, ...]) -> None:
-        self._side.heard(data, addr)
+        self._owner.receive(data, addr)
 
     def error_received(self, exc: Exception) -> None:
-        """ICMP's news of an earlier answer that met nobody: the asker left, and nothing is to be done."""
+        """Ignore ICMP errors. They only show that a node has left before its answer arrived."""

@@ -14,7 +14,8 @@ from ..base import PAIRING_TAG, Announcement, Discovery, Env, Hint
 from ..identity import Identity, verify
 
 # The purposes of their signatures. Each side accepts only that of the other, so two members do not answer each other.
-_MEMBER, _JOINER = b"pairing member", b"pairing joiner"
+_MEMBER = b"pairing member"
+_JOINER = b"pairing joiner"
 
 
 @asynccontextmanager
@@ -29,7 +30,8 @@ async def searching(
     listens_at: Callable[[str], bool] = lambda host: True,
 ) -> AsyncIterator[Sequence[Discovery]]:
     """Within the block, announce ``identity`` at ``port``, and look for the other side. Yields the sources."""
-    own, other = (_MEMBER, _JOINER) if is_member else (_JOINER, _MEMBER)
+    own = _MEMBER if is_member else _JOINER
+    other = _JOINER if is_member else _MEMBER
     announcement = Announcement(
         mesh_tag=PAIRING_TAG,
         node=identity.id,
