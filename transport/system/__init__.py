@@ -35,7 +35,7 @@ INTERRUPT_POLL_S = 0.2  # on Windows, Ctrl-C interrupts no wait for a lock or a 
 
 
 def host_name() -> str:
-    """This machine's name without its domain; "node" if it has none. For names people read, never for identity."""
+    """Return this machine's name without its domain, or "node". Use it only for display, since it is not unique."""
     import socket  # `gossamer --help` loads this module
 
     return socket.gethostname().partition(".")[0] or "node"
@@ -78,8 +78,7 @@ def fetch_ahead() -> None:
 
 
 def aside(work: Callable[[], object]) -> Callable[[float], None]:
-    """Do ``work`` on a daemon thread, which the end of the program does not wait for. What is returned waits for it,
-    for so many seconds at most."""
+    """Run ``work`` on a daemon thread. Return a function that waits for it, with a timeout in seconds."""
     thread = threading.Thread(target=work, daemon=True)
     thread.start()
     return thread.join

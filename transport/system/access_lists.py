@@ -22,14 +22,26 @@ assert sys.platform == "win32"
 EVERYONE = "S-1-1-0"
 # The system and the administrators can read any file, like root. The last two stand for the owner.
 _TRUSTED = ("S-1-5-18", "S-1-5-32-544", "S-1-3-0", "S-1-3-4")
-_READ_DATA, _WRITE_DAC, _WRITE_OWNER, _GENERIC_ALL = 0x1, 0x4_0000, 0x8_0000, 0x1000_0000
-_MAY_READ = _READ_DATA | _WRITE_DAC | _WRITE_OWNER | _GENERIC_ALL | win32.GENERIC_READ
-_TOKEN_QUERY, _TOKEN_USER = 0x8, 1
+
+# Constants of the Windows API.
+_READ_DATA = 0x1
+_WRITE_DAC = 0x4_0000
+_WRITE_OWNER = 0x8_0000
+_GENERIC_ALL = 0x1000_0000
+_TOKEN_QUERY = 0x8
+_TOKEN_USER = 1
 _FILE_OBJECT = 1
+_OWNER = 0x1
+_DACL = 0x4
+_PROTECTED_DACL = 0x8000_0000
+_ALLOWED = 0
+_INHERIT_ONLY = 0x8
+_SHARE_ALL = 0x7
+_CREATE_NEW = 1
+
+# A user who may change the list or the owner can grant itself the right to read.
+_MAY_READ = _READ_DATA | _WRITE_DAC | _WRITE_OWNER | _GENERIC_ALL | win32.GENERIC_READ
 _DESCRIPTOR_BYTES_MAX = 1 << 16
-_OWNER, _DACL, _PROTECTED_DACL = 0x1, 0x4, 0x8000_0000
-_ALLOWED, _INHERIT_ONLY = 0, 0x8
-_SHARE_ALL, _CREATE_NEW = 0x7, 1
 
 
 class Strangers(NamedTuple):
@@ -75,7 +87,9 @@ def copy(source: Path, target: Path) -> None:
 
 
 def strangers(descriptor: int) -> Strangers:
-    owner, entries, memory = LPVOID(), LPVOID(), LPVOID()
+    owner = LPVOID()
+    entries = LPVOID()
+    memory = LPVOID()
     handle = msvcrt.get_osfhandle(descriptor)
     try:
         win32.GetSecurityInfo(

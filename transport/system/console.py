@@ -1,4 +1,4 @@
-"""Standard output and standard error, as a terminal, a pipe or a file."""
+"""Makes standard output and standard error behave alike on all systems, whether they are a terminal, pipe or file."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def is_closed_pipe(error: OSError) -> bool:
 
 
 def protect_stdout() -> None:
-    """A secret is about to be printed. If it goes to a file, only the owner may read that."""
+    """If standard output is a file, make it readable only by its owner. Call this before printing a secret."""
     with suppress(OSError):
         if not stat.S_ISREG(os.fstat(1).st_mode):
             return

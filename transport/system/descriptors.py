@@ -1,4 +1,4 @@
-"""Takes open files and sockets away from a process, while asyncio still uses their numbers."""
+"""Detaches a process from open files and sockets while asyncio still uses their descriptors, for ``process_forks``."""
 
 from __future__ import annotations
 
@@ -17,27 +17,29 @@ class Open(Protocol):
     def close(self) -> None: ...
 
 
-def disconnect(things: list[Open]) -> None:
-    if os.name != "posix":  # there a socket is no file
-        for each in things:
-            each.close()
+def disconnect(files: list[Open]) -> None:
+    """Point the descriptors of ``files`` at the null device. That releases the files, but reserves their numbers."""
+    if os.name != "posix":  # on Windows, ``dup2`` does not work for sockets
+        for file in files:
+            file.close()
         return
-    nowhere = os.open(os.devnull, os.O_RDWR)
+    null = os.open(os.devnull, os.O_RDWR)
     try:
-        for each in things:
-            with contextlib.suppress(ValueError):  # a closed file has no number; a closed socket has -1
-                if (number := each.fileno()) >= 0:
-                    os.dup2(nowhere, number, inheritable=False)
+        for file in files:
+            with contextlib.suppress(ValueError):  # a closed file raises this, and a closed socket returns -1
+                descriptor = file.fileno()
+                if descriptor >= 0:
+                    os.dup2(null, descriptor, inheritable=False)
     finally:
-        os.close(nowhere)
+        os.close(null)
 
 
 def unshare_loop(loop: asyncio.AbstractEventLoop) -> None:
-    """Give this process an epoll set and a wake-up of its own for ``loop``, which still runs in the parent.
+    """Give a forked child its own epoll set and wake-up socket for ``loop``, which still runs in the parent.
 
-    They are one kernel object for both processes (epoll(7)): a child that ends by ``sys.exit`` closes its loop, and
-    then the parent's no longer heard when a thread was done. All three names are private in asyncio; where they are
-    not there, only that is as before.
+    After a fork, both processes share these kernel objects (epoll(7)). A child that closes its loop at exit would
+    unregister the parent's wake-up socket, and threads could no longer wake the parent's loop. This uses private
+    attributes of asyncio, and does nothing for a loop without them.
     """
     selector: Any = getattr(loop, "_selector", None)
     ends: tuple[Any, ...] = getattr(loop, "_ssock", None), getattr(loop, "_csock", None)
@@ -49,6 +51,6 @@ def unshare_loop(loop: asyncio.AbstractEventLoop) -> None:
         fresh.close()
     with type(selector)() as own:
         for key in selector.get_map().values():
-            with contextlib.suppress(OSError):  # nowhere is nothing one can wait for
+            with contextlib.suppress(OSError):  # epoll refuses the descriptors that now point at the null device
                 own.register(key.fd, key.events)
         os.dup2(own.fileno(), selector.fileno(), inheritable=False)

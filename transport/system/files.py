@@ -22,9 +22,13 @@ if sys.platform == "win32":
 else:
     import fcntl
 
-_FAIL_IMMEDIATELY, _EXCLUSIVE = 0x1, 0x2
+# Flags of LockFileEx and MoveFileEx.
+_FAIL_IMMEDIATELY = 0x1
+_EXCLUSIVE = 0x2
+_REPLACE_EXISTING = 0x1
+_WRITE_THROUGH = 0x8
+
 _LOCKED_BYTE = 1 << 30  # beyond the end of the file: Windows lets no other program read a locked byte
-_REPLACE_EXISTING, _WRITE_THROUGH = 0x1, 0x8
 _RETRY_PAUSES_S = (0.01, 0.03, 0.1, 0.3, 0.6)  # guess: how long a virus scanner keeps a new file open
 
 

@@ -30,8 +30,10 @@ from math import inf
 
 KILL_S = 5.0  # for killed processes to end; one that takes longer belongs to another user, or hangs in the kernel
 POLL_S = 0.02
-NOT_EXECUTABLE, NOT_FOUND = 126, 127
-PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
+NOT_EXECUTABLE = 126
+NOT_FOUND = 127
+PR_SET_PDEATHSIG = 1
+PR_SET_CHILD_SUBREAPER = 36
 
 
 def adopt_orphans() -> None:
@@ -48,7 +50,9 @@ def environment() -> dict[str, str]:
     with suppress(OSError), open("/proc/self/environ", "rb") as file:  # noqa: PTH123
         given = os.fsdecode(file.read()).split("\0")
         variables.pop("LC_CTYPE", None)
-        variables.update(each.partition("=")[::2] for each in given if each.startswith("LC_CTYPE="))
+        for assignment in given:
+            if assignment.startswith("LC_CTYPE="):
+                variables["LC_CTYPE"] = assignment.removeprefix("LC_CTYPE=")
     return variables
 
 
@@ -66,17 +70,21 @@ def _parents() -> dict[int, int]:
     found = {}
     for pid in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208 - pathlib is slow to import
         with suppress(OSError, IndexError), open(f"/proc/{pid}/stat", "rb") as file:  # noqa: PTH123
-            fields = file.read().rpartition(b")")[2].split()
-            if fields[0] != b"Z" or fields[17] != b"1":  # with several threads, "Z" is the state of the first one
-                found[int(pid)] = int(fields[1])
+            fields = file.read().rpartition(b")")[2].split()  # those after the command's name: see proc(5)
+            state = fields[0]
+            parent = fields[1]
+            threads = fields[17]
+            if state != b"Z" or threads != b"1":  # with several threads, "Z" is the state of the first one
+                found[int(pid)] = int(parent)
     return found
 
 
 def signal_descendants(number: int) -> list[int]:
     """Send a signal to all descendants of this process, and return them."""
-    parents, found = _parents(), [os.getpid()]
-    for each in found:
-        found += [pid for pid, parent in parents.items() if parent == each]
+    parents = _parents()
+    found = [os.getpid()]
+    for ancestor in found:  # breadth first: the list grows during the loop
+        found += [pid for pid, parent in parents.items() if parent == ancestor]
     for pid in found[1:]:
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
@@ -86,30 +94,35 @@ def signal_descendants(number: int) -> list[int]:
 def kill_descendants() -> list[int]:
     """Kill all descendants, also those that they start meanwhile. Returns the ones that remain after ``KILL_S``."""
     deadline = time.monotonic() + KILL_S
-    while (left := signal_descendants(signal.SIGKILL)) and time.monotonic() < deadline:
+    while True:
+        left = signal_descendants(signal.SIGKILL)
+        if not left or time.monotonic() >= deadline:
+            return left
         time.sleep(POLL_S)
-    return left
 
 
-class Guard:
+class CommandGuard:
     """The descendants get SIGTERM ``notice_s`` before ``kill_at``, or when the command or the parent has ended."""
 
     def __init__(self, parent: socket.socket, kill_at: float, notice_s: float) -> None:
-        self._parent, self._kill_at, self._notice_s = parent, kill_at, notice_s
-        self._heard, self._unread = [parent], b""
+        self._parent = parent
+        self._kill_at = kill_at
+        self._notice_s = notice_s
+        self._inputs = [parent]  # empty once the parent has closed its end
+        self._unread = b""  # an incomplete line from the parent
         self._ending_at = inf  # when SIGTERM was sent
-        self._pid = 0
-        self._code: int | None = None
+        self._pid = 0  # of the command
+        self._code: int | None = None  # its exit code, once it has ended
 
     def run(self, command: list[str]) -> int:
-        """Return when no descendant is left."""
+        """Run ``command``, and return its exit code when no descendant is left."""
         woken, wake = socket.socketpair()
         wake.setblocking(False)
         signal.set_wakeup_fd(wake.fileno(), warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
         adopt_orphans()
         if time.monotonic() >= self._kill_at - self._notice_s:
-            self._say("late")
+            self._report("late")
             return 1
         try:
             process = subprocess.Popen(command, close_fds=False, env=environment(), preexec_fn=_prepare)
@@ -117,23 +130,26 @@ class Guard:
             # A folder in PATH that may not be searched gives EACCES for a command that is nowhere.
             is_missing = "/" not in command[0] and not shutil.which(command[0], os.F_OK)
             code = errno.ENOENT if is_missing else failed.errno or 0
-            self._say(f"failed {os.strerror(code)}")
+            self._report(f"failed {os.strerror(code)}")
             return NOT_FOUND if code == errno.ENOENT else NOT_EXECUTABLE
-        self._pid, process.returncode = process.pid, 0  # ``_reap`` waits for it
+        self._pid = process.pid
+        process.returncode = 0  # so that ``Popen`` leaves the exit code to ``_reap``
         os.setpgid(0, 0)  # the command stays in the job of the terminal; Ctrl-Z must not stop its guard
         while self._reap():
-            if self._ending_at == inf and (self._code is not None or not self._heard):
+            if self._ending_at == inf and (self._code is not None or not self._inputs):
                 self._terminate()
             elif self._ending_at == inf and time.monotonic() >= self._due():
-                self._say("late")
+                self._report("late")
                 self._terminate()
             elif time.monotonic() >= self._due():
                 if left := kill_descendants():
-                    self._say(f"left {' '.join(map(str, left))}")
+                    self._report(f"left {' '.join(map(str, left))}")
                 self._reap()
                 break
-            for each in select.select([woken, *self._heard], [], [], max(0.0, self._due() - time.monotonic()))[0]:
-                if each is woken:
+            timeout_s = max(0.0, self._due() - time.monotonic())
+            readable, _, _ = select.select([woken, *self._inputs], [], [], timeout_s)
+            for source in readable:
+                if source is woken:
                     woken.recv(4096)
                 else:
                     self._read()
@@ -150,22 +166,24 @@ class Guard:
         signal_descendants(signal.SIGTERM)
 
     def _reap(self) -> bool:
-        """Collect the children that have ended; whether others remain."""
-        try:
-            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-                if ended[0] == self._pid:
-                    code = os.waitstatus_to_exitcode(ended[1])
-                    self._code = 128 - code if code < 0 else code
-        except ChildProcessError:
-            return False
-        return True
+        """Collect the children that have ended, and return whether others remain."""
+        while True:
+            try:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+            except ChildProcessError:
+                return False
+            if not pid:
+                return True
+            if pid == self._pid:
+                code = os.waitstatus_to_exitcode(status)
+                self._code = 128 - code if code < 0 else code
 
     def _read(self) -> None:
         data = b""
         with suppress(OSError):
             data = self._parent.recv(4096)
         if not data:
-            self._heard.clear()
+            self._inputs.clear()
         *lines, self._unread = (self._unread + data).split(b"\n")
         for word, value in map(bytes.split, lines):
             if word == b"until":
@@ -174,7 +192,7 @@ class Guard:
                 with suppress(PermissionError):
                     os.kill(self._pid, int(value))
 
-    def _say(self, line: str) -> None:
+    def _report(self, line: str) -> None:
         with suppress(OSError):
             self._parent.sendall(f"{line}\n".encode())
 
@@ -188,4 +206,4 @@ def _prepare() -> None:
 if __name__ == "__main__":
     _socket = socket.socket(fileno=int(sys.argv[1]))
     _socket.set_inheritable(False)
-    sys.exit(Guard(_socket, float(sys.argv[2]), float(sys.argv[3])).run(sys.argv[4:]))
+    sys.exit(CommandGuard(_socket, float(sys.argv[2]), float(sys.argv[3])).run(sys.argv[4:]))

@@ -1,4 +1,4 @@
-"""What the parent of a ``guard`` needs of Unix: to start it, and to receive the signals for its command."""
+"""Starts a ``guard``, and receives the signals that are meant for its command. This works only on Unix."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ SI_KERNEL = 0x80  # Linux: no process has sent the signal
 
 
 class BlockedSignals:
-    """Create it before any thread starts, since threads inherit which signals are blocked."""
+    """Blocks signals so that ``wait`` receives them. Create it before any thread, since threads inherit the mask."""
 
     def __init__(self) -> None:
-        self._signals = {each for each in PASSED_ON if signal.getsignal(each) is not signal.SIG_IGN}  # as by nohup
+        # A signal that is ignored, as under nohup, stays ignored.
+        self._signals = {number for number in PASSED_ON if signal.getsignal(number) is not signal.SIG_IGN}
         signal.pthread_sigmask(signal.SIG_BLOCK, self._signals)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # while it is ignored, the system discards exit codes
 
@@ -25,17 +26,20 @@ class BlockedSignals:
         """The next signal, and whether a terminal has sent it to the command too."""
         if sys.platform == "linux":
             info = signal.sigwaitinfo(self._signals)
-            number, is_typed = info.si_signo, info.si_code == SI_KERNEL
+            number = info.si_signo
+            is_typed = info.si_code == SI_KERNEL
         else:
-            number, is_typed = signal.sigwait(self._signals), os.isatty(0)
+            number = signal.sigwait(self._signals)
+            is_typed = os.isatty(0)
         return number, is_typed and number in (signal.SIGINT, signal.SIGQUIT)
 
 
 def start_guard(arguments: Iterable[str], environment: Mapping[str, str]) -> int:
-    """Return the id of its process at once."""
+    """Start a guard, and return its process id."""
     return os.posix_spawn(sys.executable, [sys.executable, "-I", "-S", guard.__file__, *arguments], environment)
 
 
 def wait_for_guard(pid: int) -> int:
-    """Its exit code, or minus the signal that has killed it."""
-    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    """Wait for a guard. Return its exit code, or the negated number of the signal that killed it."""
+    _, status = os.waitpid(pid, 0)
+    return os.waitstatus_to_exitcode(status)

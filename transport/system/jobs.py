@@ -18,13 +18,19 @@ assert sys.platform == "win32"
 
 CREATE_SUSPENDED = 0x4
 STOP_VARIABLE = "_GOSSAMER_STOP_EVENT"
-_PROCESS_IDS, _EXTENDED_LIMITS = 3, 9
+
+# Constants of the Windows API.
+_PROCESS_IDS = 3
+_EXTENDED_LIMITS = 9
 _KILL_ON_CLOSE = 0x2000
-_TERMINATE, _SET_QUOTA, _SUSPEND_RESUME, _SYNCHRONIZE = 0x1, 0x100, 0x800, 0x10_0000
+_TERMINATE = 0x1
+_SET_QUOTA = 0x100
+_SUSPEND_RESUME = 0x800
+_SYNCHRONIZE = 0x10_0000
 _FOREVER = 0xFFFF_FFFF
 
 
-class Job:
+class JobObject:
     """A process and its descendants. They are killed at the latest when this process ends, however it does."""
 
     def __init__(self) -> None:
@@ -38,7 +44,7 @@ class Job:
         self._is_frozen = False
 
     def adopt(self, pid: int) -> None:
-        """Let a process run that was created suspended, so that it has no child outside the job."""
+        """Add a process to the job and resume it. It was created suspended, so it has no child outside the job."""
         with _opened(pid, _TERMINATE | _SET_QUOTA | _SUSPEND_RESUME) as process:
             win32.AssignProcessToJobObject(self._job, process)
             win32.ResumeProcess(process)
@@ -50,7 +56,7 @@ class Job:
         win32.TerminateJobObject(self._job, code)
 
     def set_frozen(self, is_frozen: bool) -> None:
-        """For all processes: in a virtual environment the first one only launches Python."""
+        """Suspend or resume all processes of the job. In a virtual environment, the first one only launches Python."""
         if is_frozen == self._is_frozen:  # Windows counts suspensions
             return
         self._is_frozen = is_frozen
@@ -63,7 +69,7 @@ class Job:
 
 
 def on_stop_request(stop: Callable[[], object]) -> None:
-    """Call ``stop`` on another thread once the parent has called ``Job.request_stop``."""
+    """Call ``stop`` on another thread once the parent has called ``JobObject.request_stop``."""
     name = os.environ.pop(STOP_VARIABLE, None)
     if name is None:
         return

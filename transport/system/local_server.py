@@ -1,4 +1,4 @@
-"""Serves a ``local_socket`` on the event loop. Its clients are spared the import of asyncio."""
+"""Serves a ``local_socket`` on the event loop. It is a separate module so that clients need not import asyncio."""
 
 from __future__ import annotations
 

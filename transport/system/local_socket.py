@@ -51,7 +51,7 @@ class Listener:
             opened.pop_all()
 
     def withdraw(self) -> None:
-        """Call it before the socket is closed and the path removed."""
+        """Stop new clients from connecting on Windows. Call this before the socket is closed and the path removed."""
         if self._file is not None:
             files.unlock(self._file)
             self._file.close()
@@ -103,7 +103,10 @@ def spare_folder() -> Path:
 
 
 def connect(client: socket.socket, path: Path) -> None:
-    """Raises ``BlockingIOError`` if the backlog is full, ``PermissionError`` for another user, and ``OSError``."""
+    """Connect ``client`` to the server at ``path``.
+
+    Raises ``BlockingIOError`` if its backlog is full, ``PermissionError`` if it is another user's, and ``OSError``.
+    """
     if sys.platform != "win32":
         client.connect(os.fspath(path))
     else:
@@ -111,14 +114,15 @@ def connect(client: socket.socket, path: Path) -> None:
             address = _ADDRESS.fullmatch(file.read(_ADDRESS_BYTES_MAX))
             if address is None or not _is_locked(file):
                 raise ConnectionRefusedError
+            port, token = address.groups()
             timeout = client.gettimeout()
             client.settimeout(CONNECT_S)
-            failure = client.connect_ex((_LOOPBACK, int(address[1])))
+            failure = client.connect_ex((_LOOPBACK, int(port)))
             if not _is_locked(file):  # the server has ended meanwhile
                 raise ConnectionRefusedError
         if failure:
             raise BlockingIOError
-        client.sendall(address[2])
+        client.sendall(token)
         client.settimeout(timeout)
 
 

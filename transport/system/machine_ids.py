@@ -25,7 +25,7 @@ def machine_ids() -> list[str]:
 
 
 def linux_ids(root: Path) -> list[str]:
-    """See machine-id(5). Boards such as the Raspberry Pi have a serial number, and that of a PC is only for root."""
+    """Return the machine-id(5) and a hardware id. A Raspberry Pi has a serial number, but a PC's is only for root."""
     system = _read(root / "etc/machine-id") or _read(root / "var/lib/dbus/machine-id")
     if system == "uninitialized":
         system = ""
@@ -34,7 +34,7 @@ def linux_ids(root: Path) -> list[str]:
 
 
 def _ethernet_address(root: Path) -> str:
-    """That of the first built-in adapter. Those on USB come and go, and those of Wi-Fi are often made up."""
+    """Return the MAC address of the first built-in adapter. USB adapters change, and Wi-Fi often uses random ones."""
     adapters = sorted(device.parent.resolve() for device in root.glob("sys/class/net/*/device"))
     for adapter in adapters:
         is_on_usb = any(part.startswith("usb") for part in adapter.parts)

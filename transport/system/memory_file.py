@@ -22,7 +22,7 @@ def as_file(content: bytes) -> Iterator[str]:
 
 
 def _memory_file(cleanup: contextlib.ExitStack) -> tuple[int, str] | None:
-    """None on macOS and Windows, in a Python for an old C library, and in a sandbox without the call or /proc."""
+    """Return the descriptor and path of a memfd, or None if the system, Python or a sandbox does not offer one."""
     create = getattr(os, "memfd_create", None)
     if create is None:
         return None

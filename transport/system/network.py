@@ -22,13 +22,15 @@ if sys.platform == "win32":
 
 ACCEPT_PAUSE_S = 0.01  # after a failed accept, which may fail again at once
 
-# Neither of these is in the socket module.
-_IP_MULTICAST_ALL, _IPV6_MULTICAST_ALL = 49, 29
-_SIO_UDP_CONNRESET, _SIO_UDP_NETRESET = 0x9800_000C, 0x9800_000F
+# The socket module lacks these constants.
+_IP_MULTICAST_ALL = 49
+_IPV6_MULTICAST_ALL = 29
+_SIO_UDP_CONNRESET = 0x9800_000C
+_SIO_UDP_NETRESET = 0x9800_000F
 
 
 def allow_restart(listener: socket.socket) -> None:
-    """Let it bind while old connections linger. Windows does so anyway, and there the option shares the port.
+    """Let ``listener`` bind while old connections linger. Windows does so anyway, and there the option shares the port.
 
     SO_EXCLUSIVEADDRUSE could delay a restart there. Even without it, no other user can take the listener's connections.
     """
@@ -37,7 +39,7 @@ def allow_restart(listener: socket.socket) -> None:
 
 
 def is_port_taken(error: OSError) -> bool:
-    """Windows denies access to a port that another user has, or that Hyper-V has reserved."""
+    """Whether to try another port. Windows denies access to one that another user has, or that Hyper-V has reserved."""
     return error.errno == errno.EADDRINUSE or (sys.platform == "win32" and isinstance(error, PermissionError))
 
 
@@ -86,7 +88,7 @@ def needs_permission() -> bool:
 
 
 def ignore_unreachable(descriptor: int) -> None:
-    """After a datagram has met a closed port, Windows fails the next read of a UDP socket, and asyncio gives up."""
+    """Turn off ICMP errors on a UDP socket. Windows would fail the next read with them, and asyncio then gives up."""
     if sys.platform == "win32":
         for report in (_SIO_UDP_CONNRESET, _SIO_UDP_NETRESET):
             win32.WSAIoctl(descriptor, report, byref(DWORD(0)), 4, None, 0, byref(DWORD()), None, None)
@@ -101,7 +103,7 @@ def name_and_scope(adapter: Adapter) -> tuple[str, str]:
 
 
 def keep_accepting(listener: socket.socket) -> None:
-    """Call it on the loop, before that serves ``listener``.
+    """Keep ``listener`` open after a failed accept. Call this on the loop, before the loop serves it.
 
     If a client resets its connection before it is accepted, the loop of Windows closes the listener for good
     (github.com/python/cpython/issues/93821). Its proactor is private in asyncio: without it, nothing is changed.
@@ -146,7 +148,10 @@ class _QuietSocket(socket.socket):
 
 
 def close_quietly(connection: socket.socket) -> socket.socket:
-    """The loop of Windows calls ``shutdown`` before ``close``. After a reset it would log that error, and not close."""
+    """Make ``shutdown`` of ``connection`` ignore errors on Windows, and return it.
+
+    The loop there calls ``shutdown`` before ``close``. After a reset it would log the error, and not close the socket.
+    """
     if sys.platform == "win32" and type(connection) is _QuietSocket.__base__:
         connection.__class__ = _QuietSocket
     return connection

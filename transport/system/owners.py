@@ -1,4 +1,4 @@
-"""The owner of a directory that root makes for another user's node. On Windows a new folder has no such problem."""
+"""Gives a data directory that root creates to the user whose node will run in it. Windows does not need this."""
 
 from __future__ import annotations
 
@@ -10,18 +10,19 @@ from pathlib import Path
 from typing import NamedTuple
 
 
-class Owner(NamedTuple):
-    """Of ``folder``. ``is_service``: the folder is closed to all other users, and its owner is not the one who has
-    called sudo. That is how systemd's StateDirectory and the image's volume are made for the user of a node."""
+class FolderOwner(NamedTuple):
+    """The owner of ``folder``, which is the nearest existing folder on the path to a data directory."""
 
     folder: Path
     below: tuple[str, ...]  # the names that lead from there to the directory
     user: int
     group: int
+    # The folder is closed to other users, and its owner is not the caller of sudo. That is how systemd's
+    # StateDirectory and the image's volume are set up for the user of a node.
     is_service: bool
 
 
-def other_owner(path: Path) -> Owner | None:
+def other_owner(path: Path) -> FolderOwner | None:
     """If this process is root: the owner of ``path`` or of its nearest existing folder, unless that is root too."""
     if sys.platform == "win32" or os.geteuid() != 0:
         return None
@@ -32,11 +33,13 @@ def other_owner(path: Path) -> Owner | None:
         return None
     is_closed = not status.st_mode & stat.S_IRWXO
     is_caller = os.environ.get("SUDO_UID") == str(status.st_uid)
-    return Owner(folder, path.relative_to(folder).parts, status.st_uid, status.st_gid, is_closed and not is_caller)
+    return FolderOwner(
+        folder, path.relative_to(folder).parts, status.st_uid, status.st_gid, is_closed and not is_caller
+    )
 
 
-def give_to(owner: Owner) -> None:
-    """Give it the folders ``below`` its own, and the files in the last one. Raises ``OSError``."""
+def give_to(owner: FolderOwner) -> None:
+    """Give ``owner`` the folders ``below`` its own, and the files in the last of them. Raises ``OSError``."""
     if sys.platform == "win32":
         return
     # That user can replace what is in its folder by links, so each step refuses to follow one.

@@ -18,7 +18,8 @@ from typing import BinaryIO, NamedTuple
 if sys.platform == "win32":
     from . import access_lists
 
-_GROUP, _OTHERS = 0o070, 0o007
+_GROUP = 0o070
+_OTHERS = 0o007
 
 
 class Exposure(NamedTuple):
@@ -56,7 +57,7 @@ def make_private_folder(path: Path) -> None:
 
 
 def make_private(path: Path) -> None:
-    """Take an existing file away from other users."""
+    """Make an existing file accessible only to its owner."""
     if sys.platform == "win32":
         access_lists.restrict(path)
     else:
@@ -64,7 +65,7 @@ def make_private(path: Path) -> None:
 
 
 def protect_sqlite_log(database: Path) -> None:
-    """Give the log of an open database the rights of that. SQLite copies a mode, but no access list."""
+    """Copy the access list of an open database to its write-ahead log. SQLite itself copies only a Unix mode."""
     if sys.platform == "win32":
         for suffix in ("-wal", "-shm"):
             with contextlib.suppress(OSError):
@@ -97,7 +98,7 @@ def drop_group_access(descriptor: int) -> None:
 
 
 def find_exposure(path: Path, descriptor: int) -> Exposure | None:
-    """None if the open file is private. Root and Windows' administrators do not count as other users."""
+    """Return why the open file is not private, or None. Root and administrators do not count as other users."""
     if sys.platform == "win32":
         owner, readers = access_lists.strangers(descriptor)
         if owner is not None:
@@ -108,7 +109,8 @@ def find_exposure(path: Path, descriptor: int) -> Exposure | None:
             return Exposure("other users can read it", remedy)
     else:
         status = os.fstat(descriptor)
-        mode, owner = stat.S_IMODE(status.st_mode), status.st_uid
+        mode = stat.S_IMODE(status.st_mode)
+        owner = status.st_uid
         if owner not in (os.geteuid(), 0):
             return Exposure(f"belongs to user {owner}, not to you", f"chown it, or run as user {owner}")
         if mode & (_GROUP | _OTHERS):
@@ -117,7 +119,7 @@ def find_exposure(path: Path, descriptor: int) -> Exposure | None:
 
 
 def how_to_hide(path: Path) -> str | None:
-    """The command that takes a file away from other users, if they can read it."""
+    """Return the command that makes a file private, or None if other users cannot read it."""
     if sys.platform == "win32":
         with path.open("rb") as file:
             exposure = find_exposure(path, file.fileno())

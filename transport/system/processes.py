@@ -1,4 +1,4 @@
-"""Starts, stops and kills child processes."""
+"""Starts, stops and kills child processes, by signals on Unix and by job objects on Windows."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ class Child:
 
     process: asyncio.subprocess.Process
     if sys.platform == "win32":
-        _job: jobs.Job
+        _job: jobs.JobObject
 
     @classmethod
     async def start(cls, *command: str, env: Mapping[str, str] | None = None, **options: Any) -> Self:
         """``options`` are those of ``asyncio.create_subprocess_exec``."""
         child = cls()
         if sys.platform == "win32":
-            child._job = jobs.Job()
+            child._job = jobs.JobObject()
             env = {"PYTHONIOENCODING": "utf-8", **(env or os.environ), jobs.STOP_VARIABLE: child._job.stop_name}
             flags = subprocess.CREATE_NEW_PROCESS_GROUP | jobs.CREATE_SUSPENDED
             try:

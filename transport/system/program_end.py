@@ -1,4 +1,4 @@
-"""Finds the end of a program.
+"""Detects when a program is ending, so that its nodes can save their last writes and stop.
 
 When its main thread has ended, the program ends once each other thread has ended or only watches a node. A thread in
 any other wait still works, since its result may come. After Ctrl-C that wait has a limit: some threads have last writes

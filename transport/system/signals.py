@@ -18,7 +18,9 @@ if sys.platform == "win32":
 HANG_UP = 1  # the number of SIGHUP
 CLOSING_GRACE_S = 1.0  # of the five seconds after which Windows kills the processes of a closed console
 _CLOSING_WAIT_S = 60.0
-_BREAK_EVENT, _CLOSE_EVENT, _SHUTDOWN_EVENT = 1, 2, 6
+_BREAK_EVENT = 1
+_CLOSE_EVENT = 2
+_SHUTDOWN_EVENT = 6
 
 _console_closed = threading.Event()
 _console_handlers: list[object] = []  # Windows calls them, so they must never be freed
@@ -37,7 +39,7 @@ def on_stop_signal(handle: Callable[[int], None]) -> None:
 
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, lambda number, _: handle(number))
-        # A socket that takes no more has woken the loop already.
+        # If the wake-up socket is full, the loop is already being woken.
         signal.set_wakeup_fd(signal.set_wakeup_fd(-1), warn_on_full_buffer=False)
         _console_handlers.append(win32.ConsoleHandler(partial(_on_console_event, hang_up)))
         win32.SetConsoleCtrlHandler(_console_handlers[-1], True)
@@ -52,7 +54,7 @@ def on_stop_signal(handle: Callable[[int], None]) -> None:
 
 
 def affordable_grace_s(grace_s: float) -> float:
-    """As much of a grace period as leaves time for the rest of a stop."""
+    """Return ``grace_s``, shortened if Windows is about to kill this process because its console was closed."""
     return min(grace_s, CLOSING_GRACE_S) if _console_closed.is_set() else grace_s
 
 
