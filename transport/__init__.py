@@ -1,4 +1,4 @@
-"""Signed frames and links between nodes. Usable without the rest.
+"""Signed frames and authenticated links between nodes. This package can be used without a mesh.
 
 ``base`` is the interface to the outside world. ``identity`` has the keys of nodes, ``mesh_keys`` those of a mesh, and
 ``handshake`` proves both. ``lanes`` are the priorities on a link. ``opening`` turns a connection into a ``link``, and

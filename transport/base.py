@@ -24,12 +24,12 @@ SECOND = 1_000_000_000
 MILLISECOND = 1_000_000
 
 FRAME_BYTES_MAX = 1 << 20  # a protocol constant: nodes must agree on what is valid
-MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + (64 << 10)  # one conduit message: a largest frame, and room to coalesce
-PAIRING_TAG = b"pairing1"  # in place of a mesh's tag: what two nodes announce while they look for each other to pair
+MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + (64 << 10)  # of a conduit message: the largest frame, and small ones with it
+PAIRING_TAG = b"pairing1"  # announced in place of a mesh's tag while two nodes search for each other to pair
 
 
 class Lane(enum.IntEnum):
-    """What may overtake what on one link: lower goes first. Each lane is bounded by itself."""
+    """The priority of a frame on a link. Lower values are sent first, and each lane has its own bounded queue."""
 
     CONTROL = 0  # membership, probes, digests, credit: small, needs no credit
     DIRECT = 1  # messages to one node
@@ -38,91 +38,95 @@ class Lane(enum.IntEnum):
 
 
 class Timer(Protocol):
-    """Something that will happen and can still be called off. ``cancel`` twice, or after the fact, does nothing."""
+    """A handle to cancel something that is scheduled. ``cancel`` does nothing if it is repeated or comes too late."""
 
     def cancel(self) -> None: ...
 
 
 class Conduit(Protocol):
-    """An ordered pipe of messages to somebody not yet known: a WebSocket, a pair in memory, a simulated link.
+    """An ordered stream of messages to an unauthenticated peer: a WebSocket, a pair in memory, or a simulated one.
 
-    Not promised: that what was sent arrives. It may end at any moment, and messages in flight then vanish, unreported.
-    The owner sets the three callbacks before it returns to the loop.
+    Delivery is not guaranteed. The conduit may close at any moment, and messages in flight are then lost without
+    notice. The owner must set the three callbacks before it returns to the event loop.
     """
 
-    remote: str  # the address of the other end, for people
-    is_far: bool  # whether it leaves the local network: each byte then costs more time than to compress it
-    is_client: bool  # set by its link: a client has proven the secret, so it does not count as a stranger or member
-    binding: bytes  # 32 bytes both ends compute alike and no man in the middle can: the hash of the TLS certificate
+    remote: str  # the address of the other end
+    is_far: bool  # it leaves the local network, where sending a byte takes longer than compressing it
+    is_client: bool  # set by its link: an authenticated client counts neither as a stranger nor as a member
+    binding: bytes  # channel binding: the 32-byte hash of the TLS certificate, which exposes a man in the middle
     on_message: Callable[[bytes], None]
-    on_drained: Callable[[], None]  # backlog fell to what the wire takes at once; more may be sent
-    on_close: Callable[[str], None]  # exactly once, last; why, in words
+    on_drained: Callable[[], None]  # the backlog has drained, so more may be sent
+    on_close: Callable[[str], None]  # called exactly once and last, with the reason
 
     @property
     def backlog(self) -> int:
-        """Bytes taken by ``send`` and not yet by the wire. A sender keeps it small; the conduit does not bound it."""
+        """The bytes that are queued and not yet written. The conduit sets no limit, so the sender must."""
 
     def send(self, message: bytes) -> None:
-        """Queue one message of at most ``MESSAGE_BYTES_MAX`` bytes. Never waits; after the end it does nothing."""
+        """Queue a message of at most ``MESSAGE_BYTES_MAX`` bytes, without waiting. A closed conduit ignores it."""
 
     def close(self, reason: str = "closed") -> None:
-        """End it, after what was sent is flushed as far as the wire takes it. ``on_close`` still follows, once."""
+        """Flush as much as the socket accepts, and close. ``on_close`` is still called once."""
 
 
 class Link(Protocol):
-    """One authenticated conversation with ``peer``. May end at any moment; frames in flight then vanish, unreported.
+    """An authenticated connection to ``peer``. It may close at any moment, and frames in flight are then lost.
 
-    In order within a lane (the urgent by themselves) and at most once while it lasts; loses frames only by ending.
-    Receiving never waits on sending. Calls back on the loop, never through a task.
+    While it is open, each frame arrives exactly once, in the order of its lane. The urgent frames of a lane have an
+    order of their own. Receiving never waits for sending. Callbacks run directly on the event loop, without a task.
     """
 
     peer: NodeId
-    dialed: bool  # we dialled it, rather than accepted
-    remote: str  # the address it goes to, for people and for last-known peers
-    rtt_ns: int  # of the handshake
+    dialed: bool  # this node opened the connection
+    remote: str  # the address of the other end, for display and for the list of last-known peers
+    rtt_ns: int  # the round-trip time, measured in the handshake
     on_frame: Callable[[Lane, bytes], None]
-    # After a ``try_send`` that was refused: this lane has room again. CONTROL, which never refuses: what was handed to
-    # the wire has left, so the machine of ``peer`` takes something.
+    # Called when a lane that refused a frame has space again. CONTROL never refuses. For it, the call means that the
+    # socket's backlog has drained, which shows that the peer's machine is still receiving.
     on_writable: Callable[[Lane], None]
-    on_close: Callable[[str], None]  # exactly once, last; a cause of ``mesh.protocol.effects.LinkClosed``
+    on_close: Callable[[str], None]  # called exactly once and last, with a cause of ``effects.LinkClosed``
 
     def try_send(self, lane: Lane, frame: bytes, urgent: bool = False) -> bool:
-        """Queue ``frame`` (at most ``FRAME_BYTES_MAX``); ``urgent`` ones go before what else waits in the lane. False:
-        it is full and nothing was taken; wait for ``on_writable``. True after the end too: lost with the link."""
+        """Queue ``frame``, of at most ``FRAME_BYTES_MAX`` bytes. An ``urgent`` one overtakes the others in its lane.
+
+        Returns False if the lane is full: wait for ``on_writable``. A closed link drops the frame and returns True.
+        """
 
     def gather(self) -> None:
-        """More is about to be sent: what this turn of the loop brings leaves together, the first frame too."""
+        """Batch all frames of this turn of the loop, including the first. Call it when several are about to be sent."""
 
     def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
-        """Whether ``try_send`` would take a frame of ``size`` bytes now; before making one is dear. False counts as a
-        refusal: ``on_writable`` follows."""
+        """Whether ``try_send`` would accept a frame of ``size`` bytes now. Ask this before building an expensive frame.
+
+        False counts as a refusal, so ``on_writable`` follows.
+        """
 
     def unsent(self, lane: Lane) -> tuple[bytes, ...]:
-        """The frames that wait in ``lane``; after the end those that never left."""
+        """Return the frames that are queued in ``lane``. On a closed link, these were never sent."""
 
     def withdraw(self, lane: Lane, frame: bytes) -> bool:
-        """Take back a frame that waits in ``lane``; ``on_writable`` may be called meanwhile. False: it has left."""
+        """Remove a queued frame from ``lane``, which may call ``on_writable``. Returns False if it was already sent."""
 
     def consumed(self, lane: Lane, size: int) -> None:
-        """The owner is done with ``size`` bytes that ``on_frame`` gave it: the peer gets that much credit back."""
+        """Report that ``size`` bytes from ``on_frame`` are processed. The peer gets that much credit back."""
 
     def close(self, cause: str) -> None:
-        """End it after what was queued is flushed, as far as the wire takes it at once."""
+        """Flush as much of the queues as the socket accepts at once, and close."""
 
 
 class DialFault(enum.StrEnum):
-    """Why a dial made no conduit."""
+    """Why a connection could not be opened."""
 
-    REFUSED = "refused"  # a host answered that nobody listens there
+    REFUSED = "refused"  # the host is up, but no process listens on the port
     UNREACHABLE = "unreachable"
     TIMEOUT = "timeout"
     TLS = "tls"
-    INVALID = "invalid"  # no address at all
+    INVALID = "invalid"  # the text is not a valid address
 
 
 @dataclass(frozen=True, slots=True)
 class DialFailed:
-    """One address did not answer as a node would. Safe to retry."""
+    """The result of a dial that opened no conduit. Retrying is safe."""
 
     address: str
     fault: DialFault
@@ -130,11 +134,11 @@ class DialFailed:
 
 
 class Listener(Protocol):
-    """An open door. ``addresses`` is read anew each time, since interfaces come and go."""
+    """A port that accepts conduits. ``addresses`` is computed on each use, because network interfaces change."""
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Where others may dial, most useful first: every usable address of this host, with the port."""
+        """Every usable address of this host, with the port, the most useful first."""
 
     async def close(self) -> None: ...
 
@@ -146,7 +150,7 @@ class Transport(Protocol):
         """Accept conduits at ``address`` (port 0: any). Raises ``OSError`` when the port is taken."""
 
     def dial(self, address: str, on_done: Callable[[Conduit | DialFailed], None], timeout_ns: int) -> Timer:
-        """Try one address; ``on_done`` gets the outcome exactly once, unless cancelled before."""
+        """Connect to ``address``. ``on_done`` gets the outcome exactly once, unless the dial is cancelled first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,9 +175,9 @@ class Announcement:
     sign: Callable[[bytes], bytes]  # signs a datagram for the purpose "scout"
     verify: Callable[[bytes, bytes, bytes], bool]  # (node, datagram, signature) for the same purpose
     loopback_only: bool = False
-    size: Callable[[], int] = lambda: 1  # how many members it knows now, itself among them
+    size: Callable[[], int] = lambda: 1  # the number of known members, including this node
     is_linked: Callable[[NodeId], bool] = lambda node: False
-    interval_s: float = 10.0  # between its questions, while it has a mesh
+    interval_s: float = 10.0  # between its queries, once it has found a mesh
     listens_at: Callable[[str], bool] = lambda host: True  # whether it accepts connections at this address of its host
 
 
@@ -193,7 +197,7 @@ class Discovery(Protocol):
         """Search again at once, because the network has changed."""
 
     def explain(self) -> Mapping[str, Any]:
-        """What it did, and the last thing that went wrong: plain values, for ``gossamer doctor``."""
+        """Return its activity and its last failure as plain values, for ``gossamer doctor``."""
 
     async def stop(self) -> None:
         """The node has stopped."""
@@ -204,36 +208,40 @@ class HasRound(Protocol):
     """A ``Discovery`` whose first answers may be late. The search of a new node waits for them."""
 
     def round_left_s(self) -> float:
-        """For how long an answer to its first questions may still come. It is 0 once that round is over."""
+        """Return for how long answers to its first queries may still arrive, or 0 once that round is over."""
 
 
-Put = tuple[str, bytes, bytes]  # table, key, value
-Cut = tuple[str, bytes, bytes]  # table, first key, key after the last
+Put = tuple[str, bytes, bytes]  # a write: table, key, value
+Cut = tuple[str, bytes, bytes]  # a range to delete: table, first key, key after the last
 
 
 class Records(Protocol):
-    """Tables of records, ordered by key, to be read. Values come back as they were put or not at all: what fails its
-    checksum is left out of ``scan``, reported by ``Storage.damaged`` and never served. Raises ``StorageFault``."""
+    """Read access to tables of records, which are ordered by key. Methods raise ``StorageFault``.
+
+    A record that fails its checksum is never returned. ``scan`` skips it, and ``Storage.damaged`` reports it.
+    """
 
     def get(self, table: str, key: bytes) -> bytes | None: ...
 
     def scan(self, table: str, first: bytes, after: bytes | None = None) -> Iterable[tuple[bytes, bytes]]:
-        """Records with ``first <= key < after``, in order of their keys; lazily, so a caller may stop early."""
+        """Yield the records with ``first <= key < after`` in order. They are read lazily, so stopping is cheap."""
 
 
 class Storage(Records, Protocol):
-    """Records that can be written. ``commit`` is all or nothing, and durable when it returns. Raises ``StorageFault``,
-    after which nothing of the batch is there. ``get`` may be called on any thread. Scan it on the loop; elsewhere what
-    ``reader`` gives."""
+    """Records that can also be written.
+
+    ``commit`` is atomic, and durable when it returns. If it raises ``StorageFault``, nothing of the batch is stored.
+    ``get`` may be called on any thread, but ``scan`` only on the event loop. Other threads scan through ``reader``.
+    """
 
     def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
-        """First the cuts, then the puts. Blocks: call it through ``Env.offload``, on ``Thread.DISK``. One at a time."""
+        """Apply the cuts, then the puts. This blocks and must not overlap, so offload it to ``Thread.DISK``."""
 
     def reader(self) -> AbstractContextManager[Records]:
-        """The same records, for offloaded work that reads a great deal of them."""
+        """Open a view of the same records, for offloaded work that reads many of them."""
 
     def damaged(self) -> Sequence[tuple[str, bytes]]:
-        """Table and key of every record found broken so far, and not replaced or removed since."""
+        """Return the table and key of each record that was found corrupt, and not replaced or removed since."""
 
     def close(self) -> None: ...
 
@@ -250,14 +258,14 @@ class StorageInUse(StorageFault):
 
 
 class Thread(enum.Enum):
-    """Where offloaded work is done: one after the other on each, so that nothing short waits for something long."""
+    """The threads for offloaded work. Each runs one job at a time, so short jobs and long ones are kept apart."""
 
     DISK = "disk"  # commits and nothing else: every ``flush`` waits for them
     SHORT = "short"  # milliseconds: signatures
-    LONG = "long"  # perhaps seconds: what is as slow as a space is large
+    LONG = "long"  # up to seconds: work that grows with the size of a space
 
 
-Elsewhere = Literal["", "thread", "loop", "closed loop", "process"]  # where a caller is that may not call
+Elsewhere = Literal["", "thread", "loop", "closed loop", "process"]  # why a caller may not use a node; "" if it may
 
 
 class Usage(NamedTuple):

@@ -1,8 +1,9 @@
 """Encodes application values as canonical MessagePack.
 
-Values are None, bool, int (-2**63 to 2**64 - 1), float (no NaN), str, bytes, list, dict with str keys. Canonical is:
-every number and header in its shortest form, floats as 64 bits, keys sorted as text (UTF-8) and each once. The bounds
-are constants of the protocol, since nodes must agree on what is valid.
+A value is None, a bool, an int (-2**63 to 2**64 - 1), a float other than NaN, a str, bytes, a list, or a dict with str
+keys. Each value has exactly one encoding, so nodes can compare and hash the bytes: numbers and headers have their
+shortest form, floats have 64 bits, and keys are unique and sorted by their UTF-8. The limits are constants of the
+protocol, since nodes must agree on what is valid.
 
 A value with NaN or with other keys has no canonical form. Where bytes are never compared, it has the *extended* form:
 the same bounds, any scalars or tuples as keys, and keys in their own order.
@@ -23,29 +24,31 @@ import msgspec
 from .errors import ValueRefused
 
 VALUE_BYTES_MAX = 256 << 10
-DEPTH_MAX = 32  # lists and dicts inside each other; a plain number has depth 0
-# An empty dict is one byte on the wire and 72 in memory: this, not the size, bounds what a bomb can cost.
+DEPTH_MAX = 32  # of nested lists and dicts; a scalar has depth 0
+# An empty dict takes one byte on the wire and 72 in memory, so the limit of bytes alone would not protect the memory.
 CONTAINERS_MAX = 16_384
 # Numbers and tuples have predictable hashes, and a dict takes quadratic time for keys that share one. A guess.
 SAME_HASH_MAX = 256
 
 Value: TypeAlias = Union[bool, int, float, str, bytes, "Sequence[Value]", "Mapping[str, Value]", None]
 
-_PLAIN = frozenset((bool, type(None), bytes, str, int))  # nothing to check that the encoder does not
+_PLAIN = frozenset((bool, type(None), bytes, str, int))  # the encoder itself checks all rules for these types
 _TEXT = frozenset((str,))
 _CONTAINERS = frozenset((dict, list, tuple))
-_MANY = 16  # from so many members on, a list is checked faster by levels than by members
+_MANY = 16  # from this number of members on, ``_check_levels`` is faster than checking each member
 _CONTAINER_HEADS = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
-# Of what msgpack and the encoder let pass: what may be a byte string (as a key it is no value), or a NaN's first bytes.
-_NEEDS_A_LOOK = re.compile(rb"[\xc4-\xc6]|\xcb[\x7f\xff]")
+# Decoding and encoding again does not reject NaN, or bytes as a key. This matches the first bytes of either.
+_MAY_BE_INVALID = re.compile(rb"[\xc4-\xc6]|\xcb[\x7f\xff]")
 _decode = msgspec.msgpack.Decoder().decode
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode  # the same bytes as ``crdt.core.value``
 _encode_unsorted = msgspec.msgpack.Encoder().encode
 
 
 def encode_value(value: Value, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
-    """The canonical bytes of ``value``; tuples count as lists. Raises ``ValueRefused``, naming rule and place. Other
-    ``bytes_max`` are for values that no other node reads."""
+    """Return the canonical bytes of ``value``, in which tuples are lists. Raises ``ValueRefused``.
+
+    Pass another ``bytes_max`` only for a value that no other node reads.
+    """
     if type(value) not in _PLAIN:
         _check(value, 0, CONTAINERS_MAX, "")
     try:
@@ -60,16 +63,16 @@ def encode_value(value: Value, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
 
 
 def decode_value(raw: bytes, extended: bool = False) -> Value:
-    """The value whose canonical encoding ``raw`` is, or its ``extended`` one. Raises ``ValueRefused`` for other bytes.
+    """Decode a canonical encoding, or with ``extended`` also an extended one. Raises ``ValueRefused`` for other bytes.
 
-    Hostile bytes cost at most a scan of 256 KiB and some 10 MB for a moment, whatever they claim.
+    Hostile input costs at most a scan of 256 KiB and briefly about 10 MB, whatever lengths it claims.
     """
     if not 0 < len(raw) <= VALUE_BYTES_MAX:
         raise ValueRefused(f"a value has 1 to {VALUE_BYTES_MAX} bytes, this one {len(raw)}")
     try:
         if raw[0] not in _CONTAINER_HEADS:
             return _decode_plain(raw)
-        # Bytes that look like a container's head are at least as many as containers: nearly always few, so no scan.
+        # Each container starts with one of these bytes, so their count is an upper bound. It usually saves the scan.
         heads = len(raw) - len(raw.translate(None, _CONTAINER_HEADS))
         if heads > CONTAINERS_MAX:
             _scan(raw)
@@ -77,8 +80,8 @@ def decode_value(raw: bytes, extended: bool = False) -> Value:
             value: Value = msgpack.unpackb(raw, strict_map_key=True, ext_hook=_no_extension, max_ext_len=0)
         except (ValueError, TypeError, msgpack.UnpackException, RecursionError, MemoryError) as wrong:
             raise ValueRefused(f"the bytes are not a value ({type(wrong).__name__})") from None
-        # So few heads cannot nest too deep, and without such bytes there is no NaN and no key that is bytes.
-        if heads > DEPTH_MAX or _NEEDS_A_LOOK.search(raw):
+        # The check is slow. Skip it if the bytes can hold neither deep nesting, nor a NaN, nor bytes as a key.
+        if heads > DEPTH_MAX or _MAY_BE_INVALID.search(raw):
             _check(value, 0, CONTAINERS_MAX, "")
         if _encode(value) != raw:
             raise ValueRefused("an encoding that is not the canonical one")
@@ -101,7 +104,7 @@ def has_canonical_form(value: Any) -> bool:
 
 
 def decode_extended(raw: bytes) -> Any:
-    """The value whose extended form ``raw`` is. The caller bounds its size. Raises ``ValueRefused``."""
+    """Decode the extended form. The caller must limit the size of ``raw``. Raises ``ValueRefused``."""
     _scan(raw)
     try:
         value = msgpack.unpackb(
@@ -133,7 +136,7 @@ def _as_key(key: Any) -> Any:
 def check_nesting(value: Any) -> None:
     """Raise ``ValueRefused`` if its lists and dicts are too many or too deep, whatever else they contain."""
     containers = [(value, 0)] if type(value) in _CONTAINERS else []
-    for container, depth in containers:
+    for container, depth in containers:  # breadth first: the list grows during the loop
         if depth >= DEPTH_MAX:
             raise ValueRefused(f"lists and dicts may be nested at most {DEPTH_MAX} deep")
         members = chain(container, container.values()) if type(container) is dict else container
@@ -143,24 +146,34 @@ def check_nesting(value: Any) -> None:
 
 
 def _decode_plain(raw: bytes) -> Value:
-    """The same for what is no list and no dict: nothing can nest, so the faster decoder is as safe."""
+    """Decode a scalar. It cannot nest, so the faster decoder is safe."""
     try:
         value: Value = _decode(raw)
     except (msgspec.MsgspecError, ValueError) as wrong:
         raise ValueRefused(f"the bytes are not a value ({type(wrong).__name__})") from None
     kind = type(value)
-    if kind is bytes:  # its length says which header is the shortest, without a copy
+    if kind is bytes:
+        # The length shows whether the header is the shortest one. Encoding again would copy the value.
         size = len(value)  # type: ignore[arg-type]
-        is_canonical = len(raw) == size + (2 if size < 1 << 8 else 3 if size < 1 << 16 else 5)
-    else:  # what is not plain is a float, or no value here at all (an extension, a date): ``encode_value`` knows
-        is_canonical = (_encode(value) if kind in _PLAIN else encode_value(value)) == raw
+        if size < 1 << 8:
+            header_bytes = 2
+        elif size < 1 << 16:
+            header_bytes = 3
+        else:
+            header_bytes = 5
+        is_canonical = len(raw) == header_bytes + size
+    elif kind in _PLAIN:
+        is_canonical = _encode(value) == raw
+    else:
+        # This is a float, or an extension such as a date. ``encode_value`` refuses extensions and NaN.
+        is_canonical = encode_value(value) == raw
     if not is_canonical:
         raise ValueRefused("an encoding that is not the canonical one")
     return value
 
 
 def _check(value: Any, depth: int, containers: int, path: str) -> int:
-    """Raise unless ``value`` obeys the rules that the encoder does not know; how many containers are left."""
+    """Check the rules that the encoder does not know. ``containers`` is a budget, and what is left is returned."""
     kind = type(value)
     if kind is not list and kind is not dict and kind is not tuple:
         _check_one(value, path)
@@ -175,31 +188,40 @@ def _check(value: Any, depth: int, containers: int, path: str) -> int:
     members = value.values() if kind is dict else value
     if _PLAIN.issuperset(map(type, members)):
         return containers
-    if len(members) >= _MANY and (left := _check_levels(members, depth + 1, containers)) is not None:
-        return left
-    for at, each in value.items() if kind is dict else enumerate(value):
-        kind_of_each = type(each)
-        if kind_of_each in _PLAIN or (kind_of_each is float and each == each):
+    if len(members) >= _MANY:
+        left = _check_levels(members, depth + 1, containers)
+        if left is not None:
+            return left
+    entries = value.items() if kind is dict else enumerate(value)
+    for key, member in entries:
+        member_kind = type(member)
+        if member_kind in _PLAIN or (member_kind is float and member == member):  # only NaN differs from itself
             continue
-        place = f".{str(at)[:40]}" if kind is dict else f"[{at}]"
-        containers = _check(each, depth + 1, containers, path + place if depth < 3 else path)
+        step = f".{str(key)[:40]}" if kind is dict else f"[{key}]"
+        member_path = path + step if depth < 3 else path
+        containers = _check(member, depth + 1, containers, member_path)
     return containers
 
 
 def _check_levels(level: Any, depth: int, containers: int) -> int | None:
-    """The same for many values at ``depth``, without Python code for each. None: ``_check`` must find the fault."""
+    """Check many values at ``depth``, a whole level at a time, so that the loops over them run in C.
+
+    Returns the remaining budget, or None if there may be a fault. ``_check`` then finds its path.
+    """
     while kinds := set(map(type, level)) - _PLAIN:
         if not kinds - {float} <= _CONTAINERS:
             return None
         if float in kinds and any(map(math.isnan, filter(float.__instancecheck__, level))):
             return None
-        dicts, lists, tuples = (
-            [*filter(kind.__instancecheck__, level)] if kind in kinds else [] for kind in (dict, list, tuple)
-        )
-        if not (found := dicts + lists + tuples):
+        dicts = [*filter(dict.__instancecheck__, level)] if dict in kinds else []
+        lists = [*filter(list.__instancecheck__, level)] if list in kinds else []
+        tuples = [*filter(tuple.__instancecheck__, level)] if tuple in kinds else []
+        found = dicts + lists + tuples
+        if not found:
             break
-        depth, containers = depth + 1, containers - len(found)
-        # One long list may be there many times, so the next level has a bound too.
+        depth += 1
+        containers -= len(found)
+        # A value may refer to one long list many times, so limit the size of the next level before building it.
         if depth > DEPTH_MAX or containers < 0 or sum(map(len, found)) > VALUE_BYTES_MAX:
             return None
         if not _TEXT.issuperset(map(type, chain.from_iterable(dicts))):
@@ -224,25 +246,27 @@ def _no_extension(code: int, data: bytes) -> Value:
 
 
 def _scan(raw: bytes) -> None:
-    """Walk over the heads, building nothing; raise when there are too many containers or the bytes end too early.
+    """Raise ``ValueRefused`` if ``raw`` has too many containers or is truncated, without building any object.
 
-    MessagePack is a prefix code, so heads can be walked without knowing how they nest.
+    MessagePack is a prefix code, so its headers can be read in sequence without knowing how they nest.
     """
-    at, end, containers = 0, len(raw), 0
+    at = 0
+    end = len(raw)
+    containers = 0
     while at < end:
         head = raw[at]
         at += 1
-        if head < 0x80 or head >= 0xE0:
+        if head < 0x80 or head >= 0xE0:  # fixint
             continue
-        if head < 0xA0:
+        if head < 0xA0:  # fixmap, fixarray
             containers += 1
-        elif head < 0xC0:
+        elif head < 0xC0:  # fixstr
             at += head & 0x1F
         else:
             width, unit = _HEADS[head & 0x1F]
             if unit:  # a length follows, then that many bytes
                 at += width + int.from_bytes(raw[at : at + width], "big") + unit - 1
-            elif head >= 0xDC and head <= 0xDF:
+            elif 0xDC <= head <= 0xDF:  # array, map
                 containers += 1
                 at += width
             else:
@@ -253,7 +277,8 @@ def _scan(raw: bytes) -> None:
         raise ValueRefused("bytes that end too early")
 
 
-# From 0xC0 on: width of what follows the head, and 1 (2 with a type byte) where that is a length of bytes to skip.
+# (width, unit) for each first byte from 0xC0 on. The width is that of the field after this byte. The unit is 1 if the
+# field is the length of data that follows, 2 if a type byte follows as well, and 0 otherwise.
 _HEADS = (
     (0, 0), (0, 0), (0, 0), (0, 0),  # nil, never used, false, true
     (1, 1), (2, 1), (4, 1), (1, 2), (2, 2), (4, 2),  # bin, ext

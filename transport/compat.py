@@ -1,4 +1,4 @@
-"""The texts that tell users the way from an earlier release.
+"""The remedies that errors show when a peer runs an earlier release.
 
 This is the part of ``mesh/compat`` that ``transport`` needs, since it imports nothing of ``mesh``.
 """

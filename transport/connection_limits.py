@@ -1,10 +1,11 @@
-"""Limits incoming connections until their handshake is done.
+"""Limits incoming connections until they are WebSockets, because any host can open sockets as fast as it likes.
 
-Strangers can open sockets as fast as they like. What is no upgraded WebSocket ``UPGRADE_S`` after it was accepted is
-cut. Who does not say a whole ClientHello costs a descriptor only, for TLS begins with that (Python's takes 0.3-0.7 MB a
-connection). Each of the two stages holds a bounded number; the next one pushes out the oldest that had ``GRACE_S``, or
-waits until there is such a one. An honest upgrade takes 5 ms, so a flood of half-open connections costs honest ones
-little.
+A connection passes two stages. Until its whole ClientHello has arrived it is *silent*, and costs only a descriptor.
+Then it is *upgrading*, through TLS and HTTP, for which Python takes 0.3 to 0.7 MB. It is closed unless it finishes
+both within ``UPGRADE_S``.
+
+Each stage is bounded. A new connection evicts the oldest one from a full stage, once that has had ``GRACE_S``. An
+honest upgrade takes 5 ms, so a flood of half-open connections hardly delays it.
 """
 
 from __future__ import annotations
@@ -23,53 +24,55 @@ from .system.network import close_quietly
 from .tasks import start_later
 
 UPGRADE_S = 5.0  # guess: TLS and HTTP upgrade take 2 round trips; 5 s is the slowest usable link
-SILENT_MAX = 256  # sockets that have not said hello: a descriptor and a task each
-SHAKING_MAX = 48  # in TLS or HTTP: 30 MB at worst; 48 each 5 ms is more than a core can do
+SILENT_MAX = 256  # sockets without a ClientHello; each costs a descriptor and a task
+UPGRADING_MAX = 48  # sockets in TLS or HTTP: at most 30 MB, and more than a core can upgrade in 5 ms
 GRACE_S = 0.1  # guess: 20 times what an honest upgrade takes on a LAN
 _HELLO_BYTES_MAX = 8192  # OpenSSL's has 300 bytes, 1.6 KB with post-quantum keys
 _PAUSE_S = 0.1  # after the system refused a socket (no descriptors left)
-_ROOM_S = 0.01  # how often who waits for room looks again
+_POLL_S = 0.01  # between checks for a free slot, or for the rest of a ClientHello
 
 
 class Door:
-    """Accepts on ``listeners`` and hands each socket, after TLS, to a protocol made by ``make``.
+    """Accepts sockets on ``listeners``, and passes each one after TLS to a new protocol from ``make``.
 
-    The owner calls ``admitted`` when a protocol became a WebSocket and ``lost`` when its connection ended.
+    The owner calls ``admitted`` when a protocol has become a WebSocket, and ``lost`` when its connection has closed.
     """
 
     def __init__(
         self, listeners: Sequence[socket.socket], context: ssl.SSLContext, make: Callable[[], asyncio.Protocol]
     ) -> None:
-        self.counts: Counter[str] = Counter()  # accepted; cut as: tls, slow, crowded, no_socket
+        self.counts: Counter[str] = Counter()  # "accepted", and the failures "tls", "slow", "crowded" and "no_socket"
         self._listeners = listeners
         self._context = context
         self._make = make
         self._loop = asyncio.get_running_loop()
-        self._silent: dict[_Pending, None] = {}  # oldest first, both
-        self._shaking: dict[_Pending, None] = {}
-        self._by_protocol: dict[asyncio.Protocol, _Pending] = {}
-        self._tasks = [start_later(self._accept(each), "door") for each in listeners]
+        # The two stages, each with its oldest connection first.
+        self._silent: dict[_PendingSocket, None] = {}
+        self._upgrading: dict[_PendingSocket, None] = {}
+        self._by_protocol: dict[asyncio.Protocol, _PendingSocket] = {}
+        self._tasks = [start_later(self._accept(listener), "door") for listener in listeners]
 
     @property
     def pending(self) -> int:
-        """Sockets that are not yet WebSockets."""
-        return len(self._silent) + len(self._shaking)
+        """The number of sockets that are not WebSockets yet."""
+        return len(self._silent) + len(self._upgrading)
 
     def admitted(self, protocol: asyncio.Protocol) -> None:
-        """It is a WebSocket now: no longer the door's."""
+        """Release the slot and the timer of a connection."""
         if entry := self._by_protocol.get(protocol):
             self._forget(entry)
 
     lost = admitted
 
     async def close(self) -> None:
-        """Stop accepting and cut what is not through. Open WebSockets stay."""
-        for listener in self._listeners:  # else asyncio may accept for a task that was called off, and complain of that
-            with contextlib.suppress(NotImplementedError, ValueError):  # no readers on Windows; it was closed before
+        """Stop accepting, and close the pending connections. Open WebSockets stay."""
+        # Remove the readers first. Otherwise asyncio may accept a socket for a cancelled task, and log an error.
+        for listener in self._listeners:
+            with contextlib.suppress(NotImplementedError, ValueError):  # Windows has no readers; it is already closed
                 self._loop.remove_reader(listener)
         for task in self._tasks:
             task.cancel()
-        entries = [*self._silent, *self._shaking]
+        entries = [*self._silent, *self._upgrading]
         for entry in entries:
             self._evict(entry, "closed")
         try:
@@ -80,27 +83,27 @@ class Door:
 
     async def _accept(self, listener: socket.socket) -> None:
         while True:
-            await self._make_room(self._silent, SILENT_MAX)
+            await self._wait_for_slot(self._silent, SILENT_MAX)
             try:
                 accepted, _ = await self._loop.sock_accept(listener)
             except OSError as failed:
-                if failed.errno not in (errno.ECONNABORTED, errno.EPROTO):  # those: it gave up before we came
+                if failed.errno not in (errno.ECONNABORTED, errno.EPROTO):  # these mean that the peer has given up
                     self.counts["no_socket"] += 1
                     await asyncio.sleep(_PAUSE_S)
                 continue
             self.counts["accepted"] += 1
             tune_socket(hold(close_quietly(accepted)))
-            entry = _Pending(accepted, self._loop.time())
+            entry = _PendingSocket(accepted, self._loop.time())
             self._silent[entry] = None
             entry.timer = self._loop.call_later(UPGRADE_S, self._evict, entry, "slow")
             entry.task = start_later(self._admit(entry), "door admits")
 
-    async def _admit(self, entry: _Pending) -> None:
+    async def _admit(self, entry: _PendingSocket) -> None:
         try:
             await self._hello(entry.socket)
-            await self._make_room(self._shaking, SHAKING_MAX)
+            await self._wait_for_slot(self._upgrading, UPGRADING_MAX)
             self._silent.pop(entry, None)
-            self._shaking[entry] = None
+            self._upgrading[entry] = None
             entry.since = self._loop.time()
             protocol = entry.protocol = self._make()
             self._by_protocol[protocol] = entry
@@ -116,50 +119,53 @@ class Door:
             entry.hang_up()
             self._forget(entry)
         except asyncio.CancelledError:
-            # Evicted. Not raised on: the task would keep the exception, that its frames, those the TLS buffers (0.3 MB)
-            # until a garbage collection, and a flood fills memory faster than that.
+            # It was evicted. If this were raised, the task would keep the traceback, and with it 0.3 MB of TLS buffers,
+            # until the next garbage collection. A flood fills the memory faster than that.
             pass
 
     async def _hello(self, accepted: socket.socket) -> None:
-        """Until the kernel holds a whole TLS ClientHello. Raises ``OSError`` when what came is none, or the end."""
+        """Wait until the kernel holds a whole TLS ClientHello. Raises ``OSError`` for other data, or at the end."""
         ready: asyncio.Future[None] = self._loop.create_future()
         try:
             self._loop.add_reader(accepted, _resolve, ready)
         except NotImplementedError:
-            return  # Windows' loop cannot tell: there TLS begins at once
+            return  # the loop on Windows cannot wait without reading, so TLS starts at once
         try:
             await ready
         finally:
             self._loop.remove_reader(accepted)
         while True:
             head = accepted.recv(_HELLO_BYTES_MAX, socket.MSG_PEEK)
+            # A TLS record starts with 5 bytes: its type (0x16 for a handshake), its version (3.x), and its length.
             size = 5 + int.from_bytes(head[3:5], "big")
             if not b"\x16\x03".startswith(head[:2]) or not head or size > _HELLO_BYTES_MAX:
                 raise ConnectionAbortedError("no TLS")
             if len(head) >= size > 5:
                 return
-            await asyncio.sleep(_ROOM_S)  # in pieces: rare, and the socket would report itself readable all the time
+            # It arrives in pieces, which is rare. Poll, because the unread part keeps the socket readable.
+            await asyncio.sleep(_POLL_S)
 
-    async def _make_room(self, stage: dict[_Pending, None], size_max: int) -> None:
+    async def _wait_for_slot(self, stage: dict[_PendingSocket, None], size_max: int) -> None:
         while len(stage) >= size_max:
             oldest = next(iter(stage))
             if oldest.since + GRACE_S <= self._loop.time():
                 self._evict(oldest, "crowded")
             else:
-                await asyncio.sleep(_ROOM_S)
+                await asyncio.sleep(_POLL_S)
 
-    def _evict(self, entry: _Pending, why: str) -> None:
+    def _evict(self, entry: _PendingSocket, why: str) -> None:
         self.counts[why] += 1
         self._forget(entry)
         if entry.transport is not None:
             abort(entry.transport)
         entry.task.cancel()
-        entry.task.add_done_callback(lambda _: entry.hang_up())  # here, since a busy loop may not have begun it yet
+        # The task cannot do this itself: if it has not started yet, none of its code will run.
+        entry.task.add_done_callback(lambda _: entry.hang_up())
 
-    def _forget(self, entry: _Pending) -> None:
+    def _forget(self, entry: _PendingSocket) -> None:
         entry.timer.cancel()
         self._silent.pop(entry, None)
-        self._shaking.pop(entry, None)
+        self._upgrading.pop(entry, None)
         if entry.protocol is not None:
             self._by_protocol.pop(entry.protocol, None)
 
@@ -169,22 +175,25 @@ def _resolve(future: asyncio.Future[None]) -> None:
         future.set_result(None)
 
 
-class _Pending:
+class _PendingSocket:
+    """An accepted connection that is not a WebSocket yet."""
+
     __slots__ = ("protocol", "since", "socket", "task", "timer", "transport")
 
     task: asyncio.Task[None]
     timer: asyncio.TimerHandle
 
     def __init__(self, accepted: socket.socket, since: float) -> None:
-        self.socket, self.since = accepted, since
-        self.protocol: asyncio.Protocol | None = None  # once there is one the socket is asyncio's
+        self.socket = accepted
+        self.since = since  # when it entered its present stage
+        self.protocol: asyncio.Protocol | None = None  # once this is set, asyncio owns the socket
         self.transport: asyncio.Transport | None = None
 
     def hang_up(self) -> None:
-        """End the connection. Closing a socket is its owner's: asyncio watches the descriptor's number a while longer,
-        and whoever is accepted next gets the same number."""
+        """End the connection."""
         if self.protocol is None:
             self.socket.close()
         else:
-            with contextlib.suppress(OSError):  # it is over already
+            # Leave closing to asyncio. It still watches the descriptor's number, which the next socket would reuse.
+            with contextlib.suppress(OSError):  # it is already disconnected
                 self.socket.shutdown(socket.SHUT_RDWR)

@@ -1,4 +1,4 @@
-"""Errors of links between nodes, and what became of the state."""
+"""The errors of links, frames and keys. Each one documents whether anything has changed, and whether to retry."""
 
 from __future__ import annotations
 
@@ -20,15 +20,16 @@ PROXY_REMEDY = "a proxy in front of a node must pass TCP through, and must not e
 
 
 class TransportError(root.MeshError):
-    """Base class of the errors of links between nodes. State is unchanged unless a subclass says otherwise."""
+    """Base class of the errors of links between nodes. State is unchanged unless a subclass documents otherwise."""
 
 
 class PeerFault(TransportError):
-    """``peer`` sent what no correct node sends. Count it, drop it; never retry."""
+    """``peer`` has violated the protocol. The input is counted and dropped, and retrying does not help."""
 
     def __init__(self, peer: NodeId | None, rule: str) -> None:
         super().__init__(f"{'an unknown peer' if peer is None else peer.short} broke the rule: {rule}")
-        self.peer, self.rule = peer, rule
+        self.peer = peer
+        self.rule = rule
 
 
 class LinkDown(TransportError):
@@ -40,7 +41,10 @@ class Misuse(TransportError, root.UsageError):
 
 
 class CallDropped(Misuse):
-    """A task does not try the function again: that would repeat its other effects, and drop the call again."""
+    """A function has called a coroutine of ``agent.node``, and never awaited it.
+
+    A task does not retry the function, since that would repeat its other effects and drop the call again.
+    """
 
     def __init__(self, method: str) -> None:
         super().__init__(
@@ -72,7 +76,8 @@ class ValueRefused(TransportError, root.ValueRefused):
 
     def __init__(self, rule: str, path: str = "") -> None:
         super().__init__(f"{path or 'the value'}: {rule}")
-        self.rule, self.path = rule, path
+        self.rule = rule
+        self.path = path
 
 
 class KeyFileUnsafe(TransportError):
@@ -80,7 +85,9 @@ class KeyFileUnsafe(TransportError):
 
     def __init__(self, path: str, trouble: str, remedy: str) -> None:
         super().__init__(f"{path}: {trouble}; {remedy}")
-        self.path, self.trouble, self.remedy = path, trouble, remedy
+        self.path = path
+        self.trouble = trouble
+        self.remedy = remedy
 
 
 class HandshakeError(LinkDown):
@@ -96,8 +103,10 @@ class HandshakeError(LinkDown):
     def __init__(self, peer: NodeId | None = None, detail: str = "", *, told: bool = False) -> None:
         who = "an unknown peer" if peer is None else peer.short
         text = f"{who} refused this node: {self.reason}" if told else f"refused {who}: {self.reason}"
-        super().__init__("; ".join(each for each in (text, detail, self.remedy) if each))
-        self.peer, self.detail, self.told = peer, detail, told
+        super().__init__("; ".join(part for part in (text, detail, self.remedy) if part))
+        self.peer = peer
+        self.detail = detail
+        self.told = told
 
 
 class WrongMesh(HandshakeError):

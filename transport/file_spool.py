@@ -18,29 +18,30 @@ from typing import IO
 from .spool import Bytes, Spool
 
 MEMORY_BYTES_MAX = 4 << 20  # a smaller value gets no file
-SPARE_BYTES = 128 << 20  # of the volume are left to the database, which needs them even to delete
+SPARE_BYTES = 128 << 20  # stay free on the volume, because the database needs space even to delete
 
 
 class FileSpool(Spool):
-    """In ``directory``. If its disk is full or maps no files, the value goes to memory: a node must still start."""
+    """A spool in ``directory``. It uses memory if the disk is full or cannot map files, so that a node still starts."""
 
     def __init__(self, directory: str) -> None:
         super().__init__()
         self._directory = directory
         self._file: IO[bytes] | None = None
-        self._size = self._written = 0  # bytes of all parts; of those that are whole in the file
+        self._size = 0  # of all parts
+        self._written = 0  # of the parts that are completely in the file
         self._measured = 0  # the size up to which the volume is known to have space
-        self._is_refused = False
+        self._has_failed = False  # writing has failed, so all further parts stay in memory
 
     def write(self, parts: Iterable[Bytes]) -> None:
         for part in parts:
             self._parts.append(part)
             self._size += len(part)
-            if self._size > MEMORY_BYTES_MAX and not self._is_refused:
+            if self._size > MEMORY_BYTES_MAX and not self._has_failed:
                 try:
                     self._flush()
                 except OSError:
-                    self._is_refused = True
+                    self._has_failed = True
 
     def _flush(self) -> None:
         if self._size > self._measured:
@@ -53,11 +54,13 @@ class FileSpool(Spool):
             rest = memoryview(part)
             while rest:
                 rest = rest[self._file.write(rest) :]
-        self._parts, self._written = [], self._size
+        self._parts = []
+        self._written = self._size
 
     def finish(self, parts: Iterable[Bytes] = ()) -> Bytes:
         self.write(parts)
-        file, self._file = self._file, None
+        file = self._file
+        self._file = None
         if file is None:
             return super().finish()
         with file:
@@ -74,15 +77,17 @@ class FileSpool(Spool):
 
 
 class MappedFile(mmap.mmap):
-    """Closed when its last view is gone."""
+    """A mapping that is closed in the background when its last view is released."""
 
     def __del__(self) -> None:
         _close_soon(self)
 
 
 def _close_soon(file: IO[bytes] | mmap.mmap) -> None:
-    """On a thread, since it takes the longer the larger the file is. Not by ``threading``: that takes a lock, and the
-    garbage collector may call this anywhere."""
+    """Close ``file`` on a new thread, because that is slow for a large one.
+
+    The garbage collector may call this at any point, so it cannot use ``threading``, which takes a lock.
+    """
 
     def close() -> None:
         with contextlib.suppress(BufferError, OSError):  # a view of it is still being collected, and then closes it
@@ -90,5 +95,5 @@ def _close_soon(file: IO[bytes] | mmap.mmap) -> None:
 
     try:
         _thread.start_new_thread(close, ())
-    except RuntimeError:  # the program ends
+    except RuntimeError:  # the interpreter is shutting down
         close()

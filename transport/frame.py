@@ -5,11 +5,16 @@
     body       MessagePack: an array of ``items`` entries, each encoded when it was made
     signature  Ed25519 over purpose "frame", mesh id, header, hash(body); 64 bytes, last
 
-All integers are big-endian. ``first`` is the sequence of the first operation (from 1), ``count`` how many follow in
-all. The chain (``previous``) makes a log one history: two frames at one sequence are equivocation, and provable.
+All integers are big-endian. ``first`` is the sequence number of the first operation, counted from 1, and ``count`` is
+the number of operations. The hash chain (``previous``) gives a log a single history: two different frames with the same
+sequence number prove that their node has equivocated.
 
-The id of a mesh changes with its secret. A frame of before is *marked*: a zero byte and the 16 bytes of the id it was
-signed under stand in front of it, and of its stub. Marked frames stay on disk, and are never taken from a link.
+The signature covers the hash of the body, and not the body itself. So a *stub*, which has that hash in place of the
+body, can still be verified.
+
+The id of a mesh changes with its secret. Frames and stubs from before such a change are *marked*: they are prefixed
+with a zero byte and the 16-byte id under which they were signed. Marked frames stay on disk, and are never accepted
+from a link.
 """
 
 from __future__ import annotations
@@ -27,41 +32,45 @@ VERSION = 1
 ITEMS_MAX = 4096
 STREAM_BYTES_MAX = 128
 HASH_BYTES = 16
-GENESIS = bytes(HASH_BYTES)  # what the first frame of a log has for its previous
+GENESIS = bytes(HASH_BYTES)  # the ``previous`` of the first frame of a log
 PURPOSE = b"frame"
-MARK = b"\0"  # where a frame has its version
+MARK = b"\0"  # no version is 0, so the first byte shows whether a frame is marked
 MARK_BYTES = 1 + MESH_ID_BYTES
 NO_LONGER_KNOWN = bytes(MESH_ID_BYTES)  # in the mark: the data is of format 1, which did not keep the id
 
 _HEADER = struct.Struct(">BB8s40sQHIQ16sB")
-_BEGINS = bytes((VERSION,))
-_SPAN, _SPAN_AT = struct.Struct(">QHI"), struct.calcsize(">BB8s40s")
-KIND_CHANGES = 1  # a space's log: journaled, repaired for ever
-KIND_TOPIC = 2  # messages on topics: a log that lives as long as its node, kept in memory for a moment
+_VERSION_BYTE = bytes((VERSION,))
+_SPAN = struct.Struct(">QHI")  # the fields first, items and count of the header
+_SPAN_AT = struct.calcsize(">BB8s40s")
+KIND_CHANGES = 1  # the log of a space, which is stored on disk and repaired without a time limit
+KIND_TOPIC = 2  # published messages; the log lasts until its node stops, and its frames are kept briefly in memory
 BODY_HASH_BYTES = 32
 STUB_BYTES_MIN = _HEADER.size + 1 + BODY_HASH_BYTES + SIGNATURE_BYTES
 STUB_BYTES_MAX = MARK_BYTES + _HEADER.size + STREAM_BYTES_MAX + BODY_HASH_BYTES + SIGNATURE_BYTES
 
 
 def is_signed_frame(raw: bytes) -> bool:
-    """Whether link bytes claim to be a signed frame; link messages are MessagePack arrays and start otherwise."""
-    return raw[:1] == _BEGINS
+    """Whether ``raw`` starts like a signed frame. Other messages on a link start with the header of an array."""
+    return raw[:1] == _VERSION_BYTE
 
 
 def kind_of(raw: bytes) -> int:
-    """What kind of log a signed frame claims to be of; 0 when it is too short to say."""
+    """Return the kind in the header of an unchecked frame, or 0 if it is too short to have one."""
     return raw[1] if len(raw) > 1 else 0
 
 
 def array_header(items: int) -> bytes:
-    """MessagePack's opening of an array of ``items`` entries."""
+    """Return the MessagePack header of an array with ``items`` entries."""
     if items < 16:
         return bytes((0x90 | items,))
     return b"\xdc" + items.to_bytes(2, "big")
 
 
 class SignedFrame:
-    """A frame as it travels: ``raw`` is the truth, the fields are read from it. Never re-encoded."""
+    """A frame's bytes in ``raw``, and the fields parsed from them. It is stored and relayed without encoding it again.
+
+    Create one with ``seal``, ``parse`` or ``parse_stub``.
+    """
 
     __slots__ = (
         "_body_at", "_proven", "_signed", "_stub", "count", "digest", "first", "former", "hlc", "is_shared", "items",
@@ -69,7 +78,7 @@ class SignedFrame:
     )  # fmt: skip
 
     _body_at: int
-    _proven: tuple[bytes, Suite] | None  # the id of the mesh under which its signature was found good, and by what
+    _proven: tuple[bytes, Suite] | None  # the mesh id and the suite with which its signature was verified
     _signed: bytes
     _stub: bytes
     raw: bytes
@@ -84,10 +93,10 @@ class SignedFrame:
     hlc: int
     previous: bytes
     digest: bytes  # hash of its stub without a mark: the next frame's ``previous``, and the chain head
-    former: bytes  # the id of the mesh in its mark; empty: it has none, and was signed under the present one
-    read: Any  # what a reader made of the body, for the next that reads the same frame
-    place: Any  # likewise, where it stands in its log and on a disk
-    is_shared: bool  # others will read this very object
+    former: bytes  # the mesh id in its mark, or empty if it has no mark
+    read: Any  # a cache of the decoded body, for the next reader of this object
+    place: Any  # a cache of its position in its log and on disk
+    is_shared: bool  # several nodes read this same object, as in the simulator
 
     @property
     def body(self) -> bytes:
@@ -99,21 +108,25 @@ class SignedFrame:
         return self.raw[-SIGNATURE_BYTES:]
 
     def signed_part(self) -> bytes:
-        """What the signature covers: the header and the body's hash."""
+        """Return what the signature covers: the header and the hash of the body."""
         return self._signed
 
     def stub(self) -> bytes:
-        """The frame without its body: header, the body's hash, signature. It still proves who signed what, and its
-        hash is the chain head, so a log can go on after its frames were folded away."""
+        """Return the frame without its body: the header, the hash of the body, and the signature.
+
+        The hash of the stub is the head of the chain, so a log can continue after a snapshot has replaced its frames.
+        """
         return self._stub
 
     def is_authentic(self, mesh: Mesh, suite: Suite) -> bool:
-        """Whether it is of this mesh and its origin's node signed it, under the id in its mark if it has one. About
-        40 us; pure, so any thread may."""
+        """Whether it belongs to ``mesh``, and its origin has signed it. A marked frame is checked by its mark's id.
+
+        This takes about 40 us, and may be called on any thread.
+        """
         return self.mesh_tag == mesh.tag and self.is_signed_under(self.former or mesh.id, suite)
 
     def is_signed_under(self, mesh_id: bytes, suite: Suite) -> bool:
-        """Whether its origin's node signed it under this id, whatever its mark says."""
+        """Whether its origin has signed it under ``mesh_id``, regardless of its mark."""
         if self._proven != (mesh_id, suite):
             if not verify(suite, self.origin[:32], PURPOSE, mesh_id, self._signed, self.signature):
                 return False
@@ -122,7 +135,7 @@ class SignedFrame:
 
     @property
     def is_vouched(self) -> bool:
-        """Whether a member's word has to do for it, since nobody knows any more under which id it was signed."""
+        """Whether it must be accepted on a member's word, because the mesh id under which it was signed is unknown."""
         return self.former == NO_LONGER_KNOWN and not self.origin.log.startswith(LOG_BEGINS)
 
     def __repr__(self) -> str:
@@ -135,8 +148,8 @@ def seal(
 ) -> SignedFrame:  # fmt: skip
     """Sign ``items`` (each encoded already) as the frame that follows ``previous`` in this node's log ``log``.
 
-    Raises ``ValueError`` past ``FRAME_BYTES_MAX``, ``ITEMS_MAX`` or ``STREAM_BYTES_MAX``, and ``FrameInvalid`` for
-    counts that are out of bounds; nothing is kept.
+    Raises ``ValueError`` beyond ``FRAME_BYTES_MAX``, ``ITEMS_MAX`` or ``STREAM_BYTES_MAX``, and ``FrameInvalid`` for
+    counts that are out of bounds.
     """
     name = stream.encode()
     if not 0 < len(name) <= STREAM_BYTES_MAX or not 0 < len(items) <= ITEMS_MAX:
@@ -153,17 +166,29 @@ def seal(
     signed = head + hashlib.sha256(body).digest()
     signature = identity.sign(PURPOSE, mesh.id, signed)
     frame = SignedFrame()
-    frame.read, frame.place, frame.former, frame.is_shared = None, None, b"", False
-    frame.raw, frame.kind, frame.mesh_tag, frame.origin = head + body + signature, kind, mesh.tag, origin
-    frame.stream, frame.first, frame.items, frame.count = stream, first, len(items), count
+    frame.raw = head + body + signature
+    frame.kind = kind
+    frame.mesh_tag = mesh.tag
+    frame.origin = origin
+    frame.stream = stream
+    frame.first = first
+    frame.items = len(items)
+    frame.count = count
     frame.last = first + count - 1
-    frame.hlc, frame.previous, frame._body_at, frame._signed = hlc, previous, len(head), signed
-    _stub_of(frame, b"", signed + signature)
+    frame.hlc = hlc
+    frame.previous = previous
+    frame.former = b""
+    frame.read = None
+    frame.place = None
+    frame.is_shared = False
+    frame._body_at = len(head)
+    frame._signed = signed
+    _set_stub(frame, b"", signed + signature)
     return frame
 
 
 def span_of(raw: bytes) -> tuple[int, int]:
-    """The first and the last sequence of a frame whose bytes were parsed before: ten times cheaper than ``parse``."""
+    """Return the first and last sequence number of a frame that is known to be valid, ten times faster than parsing."""
     first, _, count = _SPAN.unpack_from(raw, _SPAN_AT + (MARK_BYTES if is_marked(raw) else 0))
     return first, first + count - 1
 
@@ -174,13 +199,12 @@ def is_marked(raw: bytes) -> bool:
 
 
 def marked(raw: bytes, mesh_id: bytes) -> bytes:
-    """A frame or stub of before the id of the mesh changed; ``mesh_id`` is the one it was signed under."""
+    """Mark a frame or stub as signed under ``mesh_id``, a former id of the mesh."""
     return MARK + mesh_id + raw
 
 
 def parse(raw: bytes) -> SignedFrame:
-    """Read the header; check bounds and shape, not the signature. Raises ``FrameInvalid``; nothing is kept. (The
-    simulator, where many nodes read the same bytes, keeps what ``_parse`` made of them.)"""
+    """Read a frame, and check its shape and bounds, but not its signature. Raises ``FrameInvalid``."""
     return _parse(raw)
 
 
@@ -195,25 +219,38 @@ def _read(raw: bytes) -> SignedFrame:
         raise FrameInvalid(None, "a frame of another version or shape")
     _check_counts(first, items, count, hlc)
     frame = SignedFrame()
-    frame.read, frame.place, frame.former, frame.is_shared = None, None, raw[1:at], False
     try:
         frame.stream = str(raw[name_at:body_at], "utf-8")
     except UnicodeDecodeError:
         raise FrameInvalid(None, "a stream name that is not UTF-8") from None
-    frame.raw, frame.kind, frame.mesh_tag, frame.origin = raw, kind, tag, origin_of(origin)
-    frame.first, frame.items, frame.count, frame.hlc, frame.previous = first, items, count, hlc, previous
-    frame.last, frame._body_at = first + count - 1, body_at
+    frame.raw = raw
+    frame.kind = kind
+    frame.mesh_tag = tag
+    frame.origin = origin_of(origin)
+    frame.first = first
+    frame.items = items
+    frame.count = count
+    frame.last = first + count - 1
+    frame.hlc = hlc
+    frame.previous = previous
+    frame.former = raw[1:at]
+    frame.read = None
+    frame.place = None
+    frame.is_shared = False
+    frame._body_at = body_at
     frame._signed = raw[at:body_at] + hashlib.sha256(raw[body_at:-SIGNATURE_BYTES]).digest()
-    _stub_of(frame, raw[:at], frame._signed + raw[-SIGNATURE_BYTES:])
+    _set_stub(frame, raw[:at], frame._signed + raw[-SIGNATURE_BYTES:])
     return frame
 
 
-def _stub_of(frame: SignedFrame, mark: bytes, stub: bytes) -> None:
-    frame._stub, frame._proven = mark + stub if mark else stub, None
+def _set_stub(frame: SignedFrame, mark: bytes, stub: bytes) -> None:
+    frame._stub = mark + stub if mark else stub
+    frame._proven = None
+    # The digest leaves out the mark, so that marking a frame does not break the chain.
     frame.digest = hashlib.sha256(stub).digest()[:HASH_BYTES]
 
 
-_parse = _read  # the simulator puts one with a memory here
+_parse = _read  # the simulator adds a cache here, because many of its nodes parse the same bytes
 
 
 def _check_counts(first: int, items: int, count: int, hlc: int) -> None:
@@ -222,16 +259,18 @@ def _check_counts(first: int, items: int, count: int, hlc: int) -> None:
 
 
 def parse_stub(raw: bytes) -> SignedFrame:
-    """Read what ``SignedFrame.stub`` made: a frame whose ``body`` is empty and whose ``digest``, ``signature`` and
-    ``is_authentic`` are those of the whole. Raises ``FrameInvalid``; nothing is kept."""
+    """Read the result of ``SignedFrame.stub``. Raises ``FrameInvalid``.
+
+    Its ``body`` has no items. Its ``digest``, ``signature`` and ``is_authentic`` are those of the original.
+    """
     if not STUB_BYTES_MIN <= len(raw) <= STUB_BYTES_MAX:
         raise FrameInvalid(None, f"a frame's stub of {len(raw)} bytes")
     at = MARK_BYTES if is_marked(raw) else 0
     split = len(raw) - SIGNATURE_BYTES - BODY_HASH_BYTES
     if at + _HEADER.size + raw[at + _HEADER.size - 1] != split:
         raise FrameInvalid(None, "a frame's stub of another shape")
-    # The header has the same bounds; the body is gone. Not one that is kept: another stub may have these bytes too.
+    # Check the header by reading it with a dummy body. Bypass the cache of ``_parse``, since the result is modified.
     frame = _read(raw[:split] + b"\xc0" + raw[-SIGNATURE_BYTES:])
     frame._signed = raw[at:-SIGNATURE_BYTES]
-    _stub_of(frame, raw[:at], raw[at:])
+    _set_stub(frame, raw[:at], raw[at:])
     return frame

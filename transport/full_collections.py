@@ -9,47 +9,59 @@ from __future__ import annotations
 
 import gc
 
-YOUNG_MAX = 1000  # collections of generation 1 between two full ones: 7 million new objects. Beyond it none waits
+YOUNG_MAX = 1000  # the most collections of generation 1 between two full ones, which is about 7 million new objects
+
+
+def _young_collections() -> int:
+    """Return how often generation 1 was collected since the last full collection."""
+    _, _, count = gc.get_count()
+    return count
 
 
 class FullCollections:
-    """Raises the third of ``gc.get_threshold()`` for a while. One that the program sets meanwhile stays.
+    """Temporarily raises the threshold for full collections. A threshold that the program sets meanwhile is kept.
 
-    For one thread at a time. Where Python collects in increments, this has no effect.
+    It is not thread-safe. It has no effect on a Python that collects incrementally.
     """
 
     def __init__(self) -> None:
-        self._usual = self._ours = -1  # the program's threshold; the one that was set here last
-        self._before = self._begun = 0  # threshold and count when the work began
+        self._usual = -1  # the program's own threshold
+        self._ours = -1  # the threshold that this object has last set or adopted
+        self._before = 0  # the threshold at ``hold``
+        self._begun = 0  # the count of young collections at ``hold``
         self._is_held = False
 
     def hold(self) -> None:
-        """Long work begins."""
+        """Suspend full collections until ``release``."""
         self._is_held = True
-        self._look()
-        self._before, self._begun = self._ours, gc.get_count()[2]
+        self._adopt_threshold()
+        self._before = self._ours
+        self._begun = _young_collections()
         self._set(max(YOUNG_MAX, self._usual))
 
     def release(self) -> None:
-        """It has ended. If it made enough objects to start a full collection, they do not count for the next one."""
-        count = gc.get_count()[2]
-        self._set(self._before if count >= self._begun else self._usual)  # the latter: there was a full one
+        """Allow full collections again. If the work alone has made one due, postpone that."""
+        count = _young_collections()
+        had_full_collection = count < self._begun
+        self._set(self._usual if had_full_collection else self._before)
         self._is_held = False
         if count - self._begun > self._usual:
-            self.put_off()
+            self.postpone()
 
-    def put_off(self) -> None:
-        """The count for the next one begins now: for large work that is done in many short steps."""
+    def postpone(self) -> None:
+        """Restart the count towards the next full collection. This suits long work that runs in many short steps."""
         if not self._is_held:
-            self._look()
-            self._set(max(self._usual, min(gc.get_count()[2] + self._usual, YOUNG_MAX)))
+            self._adopt_threshold()
+            self._set(max(self._usual, min(_young_collections() + self._usual, YOUNG_MAX)))
             if self._on_collection not in gc.callbacks:
                 gc.callbacks.append(self._on_collection)
 
-    def _look(self) -> None:
-        """Take over from the program, unless the threshold is still the one that was set here."""
-        if (threshold := gc.get_threshold()[2]) != self._ours:
-            self._usual = self._ours = threshold
+    def _adopt_threshold(self) -> None:
+        """If the program has changed the threshold, take that as the usual one."""
+        _, _, threshold = gc.get_threshold()
+        if threshold != self._ours:
+            self._usual = threshold
+            self._ours = threshold
 
     def _on_collection(self, phase: str, info: dict[str, int]) -> None:
         if info["generation"] == 2 and not self._is_held:

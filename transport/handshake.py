@@ -6,18 +6,20 @@
     acceptor  Welcome
     either    Refused  a reason word, instead of any of these; then the conduit ends
 
-Both sign role || transcript, where the transcript is the hash of both openings as sent and of the conduit's binding
-(the server certificate). So a relay with another certificate, a splice of two conversations, a reflection, a replay
-and a downgrade all end in ``BadProof`` or ``Selfie``. In a mesh with a secret, a keyed BLAKE2b over the same bytes
-proves its knowledge. The signature is made over the public mesh tag and only the MAC over the secret: so somebody
-with the wrong secret is told apart from a man in the middle. After libp2p's TLS and Noise specs, and SIGMA.
+Each side signs its role and the transcript. That is a hash of the Hello and the core as they were sent, and of
+the conduit's channel binding (the server's certificate). So a proxy with another certificate, a splice of two
+handshakes, a reflection, a replay and a downgrade all end in ``BadProof`` or ``Selfie``. The design follows SIGMA, and
+the TLS and Noise specifications of libp2p.
 
-Where both are invited, Hello names the charter of their mesh, and Answer and Proof each carry a credential in place of
-the MAC. It lies under the signature, and a ``Gate`` judges it.
+In a mesh with a secret, a keyed BLAKE2b of the same bytes proves knowledge of the secret. Only this MAC depends on the
+secret, and the signature uses the public mesh tag. That distinguishes a wrong secret from a man in the middle.
 
-The acceptor answers first, so an active prober may try weak secrets offline against its MAC; `gossamer secret` makes
-strong ones. A dialler proves itself only when it has decided for this conduit (``commit``): of several dials to one
-peer only one is ever finished.
+If both nodes are invited, Hello names the charter of their mesh, and Answer and Proof each carry a credential in place
+of the MAC. The signature covers the credential, and a ``Gate`` checks it.
+
+The acceptor sends its MAC first, so an attacker who connects can test weak secrets offline. `gossamer secret` generates
+strong ones. A dialler sends its proof only when it has chosen this conduit (``commit``), so only one of several dials
+to a peer is completed.
 """
 
 from __future__ import annotations
@@ -56,12 +58,12 @@ from .errors import (
 )  # fmt: skip
 from .identity import Identity, Mesh, NodeId, verify
 
-VERSIONS: tuple[int, ...] = (1, 2)  # of the link protocol, that this code speaks
+VERSIONS: tuple[int, ...] = (1, 2)  # the supported versions of the link protocol
 CLIENT_VERSION = 1001  # a client offers only this one: its link carries requests, and does not make it a member
 ON_DEMAND_VERSION = 1002  # offered beside the others: version 2, for a link between members outside the overlay
-PACKED_SINCE = 2  # the version that knows compressed frames
+PACKED_SINCE = 2  # the first version with compressed frames
 MESSAGE_BYTES_MAX = 1024  # of one handshake message; checked before anything is decoded
-CREDENTIAL_BYTES_MAX = 4096  # more, for a node with a gate
+CREDENTIAL_BYTES_MAX = 4096  # added to that limit on a node with a gate
 NONCE_BYTES = 32
 BOOT_BYTES = 16
 PURPOSE = b"link"
@@ -81,7 +83,7 @@ class _Message(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hello(_Message, frozen=True, tag=1):
-    """The dialler's opening. Its shape is the same in all versions to come; fields may be added behind."""
+    """The dialler's first message. It is read before a version is agreed, so later versions may only append fields."""
 
     versions: _VERSIONS
     mesh_tag: Annotated[bytes, Meta(min_length=8, max_length=8)]
@@ -94,7 +96,7 @@ class Hello(_Message, frozen=True, tag=1):
 
 
 class Core(_Message, frozen=True, tag=5):
-    """What the acceptor opens with, under its proof. ``running_ms`` is sent only to a dialler with the same key."""
+    """The signed part of the acceptor's answer. ``running_ms`` is sent only to a dialler with the same key."""
 
     version: int
     versions: _VERSIONS
@@ -122,20 +124,21 @@ class Welcome(_Message, frozen=True, tag=4):
 
 
 class Refused(_Message, frozen=True, tag=6):
-    """``detail`` is a word too, only ever set for "declined". Not authenticated: it ends a conversation, no more."""
+    """Ends a handshake. It is not signed. ``detail`` is one word, and is set only for the reason "declined"."""
 
     reason: _WORD
     detail: Annotated[str, Meta(pattern="^[a-z-]{0,24}$")] = ""
 
 
 _Any: TypeAlias = Hello | Answer | Proof | Welcome | Refused
-_pack = msgspec.msgpack.Encoder(enc_hook=bytes).encode  # a NodeId is no plain bytes to it
+_pack = msgspec.msgpack.Encoder(enc_hook=bytes).encode  # the hook is for NodeId, a subclass of bytes
 _decode = msgspec.msgpack.Decoder[_Any](_Any).decode
 _decode_core = msgspec.msgpack.Decoder(Core).decode
 
-_TOLD: dict[str, type[HandshakeError]] = {
-    each.reason: each
-    for each in (
+# The errors that are sent to the peer, by their reason.
+_SENT_ERRORS: dict[str, type[HandshakeError]] = {
+    error.reason: error
+    for error in (
         WrongMesh, WrongSecret, WrongVersion, UnexpectedPeer, BadProof, Selfie, KeyCopied, KeyInUse, Malformed,
         HandshakeTimeout, Declined, NotInvited, Expired, Revoked, BadCertificate, InvitationUsed, InvitationFull,
         NeedsUpgrade,
@@ -145,12 +148,12 @@ _TOLD: dict[str, type[HandshakeError]] = {
 
 @dataclass(frozen=True, slots=True)
 class Proven:
-    """Who the other end is, beyond doubt."""
+    """What the handshake has authenticated about the peer."""
 
     peer: NodeId
-    boot: bytes  # drawn once per start of that node: another one means it restarted
-    insist: bool  # a dialler that was told "crossed" before, and still has no link: our old one must be dead
-    version: int  # the highest that both speak
+    boot: bytes  # random for each start of that node, so a new value shows a restart
+    insist: bool  # it was refused as "crossed" and still has no link, so this node's link to it must be dead
+    version: int  # the highest that both support
     credential: bytes = b""  # empty unless both are invited
 
 
@@ -165,11 +168,13 @@ class Gate(Protocol):
         """Whether the secret that the mesh had before is still enough."""
 
     def credential(self) -> bytes:
-        """What this side shows."""
+        """Return the credential that this side presents."""
 
     def check(self, peer: NodeId, credential: bytes, *, dialed: bool, is_for_client: bool) -> None:
-        """Raises a ``HandshakeError`` unless ``peer`` is admitted. Without a credential it has proven the secret.
-        ``is_for_client``: the dialler is a client."""
+        """Raise a ``HandshakeError`` unless ``peer`` is admitted.
+
+        A peer without a credential has proven the secret. With ``is_for_client``, the dialler is a client.
+        """
 
 
 class _State(enum.Enum):
@@ -183,13 +188,11 @@ class _State(enum.Enum):
 
 
 class Handshake:
-    """One side of one handshake. Feed ``receive``; when ``proven`` is set, ``commit`` or ``decline``.
+    """One side of a handshake, without I/O. Pass messages to ``receive``. Once ``proven`` is set, commit or decline.
 
-    ``nonce`` must be fresh and unguessable, ``binding`` what both ends of the conduit compute alike. ``expected`` pins
-    the key of whoever answers our dial. Bounded: five messages of at most 1 KiB, two signatures, two checks.
-
-    ``running_ms`` is for how long this node has been running. After an error, ``is_clone`` says whether the peer has
-    proven that another process had this node's key first: it is that process, or a member that is linked to it.
+    ``nonce`` must be fresh and unpredictable, and ``binding`` the same at both ends of the conduit. ``expected`` pins
+    the key of the node that answers a dial. ``running_ms`` is this node's uptime. The work that a peer can cause is
+    bounded, since each state accepts one message of limited size.
     """
 
     __slots__ = (
@@ -219,25 +222,36 @@ class Handshake:
         expected: NodeId | None = None, insist: bool = False, versions: Sequence[int] = VERSIONS,
         gate: Gate | None = None, running_ms: int = 0,
     ) -> None:  # fmt: skip
+        self._identity = identity
+        self._mesh = mesh
+        self._dialed = dialed
+        self._binding = binding
+        self._nonce = nonce
+        self._boot = boot
+        self._expected = expected
+        self.insist = insist
+        self._versions = list(versions)
+        self._gate = gate
         self._running_ms = running_ms
-        self.is_clone = False
-        self._gate, self._is_invited = gate, False
-        self._identity, self._mesh, self._dialed = identity, mesh, dialed
-        self._binding, self._nonce, self._boot = binding, nonce, boot
-        self._expected, self._versions, self.insist = expected, list(versions), insist
+
         self._state = _State.ANSWER if dialed else _State.HELLO
-        self._hello = self._core = b""
-        self.claimed: NodeId | None = expected  # whom it says it is; not proven
+        self._is_invited = False  # both sides present a credential instead of a MAC
+        self._hello = b""  # exactly as it was sent, for the transcript
+        self._core = b""  # likewise
+        self.claimed: NodeId | None = expected  # the peer's id, before it is proven
+        self._pending: Proven | None = None  # the peer's claims, until its proof is checked
         self.proven: Proven | None = None
-        self._pending: Proven | None = None  # as claimed
+        # Set with an error, if the peer has proven that another process had this node's key first. The peer is either
+        # that process, or a member that is linked to it.
+        self.is_clone = False
 
     @property
     def is_up(self) -> bool:
-        """Both sides are proven and have committed: what follows on the conduit is the link's."""
+        """Whether both sides are proven and have committed. All further messages belong to the link."""
         return self._state is _State.UP
 
     def open(self) -> bytes | None:
-        """What is sent first, if it is ours to begin."""
+        """Return the first message for a dialler, and None for an acceptor."""
         if not self._dialed:
             return None
         self._hello = _encode(
@@ -249,10 +263,11 @@ class Handshake:
         return self._hello
 
     def receive(self, raw: bytes) -> bytes | None:
-        """Take one message; what to send in return, if anything. Raises a ``HandshakeError``, and all is over."""
+        """Process one message, and return the reply, if any. A ``HandshakeError`` ends the handshake."""
         try:
             return self._receive(raw)
         except HandshakeError as error:
+            # Any host can send a refusal, so it has further effects only if the peer is already proven.
             if self._gate and self._is_invited and self._state is _State.WELCOME and isinstance(error, AdmissionError):
                 self._gate.on_refused(error)
             if isinstance(error, KeyInUse) and self.proven is not None:
@@ -261,7 +276,7 @@ class Handshake:
             raise
 
     def commit(self) -> bytes:
-        """Go on with the proven peer: the message that says so. The acceptor is then up."""
+        """Accept the proven peer, and return the message to send. This completes the acceptor's side."""
         if self._state is not _State.COMMIT:
             raise RuntimeError("commit before the peer is proven")
         if self._dialed:
@@ -271,13 +286,11 @@ class Handshake:
         return _encode(Welcome())
 
     def decline(self, detail: str) -> HandshakeError:
-        """Do not go on with the proven peer. ``detail`` is one word: "crossed", "busy", "closing", "wrong-version"."""
+        """Reject the proven peer, and return the error. ``detail`` is one word, such as "crossed" or "busy"."""
         self._state = _State.ENDED
         if detail == WrongVersion.reason:
             return WrongVersion(self.claimed)
         return Declined(self.claimed, detail)
-
-    # -- inside ------------------------------------------------------------------------------------------------------
 
     def _receive(self, raw: bytes) -> bytes | None:
         if len(raw) > MESSAGE_BYTES_MAX + (CREDENTIAL_BYTES_MAX if self._gate else 0):
@@ -290,9 +303,9 @@ class Handshake:
             case _State.UP | _State.ENDED, _:
                 raise Malformed(self.claimed, "a message after the end of the handshake")
             case _, Refused(reason, detail):
-                raise _TOLD.get(reason, Declined)(
-                    self.claimed, detail or ("" if reason in _TOLD else reason), told=True
-                )
+                if reason in _SENT_ERRORS:
+                    raise _SENT_ERRORS[reason](self.claimed, detail, told=True)
+                raise Declined(self.claimed, detail or reason, told=True)
             case _State.HELLO, Hello():
                 return self._on_hello(raw, message)
             case _State.ANSWER, Answer():
@@ -309,7 +322,8 @@ class Handshake:
         return None
 
     def _on_hello(self, raw: bytes, hello: Hello) -> bytes:
-        self._hello, self.claimed = raw, NodeId(hello.key)
+        self._hello = raw
+        self.claimed = NodeId(hello.key)
         if hello.versions == [CLIENT_VERSION]:
             self._versions = hello.versions
         elif ON_DEMAND_VERSION in hello.versions:
@@ -329,9 +343,10 @@ class Handshake:
         has_own_key = hello.key == self._identity.id
         if has_own_key and hello.boot == self._boot:
             raise Selfie(self.claimed)
-        # A copy of the key is answered too, and then refuses: only a signed answer can show it which one came first.
+        # Answer even a process with a copy of this key. It needs the signed uptime to know which of the two came first.
         running_ms = self._running_ms if has_own_key else 0
-        self.insist, version = hello.insist, max(common)
+        self.insist = hello.insist
+        version = max(common)
         self._core = _encode(Core(version, self._versions, self._identity.id, self._nonce, self._boot, running_ms))
         self._state = _State.PROOF
         self._pending = Proven(self.claimed, hello.boot, hello.insist, version)
@@ -342,7 +357,8 @@ class Handshake:
             core = _decode_core(answer.core)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, ValueError):
             raise Malformed(self.claimed, "not an answer") from None
-        self._core, self.claimed = answer.core, NodeId(core.key)
+        self._core = answer.core
+        self.claimed = NodeId(core.key)
         if core.key == self._identity.id:
             raise self._refuse_own_key(core, answer)
         self._choose_mode(is_peer_invited=bool(answer.credential))
@@ -362,11 +378,12 @@ class Handshake:
                 raise NotInvited(self.claimed)
 
     def _refuse_own_key(self, core: Core, answer: Answer) -> HandshakeError:
-        """No node links to its own key, be it this very process or one that has a copy of it."""
+        """Return the error for an answer with this node's own key, from this process or from one with a copy."""
         if core.boot == self._boot:
             return Selfie(self.claimed)
-        said = self._transcript(b"acceptor") + answer.credential
-        is_genuine = verify(self._identity.suite, self._identity.id, PURPOSE, self._mesh.tag, said, answer.signature)
+        signed = self._transcript(b"acceptor") + answer.credential
+        is_genuine = verify(self._identity.suite, self._identity.id, PURPOSE, self._mesh.tag, signed, answer.signature)
+        # Without the signature, any host could convince this node that it is a clone.
         self.is_clone = is_genuine and core.running_ms > self._running_ms
         return KeyCopied(self.claimed)
 
@@ -379,16 +396,18 @@ class Handshake:
 
     def _prove(self, role: bytes) -> tuple[bytes, bytes, bytes]:
         credential = self._gate.credential() if self._gate and self._is_invited else b""
-        said = self._transcript(role) + credential
-        return self._identity.sign(PURPOSE, self._mesh.tag, said), self._mac(said), credential
+        signed = self._transcript(role) + credential
+        return self._identity.sign(PURPOSE, self._mesh.tag, signed), self._mac(signed), credential
 
     def _check(self, role: bytes, proof: Answer | Proof) -> None:
-        """The other side's proof. The signature first: only who it is decides what a wrong MAC means."""
-        said, pending = self._transcript(role) + proof.credential, self._pending
-        assert pending is not None  # the states before this one set it
-        if not verify(self._identity.suite, pending.peer, PURPOSE, self._mesh.tag, said, proof.signature):
+        """Verify the peer's proof, and set ``proven``."""
+        signed = self._transcript(role) + proof.credential
+        pending = self._pending
+        assert pending is not None  # set by the Hello or the Answer
+        # The signature comes first. A man in the middle also breaks the MAC, and must not look like a wrong secret.
+        if not verify(self._identity.suite, pending.peer, PURPOSE, self._mesh.tag, signed, proof.signature):
             raise BadProof(pending.peer)
-        if not hmac.compare_digest(proof.mac, self._mac(said)):
+        if not hmac.compare_digest(proof.mac, self._mac(signed)):
             raise WrongSecret(pending.peer)
         if self._gate is not None:
             if self._is_invited != bool(proof.credential):
@@ -398,14 +417,14 @@ class Handshake:
             pending = replace(pending, credential=proof.credential)
         self.proven = pending
 
-    def _mac(self, said: bytes) -> bytes:
+    def _mac(self, signed: bytes) -> bytes:
         if self._mesh.proof_key is None or self._is_invited:
             return b""
-        return hashlib.blake2b(said, digest_size=32, key=self._mesh.proof_key, person=b"gossamer-proof").digest()
+        return hashlib.blake2b(signed, digest_size=32, key=self._mesh.proof_key, person=b"gossamer-proof").digest()
 
 
 def _encode(message: _Message) -> bytes:
-    """A last field that is optional is left out while it is empty."""
+    """Encode ``message``, without its optional last field if that is empty."""
     fields = msgspec.structs.astuple(message)
     if isinstance(message, Hello | Core | Answer | Proof) and not fields[-1]:
         return _pack((message.__struct_config__.tag, *fields[:-1]))
@@ -413,8 +432,8 @@ def _encode(message: _Message) -> bytes:
 
 
 def refusal(error: HandshakeError) -> bytes | None:
-    """What to tell the other side before the conduit ends; nothing, if it was they who told us."""
-    if error.told or error.reason not in _TOLD:
+    """Return the message that reports ``error`` to the peer, or None if it came from the peer or is never sent."""
+    if error.told or error.reason not in _SENT_ERRORS:
         return None
     return _encode(Refused(error.reason, error.detail if isinstance(error, Declined) else ""))
 

@@ -1,9 +1,8 @@
 """Looks up host names without blocking the node.
 
-``getaddrinfo`` blocks, cannot be called off, and takes half a minute for each name when no server answers. asyncio has
-it done by the program's default executor: with a few such names the program's own ``to_thread`` stood still, and its
-end waited for all of them. Here a name is looked up once at a time, on at most ``THREADS_MAX`` threads that nobody
-joins.
+``getaddrinfo`` blocks, cannot be cancelled, and takes half a minute for each name when no DNS server answers. asyncio
+runs it in the loop's default executor, where a few such names would stall the program's own ``to_thread`` calls and
+delay its exit. So lookups run on at most ``THREADS_MAX`` daemon threads, and callers with the same name share one.
 """
 
 from __future__ import annotations
@@ -20,18 +19,18 @@ from typing import Any, NamedTuple
 from .system import at_fork
 
 THREADS_MAX = 2  # so that one silent server does not hold up the names that another one knows
-ASKED_MAX = 256  # names that wait: more than a node dials at once
+ASKED_MAX = 256  # queued lookups, which is more than a node dials at once
 
 
-class Place(NamedTuple):
-    """Where a name leads. ``scope``: the number of the interface that a link-local IPv6 address belongs to."""
+class HostAddress(NamedTuple):
+    """One IP address of a host. ``scope`` is the index of the interface, for a link-local IPv6 address."""
 
     family: int
     host: str
     scope: int = 0
 
     def address(self, port: int) -> tuple[object, ...]:
-        """As sockets take it."""
+        """Return the socket address for ``port``."""
         return (self.host, port, 0, self.scope) if self.family == socket.AF_INET6 else (self.host, port)
 
 
@@ -41,29 +40,31 @@ class _Question(NamedTuple):
     flags: int
 
 
-_Answer = asyncio.Future[list[Place]]
+_Answer = asyncio.Future[list[HostAddress]]
 
 
 class Names:
-    """The names that one process looks up. ``look_up`` stands in for ``socket.getaddrinfo``."""
+    """Looks up names for all event loops of a process. Tests pass ``look_up`` in place of ``socket.getaddrinfo``."""
 
     def __init__(self, look_up: Callable[..., Any] | None = None) -> None:
         self._look_up = look_up
         self.forget()
 
     def forget(self) -> None:
-        """Begin anew: in a forked process there are no threads, and nobody waits."""
+        """Reset all state. After a fork the threads no longer exist, and one of them may have held the lock."""
         self._lock = threading.Lock()
-        self._waiting: dict[_Question, dict[_Answer, None]] = {}  # asked now, or next
-        self._next: deque[_Question] = deque()
+        self._waiting: dict[_Question, dict[_Answer, None]] = {}  # the callers of each running or queued lookup
+        self._next: deque[_Question] = deque()  # the queued lookups
         self._threads = 0
 
-    async def find(self, host: str, family: int = 0, flags: int = 0) -> list[Place]:
-        """The places that ``host`` means. Raises ``OSError``. Called off, it leaves nothing behind but a question that
-        is being asked."""
+    async def find(self, host: str, family: int = 0, flags: int = 0) -> list[HostAddress]:
+        """Return the addresses of ``host``. Raises ``OSError``.
+
+        A queued lookup is dropped when its last caller is cancelled. One that is running continues.
+        """
         with contextlib.suppress(ValueError):
-            ipaddress.ip_address(host)  # then nobody has to be asked, and nothing blocks
-            return _places(socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST))
+            ipaddress.ip_address(host)  # a numeric address needs no DNS, so the next call does not block
+            return _addresses(socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST))
         question = _Question(host, family, flags)
         answer: _Answer = asyncio.get_running_loop().create_future()
         with self._lock:
@@ -79,7 +80,7 @@ class Names:
                     del self._waiting[question]
 
     def _ask(self, question: _Question) -> dict[_Answer, None]:
-        """Who waits for ``question``, which is asked soon. Holds the lock."""
+        """Queue ``question`` if it is new, and return the futures that wait for it. The caller holds the lock."""
         if question not in self._waiting:
             if len(self._next) >= ASKED_MAX:
                 raise OSError(f"{len(self._next)} names wait to be looked up already")
@@ -91,19 +92,19 @@ class Names:
         return self._waiting[question]
 
     def _work(self) -> None:
-        """On a thread, as long as there is a question."""
+        """Run lookups on a thread until the queue is empty."""
         while True:
             with self._lock:
                 if not self._next:
                     self._threads -= 1
                     return
                 question = self._next.popleft()
-            outcome: list[Place] | Exception
+            outcome: list[HostAddress] | Exception
             try:
                 look_up = self._look_up or socket.getaddrinfo
                 found = look_up(question.host, 0, question.family, socket.SOCK_STREAM, 0, question.flags)
-                outcome = _places(found)
-            except Exception as failed:  # noqa: BLE001 - no such host, no text for a name; handed on
+                outcome = _addresses(found)
+            except Exception as failed:  # noqa: BLE001 - the callers get it
                 outcome = failed
             with self._lock:
                 waiting = self._waiting.pop(question)
@@ -112,7 +113,7 @@ class Names:
                     answer.get_loop().call_soon_threadsafe(_settle, answer, outcome)
 
 
-def _settle(answer: _Answer, outcome: list[Place] | Exception) -> None:
+def _settle(answer: _Answer, outcome: list[HostAddress] | Exception) -> None:
     if answer.done():
         return
     if isinstance(outcome, Exception):
@@ -121,15 +122,17 @@ def _settle(answer: _Answer, outcome: list[Place] | Exception) -> None:
         answer.set_result(outcome)
 
 
-def _places(found: list[tuple[Any, ...]]) -> list[Place]:
-    """What ``getaddrinfo`` gave, each once."""
-    return list(
-        dict.fromkeys(
-            Place(family, address[0].partition("%")[0], address[3] if family == socket.AF_INET6 else 0)
-            for family, _, _, _, address in found
-            if family in (socket.AF_INET, socket.AF_INET6)
-        )
-    )
+def _addresses(found: list[tuple[Any, ...]]) -> list[HostAddress]:
+    """Return the distinct IP addresses in a result of ``getaddrinfo``."""
+    addresses = []
+    for family, _, _, _, socket_address in found:
+        if family == socket.AF_INET:
+            host, _ = socket_address
+            addresses.append(HostAddress(family, host))
+        elif family == socket.AF_INET6:
+            host, _, _, scope = socket_address
+            addresses.append(HostAddress(family, host.partition("%")[0], scope))
+    return list(dict.fromkeys(addresses))
 
 
 NAMES = Names()

@@ -1,7 +1,7 @@
 """Node keys, node ids and signatures (Ed25519).
 
-A node *is* its key. What a node writes goes into its log; the pair (key, log id) is the *origin*, and the
-text of an origin is the *actor* of the CRDTs.
+A node's id is its public key, so a signature can be checked without any directory of keys. A node appends its writes to
+a log. The pair (key, log id) is the log's *origin*, and the text form of the origin is the *actor* in the CRDTs.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ SIGNATURE_BYTES = 64
 MESH_ID_BYTES = 16
 NODE_TEXT_CHARS = 52
 LOG_TEXT_CHARS = 13
-# The ids of logs begin so since nodes write down under which id of the mesh they signed. So whoever brings a frame of
-# such a log knows that one, and is not believed without it (``SignedFrame.is_vouched``). The other 40 bits are drawn.
+# The prefix of new log ids; the other 40 bits are random. The writer of such a log records under which mesh id it has
+# signed. So no frame of it is accepted with the claim that this id is unknown (``SignedFrame.is_vouched``).
 LOG_BEGINS = b"\xf0\x9f\x96"
 
 
-@lru_cache(4096)  # the same members all day long, at 5 us each
+@lru_cache(4096)  # encoding takes 5 us, and the same few ids recur
 def _base32(raw: bytes) -> str:
     return base64.b32encode(raw).decode("ascii").rstrip("=").lower()
 
 
 class _Id(bytes):
-    """Bytes that people know by their text form."""
+    """Base class of ids, which are bytes and are shown as text."""
 
     __slots__ = ()
 
@@ -62,7 +62,7 @@ class NodeId(_Id):
         if len(text) != NODE_TEXT_CHARS:
             raise ValueError(f"a node id has {NODE_TEXT_CHARS} characters, got {len(text)}")
         node = cls(base64.b32decode(text.upper() + "===="))
-        if str(node) != text.lower():
+        if str(node) != text.lower():  # base32 ignores the last bits, but an id must have only one spelling
             raise ValueError(f"no node id ends like {text}")
         return node
 
@@ -107,7 +107,8 @@ class Origin(_Id):
         """Return the origin that has the text form ``text``. Raises ``ValueError`` if the text is not valid."""
         if len(text) != NODE_TEXT_CHARS + LOG_TEXT_CHARS:
             raise ValueError(f"an origin has {NODE_TEXT_CHARS + LOG_TEXT_CHARS} characters, got {len(text)}")
-        node, log = text[:NODE_TEXT_CHARS], text[NODE_TEXT_CHARS:]
+        node = text[:NODE_TEXT_CHARS]
+        log = text[NODE_TEXT_CHARS:]
         origin = cls.of(NodeId.parse(node), base64.b32decode(log.upper() + "==="))
         if str(origin) != text.lower():
             raise ValueError(f"no origin ends like {text}")
@@ -132,7 +133,7 @@ class Origin(_Id):
 
 @lru_cache(4096)
 def origin_of(raw: bytes) -> Origin:
-    """One object for equal origins, which a dict then finds without comparing bytes."""
+    """Return an interned origin, which a dict finds without comparing its bytes."""
     return Origin(raw)
 
 
@@ -147,27 +148,26 @@ def _node_of(origin: bytes) -> NodeId:
 
 
 class Suite(Hashable, Protocol):
-    """How keys are made, and messages signed and checked. Ed25519 in production; the simulator may stand in."""
+    """The cryptographic functions of a node. They are Ed25519, unless the simulator replaces them with faster ones."""
 
     def keypair(self, seed: bytes) -> tuple[bytes, bytes]:
-        """Public key (32 bytes) and secret key (opaque) of a 32-byte seed. Always the same for one seed."""
+        """Derive the 32-byte public key and the opaque secret key from a 32-byte seed, deterministically."""
 
     def sign(self, secret: bytes, message: bytes) -> bytes:
-        """64 bytes that only the holder of ``secret`` can make for ``message``. Deterministic."""
+        """Return the deterministic 64-byte signature of ``message``."""
 
     def verify(self, public: bytes, message: bytes, signature: bytes) -> bool:
-        """Whether ``signature`` is ``public``'s for ``message``. Never raises, whatever the bytes."""
+        """Whether ``signature`` is valid for ``message`` and the key ``public``. It never raises, for any bytes."""
 
     def agree(self, secret: bytes, public: bytes) -> bytes | None:
-        """32 bytes that the holders of the two secret keys can compute, and nobody else; None when ``public`` is no
-        key at all."""
+        """Return the 32-byte shared secret of two key pairs (Diffie-Hellman), or None if ``public`` is invalid."""
 
 
 class Ed25519:
     """The real suite, on libsodium (strict verification, so signatures are not malleable).
 
-    Signing and verifying go past PyNaCl's wrappers (its ``nacl.bindings`` are made so too), which copy the message and
-    raise: 3 us of 60 where the caches are warm, 40 of 120 where they are not, as after a quiet millisecond.
+    Signing and verifying call libsodium directly, because PyNaCl's wrappers copy the message and raise exceptions. That
+    saves 3 of 60 us with warm processor caches, and 40 of 120 us with cold ones, as after an idle millisecond.
     """
 
     def keypair(self, seed: bytes) -> tuple[bytes, bytes]:
@@ -193,7 +193,7 @@ class Ed25519:
             theirs = sodium.crypto_sign_ed25519_pk_to_curve25519(public)
             return bytes(sodium.crypto_scalarmult(ours, theirs))
         except (nacl.exceptions.CryptoError, ValueError, TypeError):
-            return None  # no point of the curve, or one of small order
+            return None  # the key is not on the curve, or has a small order
 
 
 ED25519 = Ed25519()
@@ -201,23 +201,19 @@ ED25519 = Ed25519()
 
 @dataclass(frozen=True, slots=True)
 class Mesh:
-    """Which mesh, and what proves that one belongs to it.
-
-    ``tag`` is public (it only tells two meshes on one LAN apart); ``id`` goes under every signature and is bound to
-    the secret; ``proof_key`` makes the handshake MAC and is ``None`` in an open mesh. Made by ``mesh_keys``.
-    """
+    """The name of a mesh, and the keys that ``mesh_keys`` derives from its name and secret."""
 
     name: str
-    tag: bytes  # 8 bytes
-    id: bytes  # 16 bytes
-    proof_key: bytes | None
+    tag: bytes  # 8 public bytes, which only distinguish the meshes on a LAN
+    id: bytes  # 16 bytes that depend on the secret, and that the signatures of frames cover
+    proof_key: bytes | None  # the key of the handshake's MAC; None in an open mesh
 
-    def __repr__(self) -> str:  # never the secret
+    def __repr__(self) -> str:  # the default would put the keys into logs
         return f"Mesh({self.name!r}, {'open' if self.proof_key is None else 'secret'})"
 
 
 class Identity:
-    """A node's own key: its id, and the signing of bytes for one stated purpose.
+    """A node's own key pair.
 
     Every signature covers ``purpose``, the mesh id and the message, so nothing signed for one purpose or mesh
     verifies for another. The seed is never shown, not even by ``repr``.
@@ -238,14 +234,15 @@ class Identity:
         return self._sign(self._secret, signed_bytes(purpose, mesh_id, message))
 
     def sign_token(self, token: str) -> bytes:
-        """This node's signature of a JWS (RFC 7515), ``HEADER.PAYLOAD``: for those who know nothing of a mesh. It
-        begins with the base64 of ``{"``, so no other signature of ours covers the same. Raises ``ValueError``."""
+        """Sign a JWS (RFC 7515), given as ``HEADER.PAYLOAD``, for verifiers outside the mesh. Raises ``ValueError``."""
+        # "ey" starts the base64 of a JSON object. All else that this key signs starts with the prefix of
+        # ``signed_bytes``, so a token cannot be used to obtain such a signature.
         if not token.startswith("ey"):
             raise ValueError("a token is the base64 of a JSON object, a point, and that of its payload")
         return self._sign(self._secret, token.encode("ascii"))
 
     def agree(self, purpose: bytes, mesh_id: bytes, other: NodeId) -> bytes | None:
-        """A key for ``purpose`` that this node and ``other`` alone can compute; None when ``other`` is no key."""
+        """Derive a key for ``purpose`` that only this node and ``other`` know. Returns None if ``other`` is invalid."""
         shared = self.suite.agree(self._secret, other)
         if shared is None:
             return None
@@ -257,7 +254,7 @@ class Identity:
 
 
 def signed_bytes(purpose: bytes, mesh_id: bytes, message: bytes) -> bytes:
-    """What a signature really covers: a domain prefix, unambiguous by its lengths, then the message."""
+    """Return ``message`` with its prefix for domain separation. The two lengths make the prefix unambiguous."""
     return b"gossamer-1" + bytes((len(purpose), len(mesh_id))) + purpose + mesh_id + message
 
 
@@ -267,10 +264,10 @@ def verify(suite: Suite, node: bytes, purpose: bytes, mesh_id: bytes, message: b
 
 
 def framed(*parts: bytes) -> bytes:
-    """Each part behind its length."""
+    """Join ``parts``, each prefixed with its length, so that different parts never give the same bytes."""
     return b"".join([len(part).to_bytes(4, "big") + part for part in parts])
 
 
 def fingerprint(*parts: bytes, is_framed: bool = False) -> bytes:
-    """16 bytes that stand for ``parts``. ``is_framed``: they are what ``framed`` makes of the real ones."""
+    """Return a 16-byte hash of ``parts``. With ``is_framed``, they are already results of ``framed``."""
     return hashlib.blake2b(b"".join(parts) if is_framed else framed(*parts), digest_size=16).digest()

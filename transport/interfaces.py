@@ -1,6 +1,6 @@
-"""The network interfaces of this machine.
+"""Lists this machine's addresses, ranked by how likely it is that other nodes can reach them.
 
-Read anew each time: addresses come and go with cables, Wi-Fi, VPNs and sleep. About 0.2 ms a reading.
+The list is not cached, because it changes with cables, Wi-Fi, VPNs and sleep. Reading it takes about 0.2 ms.
 """
 
 from __future__ import annotations
@@ -10,19 +10,19 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-# A host may carry hundreds of container bridges; what is past this neither gets a scout nor is announced.
+# A host may have hundreds of container bridges. Addresses beyond this limit are neither searched nor announced.
 INTERFACES_MAX = 32
-# Interfaces that mostly lead to containers of this very host, where every host has the same address.
+# These interfaces usually lead only to local containers, and have the same address on every host.
 _VIRTUAL = ("docker", "br-", "veth", "virbr", "vmnet", "vboxnet", "cni", "flannel", "podman", "lxc", "lxd")
 _VIRTUAL_ADAPTERS = ("Hyper-V Virtual", "VirtualBox", "VMware Virtual")  # the same, as Windows names them
 
 
 @dataclass(frozen=True, slots=True)
 class Interface:
-    """One address of one interface. ``host`` as one dials it: a link-local IPv6 address ends in ``%NAME``."""
+    """One address of a network interface. ``host`` can be dialed, so a link-local IPv6 address ends in ``%NAME``."""
 
     name: str
-    index: int  # the operating system's number; 0: it has none
+    index: int  # the operating system's number for it, or 0
     host: str
     version: int  # 4 or 6
 
@@ -44,12 +44,11 @@ Interfaces: TypeAlias = Callable[[], Sequence[Interface]]
 
 
 def system_interfaces() -> list[Interface]:
-    """Every usable address of this host, most useful first, at most ``INTERFACES_MAX``.
+    """Return at most ``INTERFACES_MAX`` usable addresses of this host, the most useful first. Raises ``OSError``.
 
-    IPv4 before IPv6 and wide before link-local; container bridges late, loopback last. Raises ``OSError`` when the
-    system does not say.
+    IPv4 comes before IPv6, and routable addresses before link-local ones. Container bridges follow, and then loopback.
     """
-    import ifaddr  # here, not above: ctypes costs 10 ms that a mere import of this package should not
+    import ifaddr  # on first use, because it loads ctypes, which takes 10 ms
 
     from .system.network import name_and_scope
 
@@ -71,21 +70,22 @@ def system_interfaces() -> list[Interface]:
 
 
 def usable(found: Iterable[Interface]) -> list[Interface]:
-    """``found`` without repeats, most useful first, bounded. Loopback survives the bound: it is always needed."""
+    """Rank the distinct addresses in ``found``, and apply the limit. Loopback is always kept, for local nodes."""
     ranked = sorted(dict.fromkeys(found), key=_rank)
-    loopback = [each for each in ranked if each.is_loopback]
-    others = [each for each in ranked if not each.is_loopback]
+    loopback = [interface for interface in ranked if interface.is_loopback]
+    others = [interface for interface in ranked if not interface.is_loopback]
     return others[: INTERFACES_MAX - min(len(loopback), 2)] + loopback[:2]
 
 
-def _rank(each: Interface) -> tuple[bool, bool, bool, int, int]:
-    virtual = each.name.startswith(_VIRTUAL + _VIRTUAL_ADAPTERS)
-    return each.is_loopback, virtual, each.is_link_local, each.version, each.index
+def _rank(interface: Interface) -> tuple[bool, bool, bool, int, int]:
+    is_virtual = interface.name.startswith(_VIRTUAL + _VIRTUAL_ADAPTERS)
+    return interface.is_loopback, is_virtual, interface.is_link_local, interface.version, interface.index
 
 
 def reachable_hosts(interfaces: Sequence[Interface], version: int) -> list[str]:
-    """Addresses of IP ``version`` that another host may dial.
+    """Return the addresses of IP ``version`` that can be advertised to other nodes.
 
-    Without link-local IPv6: its scope names an interface of *this* host; who shares the link learns it by scout.
+    Link-local IPv6 addresses are left out, because their scope has a meaning only on this host. Nodes on the same
+    network learn them by multicast.
     """
-    return [each.host for each in interfaces if each.version == version and "%" not in each.host]
+    return [interface.host for interface in interfaces if interface.version == version and "%" not in interface.host]

@@ -1,6 +1,7 @@
-"""A node's key on disk: the id and the seed. It is written whole or not at all, and refused if others can read it.
+"""Stores a node's key in its data directory, so that it keeps its id across restarts.
 
-On a disk where no file can be private, the node logs a warning and starts.
+Any reader of the file can impersonate the node, so a file that others can read is refused. On a disk where no file can
+be private, the node logs a warning and starts. The file holds the id beside the seed, which makes damage detectable.
 """
 
 from __future__ import annotations
@@ -24,13 +25,14 @@ log = logging.getLogger("gossamer")
 KEY_FILE = "node.key"  # in a node's data directory
 _TITLE = "# gossamer node key: who can read this file can speak as this node"
 _BYTES_MAX = 4096  # a key file has about 200
+_LOST = "restore it from a backup, or move it away to start as a new node"
 
 
 def load_or_create_seed(path: str | os.PathLike[str], entropy: Callable[[int], bytes], suite: Suite = ED25519) -> bytes:
-    """The 32-byte seed of the key kept at ``path``; a new one from ``entropy`` if there is no such file yet.
+    """Return the 32-byte seed in the key file ``path``. If there is no such file, create it from ``entropy``.
 
-    Of several processes that create it at once all get the same one. Raises ``KeyFileUnsafe`` (nothing was changed)
-    when anybody can read the file, when it is another user's, or when it is no whole key; ``OSError`` from the disk.
+    Processes that create it concurrently all get the same seed. Raises ``KeyFileUnsafe``, and changes nothing, if other
+    users can read the file, another user owns it, or it is damaged. Raises ``OSError`` if the disk fails.
     """
     where = Path(path)
     try:
@@ -43,13 +45,12 @@ def load_or_create_seed(path: str | os.PathLike[str], entropy: Callable[[int], b
 
 
 def create_key(path: Path, seed: bytes, entropy: Callable[[int], bytes]) -> None:
-    """Keep ``seed`` at ``path``, unless a key is there. Raises ``OSError``."""
+    """Write a key file with ``seed`` at ``path``, unless one exists. Raises ``OSError``."""
     _create(path, seed, entropy(8), ED25519)
 
 
 def read_identity(folder: str | os.PathLike[str]) -> Identity:
-    """The identity of the node that lives in the data directory ``folder``. Raises ``FileNotFoundError``, and as
-    ``load_or_create_seed``."""
+    """Return the identity in the data directory ``folder``. Raises ``KeyFileUnsafe`` and ``OSError``."""
     return Identity(_read(Path(folder) / KEY_FILE, ED25519))
 
 
@@ -73,9 +74,6 @@ def _read(path: Path, suite: Suite) -> bytes:
     return seed
 
 
-_LOST = "restore it from a backup, or move it away to start as a new node"
-
-
 def _text(seed: bytes) -> str:
     return base64.b32encode(seed).decode("ascii").rstrip("=").lower()
 
@@ -89,7 +87,7 @@ def _check(path: Path, descriptor: int) -> None:
         return
     try:
         is_mistake = can_be_private(path)
-    except OSError:  # a read-only disk: Kubernetes mounts a secret so, and gives it to the group
+    except OSError:  # the disk is read-only; Kubernetes mounts secrets that way, and lets the group read them
         is_mistake = not exposure.is_group_only
     if is_mistake:
         raise KeyFileUnsafe(str(path), exposure.cause, exposure.remedy)
@@ -97,7 +95,7 @@ def _check(path: Path, descriptor: int) -> None:
 
 
 def _create(where: Path, seed: bytes, unique: bytes, suite: Suite) -> None:
-    """Write the file beside its place, then move it there: it is whole or absent, and never replaces another."""
+    """Write a temporary file and rename it, so that a crash leaves no partial key. An existing key is not replaced."""
     body = f"{_TITLE}\nnode {Identity(seed, suite).id}\nseed {_text(seed)}\n".encode("ascii")
     draft = where.with_name(f".{where.name}.{unique.hex()}")
     try:
@@ -105,7 +103,7 @@ def _create(where: Path, seed: bytes, unique: bytes, suite: Suite) -> None:
             file.write(body)
             file.flush()
             os.fsync(file.fileno())
-        with contextlib.suppress(FileExistsError):  # another process was first: its key is the one
+        with contextlib.suppress(FileExistsError):  # another process was faster, and the caller reads its key
             rename_new(draft, where)
     finally:
         draft.unlink(missing_ok=True)

@@ -1,9 +1,10 @@
 """Links nodes in one process without sockets, for tests and examples. Handshake and lanes are the real ones.
 
-A ``MemoryNetwork`` knows hosts by name; each node gets a ``MemoryTransport(network, host)``. Messages arrive in order
-on a later loop turn (after ``delay_ns()``), at most ``wire_bytes`` a turn and direction. ``cut`` makes a pair of hosts
-silent, as a pulled cable does: what was sent waits, and arrives after ``heal`` unless an end gave up; ``reset`` ends
-conduits.
+A ``MemoryNetwork`` knows hosts by name, and each node gets a ``MemoryTransport(network, host)``. Messages arrive in
+order, in a later turn of the loop and after ``delay_ns()``. About ``wire_bytes`` pass in each turn and direction.
+
+``cut`` separates two hosts silently, like a pulled cable. Their messages wait, and arrive after ``heal`` unless one end
+has given up. ``reset`` closes their conduits.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from collections.abc import Callable
 
 from .base import Conduit, DialFailed, DialFault, Env, Listener, Timer
 
-WIRE_BYTES = 256 << 10  # a turn's worth, about what a socket's buffer takes
+WIRE_BYTES = 256 << 10  # delivered in one turn of the loop; about the size of a socket's buffer
 FIRST_PORT = 40_000
 
 
@@ -29,18 +30,24 @@ def _nothing(*_: object) -> None:
 
 
 class MemoryConduit:
-    """One end of a pair. See ``transport.base.Conduit``."""
+    """A ``Conduit`` that passes its messages directly to the other end of a pair."""
 
-    is_far = is_client = False
+    is_far = False
+    is_client = False
 
     def __init__(self, network: MemoryNetwork, host: str, remote: str, binding: bytes) -> None:
-        self.remote, self.binding = remote, binding
+        self.remote = remote
+        self.binding = binding
         self.on_message: Callable[[bytes], None] = _nothing
         self.on_drained: Callable[[], None] = _nothing
         self.on_close: Callable[[str], None] = _nothing
-        self.host, self.other = host, self  # the pair is joined by the network
-        self._network, self._queue = network, deque[bytes | None]()  # None: the end
-        self._backlog, self._is_open, self._is_pumping = 0, True, False
+        self.host = host
+        self.other = self  # the other end, which the network sets when both exist
+        self._network = network
+        self._queue = deque[bytes | None]()  # None marks the end of the stream
+        self._backlog = 0
+        self._is_open = True
+        self._is_pumping = False  # a call of ``_pump`` is scheduled
 
     @property
     def backlog(self) -> int:
@@ -60,7 +67,7 @@ class MemoryConduit:
             self._network.soon(lambda: self._closed(reason))
 
     def reset(self, reason: str = "reset") -> None:
-        """The path broke: both ends see it on the next turn, and what was in flight is gone."""
+        """Break the connection. Messages in flight are lost, and both ends are notified in a later turn."""
         for end in (self, self.other):
             end._queue.clear()
             end._backlog = 0
@@ -77,8 +84,9 @@ class MemoryConduit:
         self._is_pumping = False
         if self._network.is_cut(self.host, self.other.host):
             return  # ``heal`` starts it again
-        room, had = self._network.wire_bytes, self._backlog
-        while self._queue and room > 0:
+        budget = self._network.wire_bytes
+        had_backlog = self._backlog > 0
+        while self._queue and budget > 0:
             message = self._queue.popleft()
             if message is None:
                 if self.other._is_open:
@@ -86,64 +94,68 @@ class MemoryConduit:
                     self.other._closed("closed by the other end")
                 self._network.forget(self)
                 return
-            room -= len(message)
+            budget -= len(message)
             self._backlog -= len(message)
             if self.other._is_open:
                 self.other.on_message(message)
-        if had and not self._queue and self._is_open:
+        if had_backlog and not self._queue and self._is_open:
             self.on_drained()
         self.pump_soon()
 
     def _closed(self, reason: str) -> None:
-        on_close, self.on_close = self.on_close, _nothing
-        self.on_message = self.on_drained = _nothing
+        on_close = self.on_close
+        self.on_close = _nothing
+        self.on_message = _nothing
+        self.on_drained = _nothing
         on_close(reason)
 
 
 class MemoryNetwork:
-    """Hosts by name, and which pairs of them are cut apart."""
+    """Connects named hosts, and injects faults between them."""
 
     def __init__(self, env: Env, *, wire_bytes: int = WIRE_BYTES, delay_ns: Callable[[], int] = lambda: 0) -> None:
-        self.wire_bytes, self._delay_ns = wire_bytes, delay_ns
+        self.wire_bytes = wire_bytes
+        self._delay_ns = delay_ns
         self.env = env
         self._listeners: dict[tuple[str, int], _MemoryListener] = {}
         self._hosts: dict[str, None] = {}
         self._cut: dict[frozenset[str], None] = {}
         self._conduits: dict[MemoryConduit, None] = {}
-        self._made = 0
-        self._port = FIRST_PORT
+        self._made = 0  # counts connections, to give each its own binding and source port
+        self._port = FIRST_PORT  # the last one that was assigned for port 0
 
     def soon(self, callback: Callable[[], None]) -> Timer:
-        """On a later turn, after the delay drawn."""
+        """Call ``callback`` in a later turn of the loop, after the network's delay."""
         return self.env.call_at(self.env.mono() + self._delay_ns(), callback)
 
     def is_cut(self, one: str, other: str) -> bool:
         return frozenset((one, other)) in self._cut
 
     def cut(self, one: str, other: str) -> None:
-        """Nothing passes between these two hosts any more, and nobody is told."""
+        """Hold back all traffic between two hosts, without notifying either."""
         self._cut[frozenset((one, other))] = None
 
     def heal(self, one: str, other: str) -> None:
-        """They hear each other again; what was held back arrives."""
+        """Undo ``cut``, and deliver the messages that were held back."""
         self._cut.pop(frozenset((one, other)), None)
         for conduit in list(self._conduits):
             if {conduit.host, conduit.other.host} == {one, other}:
                 conduit.pump_soon()
 
     def reset(self, one: str, other: str) -> None:
-        """Break every conduit between these two hosts, in the sight of both."""
+        """Break every conduit between two hosts. Both ends are notified."""
         for conduit in list(self._conduits):
             if {conduit.host, conduit.other.host} == {one, other}:
                 conduit.reset()
                 self.forget(conduit)
 
     def kill(self, host: str) -> None:
-        """The process on ``host`` is gone: its doors refuse, its conduits end, as ``kill -9`` does it."""
-        self._listeners = {at: each for at, each in self._listeners.items() if at[0] != host}
-        for conduit in [each for each in self._conduits if host in (each.host, each.other.host)]:
-            conduit.reset()
-            self.forget(conduit)
+        """Close the listeners and break the conduits of ``host``, as ``kill -9`` of its process would."""
+        self._listeners = {address: listener for address, listener in self._listeners.items() if listener.host != host}
+        for conduit in list(self._conduits):
+            if host in (conduit.host, conduit.other.host):
+                conduit.reset()
+                self.forget(conduit)
 
     def forget(self, conduit: MemoryConduit) -> None:
         self._conduits.pop(conduit, None)
@@ -166,29 +178,35 @@ class MemoryNetwork:
             del self._listeners[listener.host, listener.port]
 
     def connect(self, host: str, address: str) -> Conduit | DialFailed | None:
-        """A conduit from ``host``, or why not; ``None`` while nothing passes, as long as that may take."""
+        """Connect ``host`` to ``address``. Return the conduit or the failure, or None while the two are cut apart."""
         target = _split(address)
         if target is None:
             return DialFailed(address, DialFault.INVALID)
-        if self.is_cut(host, target[0]):
+        target_host, _ = target
+        if self.is_cut(host, target_host):
             return None
         listener = self._listeners.get(target)
         if listener is None:
-            known = target[0] in self._hosts
+            known = target_host in self._hosts
             return DialFailed(address, DialFault.REFUSED if known else DialFault.UNREACHABLE)
         self._made += 1
         binding = hashlib.blake2b(f"{address}#{self._made}".encode(), digest_size=32).digest()
         dialled = MemoryConduit(self, host, address, binding)
-        accepted = MemoryConduit(self, target[0], f"{host}:{50_000 + self._made % 10_000}", binding)
-        dialled.other, accepted.other = accepted, dialled
-        self._conduits[dialled] = self._conduits[accepted] = None
+        accepted = MemoryConduit(self, target_host, f"{host}:{50_000 + self._made % 10_000}", binding)
+        dialled.other = accepted
+        accepted.other = dialled
+        self._conduits[dialled] = None
+        self._conduits[accepted] = None
         listener.on_conduit(accepted)
         return dialled
 
 
 class _MemoryListener:
     def __init__(self, network: MemoryNetwork, host: str, port: int, on_conduit: Callable[[Conduit], None]) -> None:
-        self.host, self.port, self.on_conduit, self._network = host, port, on_conduit, network
+        self._network = network
+        self.host = host
+        self.port = port
+        self.on_conduit = on_conduit
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -198,14 +216,18 @@ class _MemoryListener:
         self._network.unbind(self)
 
 
-class _Dial:
-    """One try; over when answered, cancelled or out of time."""
+class _MemoryDial:
+    """An attempt to connect, which lasts until it is answered, is cancelled or times out."""
 
     def __init__(
         self, network: MemoryNetwork, env: Env, host: str, address: str,
         on_done: Callable[[Conduit | DialFailed], None], timeout_ns: int,
     ) -> None:  # fmt: skip
-        self._network, self._env, self._host, self._address, self._on_done = network, env, host, address, on_done
+        self._network = network
+        self._env = env
+        self._host = host
+        self._address = address
+        self._on_done = on_done
         self._ends_ns = env.mono() + timeout_ns
         self._timer = network.soon(self._try)
 
@@ -223,19 +245,19 @@ class _Dial:
 
 
 class MemoryTransport:
-    """``transport.base.Transport`` for the node on ``host``, a name that means something in ``network`` only."""
+    """The ``Transport`` of the node on ``host``, which is a name within ``network``."""
 
     def __init__(self, network: MemoryNetwork, host: str) -> None:
-        self._network, self._host = network, host
+        self._network = network
+        self._host = host
         network.add_host(host)
 
     async def listen(self, address: str, on_conduit: Callable[[Conduit], None]) -> Listener:
-        """See ``base.Transport``. The host of ``address`` must be this one's, or empty."""
+        """Accept conduits at ``address``, whose host must be this one or empty."""
         host, port = _split(address) or ("", 0)
         if host not in ("", self._host):
             raise OSError(errno.EADDRNOTAVAIL, f"{address} is not on {self._host}")
         return self._network.bind(self._host, port, on_conduit)
 
     def dial(self, address: str, on_done: Callable[[Conduit | DialFailed], None], timeout_ns: int) -> Timer:
-        """See ``base.Transport``."""
-        return _Dial(self._network, self._network.env, self._host, address, on_done, timeout_ns)
+        return _MemoryDial(self._network, self._network.env, self._host, address, on_done, timeout_ns)

@@ -1,7 +1,7 @@
 """The keys of a mesh, derived from its name and secret.
 
-The tag is public and tells meshes on one LAN apart. The mesh id goes under every signature and is bound to the mode
-and the secret, so nothing signed in an open mesh, or under another secret, verifies here.
+The tag is public, and distinguishes the meshes on a LAN. The mesh id depends on the secret, and is signed with every
+frame. So a frame from an open mesh, or from one with another secret, fails verification.
 """
 
 from __future__ import annotations
@@ -25,26 +25,26 @@ Stretch: TypeAlias = Callable[[bytes, bytes], bytes]  # (secret, 16 bytes of sal
 NAME_BYTES_MAX = 64
 SECRET_BYTES_MAX = 1024
 SECRET_BITS = 128
-# Twice over 32 MiB: above OWASP's floor for argon2id (19 MiB, twice), 33 ms on the reference machine (libsodium's
-# INTERACTIVE, 64 MiB, takes 63). All nodes of a mesh must agree, so these are constants of the protocol.
+# Two passes over 32 MiB exceed OWASP's minimum for argon2id (19 MiB), and take 33 ms on the reference machine.
+# libsodium's INTERACTIVE (64 MiB) takes 63 ms. All nodes must agree, so these are constants of the protocol.
 STRETCH_PASSES = 2
 STRETCH_BYTES = 32 << 20
 
-_MADE = re.compile(r"[a-z2-7]{25}[aeimquy4]")  # 128 bits in base32
-_GROUPED = re.compile(r"(\w{5}[-\u2010-\u2015\u2212]){5}\w")  # editors make other dashes of a hyphen
-_RANDOM = re.compile(r"[2-7][a-z]+[2-7]")  # tells 26 letters of chance from a phrase of as many
+_GENERATED = re.compile(r"[a-z2-7]{25}[aeimquy4]")  # 128 bits in base32
+_GROUPED = re.compile(r"(\w{5}[-\u2010-\u2015\u2212]){5}\w")  # editors may turn a hyphen into another dash
+_RANDOM = re.compile(r"[2-7][a-z]+[2-7]")  # digits among the letters distinguish random text from a phrase
 
 
 def argon2id(secret: bytes, salt: bytes) -> bytes:
-    """Make guessing dear: 32 bytes out of a secret, slowly (RFC 9106)."""
+    """Derive 32 bytes from ``secret``, slowly, so that guessing it is expensive (RFC 9106)."""
     return nacl.pwhash.argon2id.kdf(32, secret, salt, opslimit=STRETCH_PASSES, memlimit=STRETCH_BYTES)
 
 
 def admission(name: str, *, secret: str | bytes | None, open: bool, stretch: Stretch = argon2id) -> Mesh:
-    """The mesh ``name``, for those who know ``secret``, or for anyone if ``open``.
+    """Derive the keys of the mesh ``name``, which either requires ``secret`` or is ``open``.
 
-    What counts of the secret says ``spelled``. The slow step runs once per name and secret in a process. Raises
-    ``ValueError`` unless exactly one of the two is given, or on an empty secret or an unusable name.
+    ``spelled`` normalises the secret. The slow derivation is cached for each name and secret. Raises ``ValueError``
+    unless exactly one of ``secret`` and ``open`` is given, or if the name or the secret is invalid.
     """
     if not 0 < len(name.encode()) <= NAME_BYTES_MAX or not name.isprintable():
         raise ValueError(f"a mesh name must have 1 to {NAME_BYTES_MAX} bytes, all printable")
@@ -73,13 +73,13 @@ def _derive(label: bytes, material: bytes) -> bytes:
 
 
 def text_of(raw: bytes) -> str:
-    """A text file as editors and shells save it: UTF-8, or UTF-16 that says so. Raises ``UnicodeDecodeError``."""
+    """Decode a text file: UTF-16 if it has that byte order mark, and UTF-8 otherwise. Raises ``UnicodeDecodeError``."""
     marked = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return raw.decode("utf-16" if marked else "utf-8-sig")
 
 
 def undo_code_page(text: str) -> str:
-    """``Path.read_text()`` decodes by a legacy code page on Windows, also a file that has a byte-order mark."""
+    """Repair text that ``Path.read_text()`` on Windows has decoded by a code page, despite its byte order mark."""
     if not text[:1].isascii():
         for page in range(1250, 1259):
             with suppress(UnicodeError):
@@ -92,11 +92,11 @@ def undo_code_page(text: str) -> str:
 
 
 def spelled(secret: str | bytes) -> bytes:
-    """What counts of a secret, however its file was saved or its letters were typed.
+    """Normalise a secret, so that it is the same however it was typed or saved.
 
-    One that ``new_secret`` made is always as it was printed: capitals, dashes, quotes, invisible characters and a name
-    before it (``SECRET=…``) do not count. A phrase is taken as it is. Of both, white space around them, the encoding
-    and a byte-order mark do not count; bytes that are no text stay as they are.
+    Surrounding white space, the encoding and a byte order mark are always ignored. In a secret from ``new_secret``, so
+    are case, dashes, quotes, invisible characters and a leading name such as ``SECRET=``. Any other phrase, and bytes
+    that are not text, are otherwise left unchanged.
     """
     if isinstance(secret, str):
         text = undo_code_page(secret).removeprefix("\ufeff")
@@ -107,14 +107,15 @@ def spelled(secret: str | bytes) -> bytes:
             return secret.strip()
     typed = re.split("[=:]", unicodedata.normalize("NFKC", text).lower())[-1]
     letters = re.sub(r"[\W_]", "", typed)
-    if _MADE.fullmatch(letters) and (_GROUPED.search(typed) or _RANDOM.search(letters)):
+    if _GENERATED.fullmatch(letters) and (_GROUPED.search(typed) or _RANDOM.search(letters)):
         return _in_groups(letters).encode()
     return text.encode().strip()
 
 
 def new_secret(entropy: Callable[[int], bytes]) -> str:
-    """A secret nobody guesses: 128 bits from ``entropy``, in groups that can be read out over the telephone."""
-    for _ in range(4):  # one in 25 looks like a phrase where its dashes are left out
+    """Generate a secret from 128 bits of ``entropy``, in groups that are easy to read aloud."""
+    # Without its dashes, one secret in 25 would look like a phrase to ``spelled``. Draw those again.
+    for _ in range(4):
         text = base64.b32encode(entropy(SECRET_BITS // 8)).decode("ascii").rstrip("=").lower()
         if _RANDOM.search(text):
             break

@@ -1,4 +1,4 @@
-"""Waits for work that runs outside of the event loop."""
+"""Lets a coroutine await ``Env.offload``. Unlike ``asyncio.to_thread``, this uses the node's own threads."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ T = TypeVar("T")
 
 
 async def offloaded(env: Env, work: Callable[[], T], thread: Thread = Thread.SHORT, *, to_end: bool = False) -> T:
-    """The result of ``work``, or what it raised. Cancelled, it leaves ``work`` to end by itself, or with ``to_end``
-    waits for that first."""
+    """Run ``work`` on ``thread``, and return its result or raise its exception.
+
+    Cancellation cannot stop ``work``. With ``to_end``, the cancellation is delayed until ``work`` has finished.
+    """
     outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
     def done(result: T | BaseException) -> None:
@@ -25,13 +27,13 @@ async def offloaded(env: Env, work: Callable[[], T], thread: Thread = Thread.SHO
             outcome.set_result(result)
 
     env.offload(work, done, thread)
-    called_off: asyncio.CancelledError | None = None
+    cancellation: asyncio.CancelledError | None = None
     while to_end and not outcome.done():
         try:
             await asyncio.wait((outcome,))
         except asyncio.CancelledError as cancelled:
-            called_off = cancelled
-    if called_off is not None:
-        outcome.exception()  # nobody else asks for it
-        raise called_off
+            cancellation = cancelled
+    if cancellation is not None:
+        outcome.exception()  # so that asyncio does not log it as never retrieved
+        raise cancellation
     return await outcome

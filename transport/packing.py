@@ -1,24 +1,24 @@
-"""Compresses frames with raw deflate, each frame by itself."""
+"""Compresses frames for links that leave the local network. Each frame is compressed alone, with raw deflate."""
 
 from __future__ import annotations
 
 import zlib
 
-PACKED_FROM = 1024  # bytes of a frame: a smaller one saves no packet
-SAMPLE_BYTES = 4096  # tells whether the rest is worth the try: encrypted or compressed data costs hardly any time
-PAYS = 0.9  # a frame is sent compressed if it is smaller than this share of itself
-_LEVEL = 1  # 45 MB/s, as measured; higher ones save a tenth and take three times as long
-_RAW = -15  # deflate without header and checksum: TLS below has its own
+PACKED_FROM = 1024  # bytes; compressing a smaller frame would not save a packet
+SAMPLE_BYTES = 4096  # are tried first, so that little time is wasted on encrypted or compressed data
+PAYS = 0.9  # a frame is sent compressed only if it shrinks below this fraction of its size
+_LEVEL = 1  # 45 MB/s, as measured; higher levels save a tenth and take three times as long
+_RAW = -15  # deflate without header and checksum, since TLS already protects the bytes
 
 
 def is_worth(data: bytes) -> bool:
-    """Whether compressing ``data`` seems to pay, by a part of it."""
+    """Whether a sample from the middle of ``data`` compresses well enough."""
     sample = data[len(data) // 2 :][:SAMPLE_BYTES]
     return len(zlib.compress(sample, _LEVEL)) < PAYS * len(sample)
 
 
 def pack(frame: bytes) -> bytes | None:
-    """``frame`` compressed; None where that gains little."""
+    """Return ``frame`` compressed, or None if that saves too little."""
     if len(frame) > 2 * SAMPLE_BYTES and not is_worth(frame):
         return None
     packed = zlib.compress(frame, _LEVEL, _RAW)
@@ -26,7 +26,7 @@ def pack(frame: bytes) -> bytes | None:
 
 
 def unpack(packed: bytes | memoryview, size_max: int) -> bytes | None:
-    """The frame of 1 to ``size_max`` bytes; None if it is none. Never makes more than that."""
+    """Decompress a frame of 1 to ``size_max`` bytes, or return None. It stops at that size, so a bomb does no harm."""
     if size_max < 1:
         return None
     unpacking = zlib.decompressobj(_RAW)
@@ -34,4 +34,5 @@ def unpack(packed: bytes | memoryview, size_max: int) -> bytes | None:
         frame = unpacking.decompress(packed, size_max + 1)
     except zlib.error:
         return None
-    return frame if unpacking.eof and not unpacking.unused_data and 0 < len(frame) <= size_max else None
+    is_complete = unpacking.eof and not unpacking.unused_data
+    return frame if is_complete and 0 < len(frame) <= size_max else None

@@ -63,7 +63,7 @@ class _Message(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Offer(_Message, frozen=True, tag=8):
-    """It is proven only by the end of the exchange. ``invited`` is empty if the grant is a secret."""
+    """The member's first message, authenticated only at the end. ``invited`` is empty if the grant is a secret."""
 
     key: _Key
     mesh: _Name
@@ -98,7 +98,7 @@ _decode = msgspec.msgpack.Decoder(Offer | Start | Reply | Proof | Sealed | Refus
 
 
 def new_code(entropy: Entropy) -> str:
-    """Random digits. With 128 bits behind them, the bias of the remainder is below 2**-100."""
+    """Return a random code. It is reduced from 128 bits, so its modulo bias is below 2**-100."""
     return f"{int.from_bytes(entropy(16)) % 10**DIGITS:0{DIGITS}}"
 
 
@@ -122,22 +122,22 @@ class Code:
         self.grant = grant
         self.invited = invited
         self.expires_ms = now_ms + LIFETIME_MS
-        self.tries_left = TRIES_MAX  # that may still begin
+        self.tries_left = TRIES_MAX  # exchanges that may still begin
         self._failures = 0
         self._end: End | None = None
 
     def end(self, now_ms: int) -> End | None:
-        """Why the code is no longer good, or None while it is."""
+        """Return why the code is no longer valid, or None while it is."""
         if now_ms >= self.expires_ms:
             self.close("expired")
         return self._end
 
     def close(self, end: End) -> None:
-        """The first end stays."""
+        """Invalidate the code. If it is already invalid, the first reason is kept."""
         self._end = self._end or end
 
     def check(self, now_ms: int, *, needs_try: bool) -> None:
-        """Raises ``PairingFailed`` unless the code is good."""
+        """Raise ``PairingFailed`` unless the code is valid and, with ``needs_try``, has a try left."""
         if end := self.end(now_ms):
             raise PairingFailed(end)
         if needs_try and not self.tries_left:

@@ -1,8 +1,8 @@
-"""Closes sockets and files after ``fork()`` or when the event loop was closed.
+"""Releases a node's sockets and files in a forked child, or when its event loop was closed.
 
-A forked process has all descriptors of its parent. As long as it lives a port that the parent closed stays taken, a
-data directory locked, and a link of a parent that was killed looks alive. Closing them would not do: their numbers
-would soon be other files, while asyncio still takes them for its own. So each number stays, and leads to nowhere.
+A child inherits all descriptors. While it lives, a port that the parent has closed stays in use, the data directory
+stays locked, and the links of a killed parent look alive. Closing the descriptors is not safe, because other files
+would reuse their numbers while asyncio still uses them. So each number stays open, and is disconnected from its file.
 """
 
 from __future__ import annotations
@@ -21,27 +21,30 @@ _KEPT: weakref.WeakSet[object] = weakref.WeakSet()
 
 
 def hold(what: OpenT) -> OpenT:
-    """``what`` was opened for a node on the running loop: it is let go of with the others."""
+    """Register a socket or file of a node on the running loop, and return it."""
     _HELD[what] = asyncio._get_running_loop()
     return what
 
 
 def keep(what: object) -> None:
-    """Never free ``what`` in a forked process. SQLite forbids to close a connection there: it may wait for ever for a
-    thread that did not come along, and takes the parent's files for its own."""
+    """Never free ``what`` in a forked child.
+
+    SQLite forbids closing an inherited connection. It may wait for ever for a thread that does not exist in the child,
+    and it would treat the parent's files as its own.
+    """
     _KEPT.add(what)
 
 
 def let_go(loop: asyncio.AbstractEventLoop) -> None:
-    """End whatever nodes on ``loop``, which is closed, still have open."""
-    disconnect([each for each, of in _HELD.items() if of is loop])
+    """Disconnect all sockets and files that were registered on ``loop``, which is closed."""
+    disconnect([file for file, owner in _HELD.items() if owner is loop])
 
 
 def _in_child() -> None:
-    import ctypes  # here, not above: 10 ms that others need not pay
+    import ctypes  # on first use, because it takes 10 ms
 
-    for each in _KEPT:
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object(each))
+    for kept in _KEPT:
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(kept))
     loops = {loop for loop in _HELD.values() if loop is not None and not loop.is_closed()}
     disconnect(list(_HELD))
     _HELD.clear()

@@ -1,4 +1,4 @@
-"""Creates TCP sockets for links: one port for IPv4 and IPv6, no delay (Nagle), short queues."""
+"""Creates TCP sockets for links, with one port for IPv4 and IPv6, and with options for low latency."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ import errno
 import socket
 from collections.abc import Sequence
 
-from .host_names import NAMES, Names, Place
+from .host_names import NAMES, HostAddress, Names
 from .process_forks import hold
 from .system.network import allow_restart
 
-BACKLOG = 256  # accepted by the kernel and not yet by us
-UNSENT_BYTES = 256 << 10  # kernel send queue: deep enough for a LAN, shallow enough that control overtakes soon
-_SILENCE_MS = 10_000  # a cut cable ends a socket that has data to send; membership notices far earlier
+BACKLOG = 256  # connections that wait in the kernel to be accepted
+UNSENT_BYTES = 256 << 10  # in the kernel's send queue: enough to fill a LAN, but little for a control frame to wait for
+_SILENCE_MS = 10_000  # unacknowledged data closes a socket after this time; membership notices a failure far earlier
 
 
 async def open_listeners(hosts: Sequence[str], port: int, names: Names = NAMES) -> list[socket.socket]:
-    """Listening sockets at each of ``hosts``, all on one port. Raises ``OSError`` when that port is taken, and
-    ``socket.gaierror`` for a name that is not known.
+    """Listen on the same port at all addresses of ``hosts``, except for those that this machine does not have.
 
-    Several hosts are IPv4 and IPv6 of the same thing: a family this host does not have is left out, one must work.
+    Raises ``OSError`` if the port is in use or no address works, and ``socket.gaierror`` for an unknown name.
     """
-    targets = dict.fromkeys([place for host in hosts for place in await names.find(host, flags=socket.AI_PASSIVE)])
-    for attempt in range(8):  # port 0: the first family's port may be taken in the second
+    targets = dict.fromkeys([target for host in hosts for target in await names.find(host, flags=socket.AI_PASSIVE)])
+    # With port 0, the port that the system picks for the first address may be in use at another. Then try again.
+    for attempt in range(8):
         try:
             return _listen_all(list(targets), port)
         except OSError as failed:
@@ -33,13 +33,13 @@ async def open_listeners(hosts: Sequence[str], port: int, names: Names = NAMES) 
     raise AssertionError("unreachable")
 
 
-def _listen_all(targets: Sequence[Place], port: int) -> list[socket.socket]:
+def _listen_all(targets: Sequence[HostAddress], port: int) -> list[socket.socket]:
     opened: list[socket.socket] = []
     missing: OSError | None = None
     try:
-        for place in targets:
+        for target in targets:
             try:
-                listener = _listen(place.family, place.address(port))
+                listener = _listen(target.family, target.address(port))
             except OSError as failed:
                 if failed.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
                     raise
@@ -72,19 +72,20 @@ def _listen(family: int, address: tuple[object, ...]) -> socket.socket:
 
 
 def tune_socket(sock: socket.socket) -> None:
-    """No Nagle, a shallow send queue, and an end when the other side is silent. What a platform lacks is left out."""
+    """Disable Nagle's algorithm, keep the send queue short, and detect dead peers, as far as the platform can."""
     options = [
         (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     ]
     for name, value in (
-        ("TCP_KEEPIDLE", 20),  # links have probes of their own: this adds none to those of a quiet node
+        ("TCP_KEEPIDLE", 20),  # links have their own probes, so this adds no packets on an idle node
         ("TCP_KEEPINTVL", 2),
         ("TCP_KEEPCNT", 3),
         ("TCP_USER_TIMEOUT", _SILENCE_MS),
         ("TCP_NOTSENT_LOWAT", UNSENT_BYTES),
     ):
-        if (option := getattr(socket, name, None)) is not None:
+        option = getattr(socket, name, None)
+        if option is not None:
             options.append((socket.IPPROTO_TCP, option, value))
     for level, option, value in options:
         with contextlib.suppress(OSError):
@@ -92,15 +93,15 @@ def tune_socket(sock: socket.socket) -> None:
 
 
 def clamp_window(sock: socket.socket, size: int) -> None:
-    """Let the other end have at most ``size`` bytes under way to us, where the system can (Linux)."""
-    if (option := getattr(socket, "TCP_WINDOW_CLAMP", None)) is not None:
+    """Limit the TCP receive window to ``size`` bytes. This works only on Linux."""
+    option = getattr(socket, "TCP_WINDOW_CLAMP", None)
+    if option is not None:
         with contextlib.suppress(OSError):
             sock.setsockopt(socket.IPPROTO_TCP, option, size)
 
 
 def abort(transport: asyncio.Transport) -> None:
-    """Cut a connection, which may be closed already."""
-    with contextlib.suppress(
-        AttributeError
-    ):  # on Python 3.11.2, as in Debian 12, from a TLS transport that was closed twice
+    """Abort a connection, which may already be closed."""
+    # Python 3.11.2, as in Debian 12, raises this for a TLS transport that was closed twice.
+    with contextlib.suppress(AttributeError):
         transport.abort()

@@ -1,4 +1,4 @@
-"""Collects a large value from its parts."""
+"""Collects a large value, such as a snapshot, from its parts. The caller need not know whether it fits into memory."""
 
 from __future__ import annotations
 
@@ -7,24 +7,26 @@ from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
 Bytes: TypeAlias = bytes | memoryview
-COPY_BYTES = 256 << 10  # in one call: 100 MB at once keep all other threads waiting for 0.1 s
+COPY_BYTES = 256 << 10  # copied in one call; copying 100 MB at once would hold the GIL for 0.1 s
 
 
 class Spool:
-    """In memory; ``FileSpool`` is on disk. For one value, and one thread at a time."""
+    """Collects one value in memory, whereas ``FileSpool`` uses the disk. It is not thread-safe."""
 
     def __init__(self) -> None:
         self._parts: list[Bytes] = []
 
     def write(self, parts: Iterable[Bytes]) -> None:
-        """Append these."""
+        """Append ``parts``."""
         self._parts += parts
 
     def finish(self, parts: Iterable[Bytes] = ()) -> Bytes:
-        """Append these, and return the whole value."""
+        """Append ``parts``, and return the whole value."""
         self.write(parts)
-        views, self._parts = [memoryview(part) for part in self._parts], []
-        whole = io.BytesIO(bytes(sum(map(len, views))))  # as long as it will be: to grow it would copy all at once
+        views = [memoryview(part) for part in self._parts]
+        self._parts = []
+        # Allocate the final size now, because growing the buffer would copy all of it in one call.
+        whole = io.BytesIO(bytes(sum(map(len, views))))
         for view in views:
             for at in range(0, len(view), COPY_BYTES):
                 whole.write(view[at : at + COPY_BYTES])
@@ -32,4 +34,4 @@ class Spool:
 
 
 Spools: TypeAlias = Callable[[], Spool]
-"""Makes an empty one."""
+"""A function that returns an empty spool."""

@@ -1,4 +1,4 @@
-"""Lets the event loop and the disk's thread go on while long work in another thread holds the interpreter.
+"""Keeps the event loop and the disk's thread responsive while long work in another thread holds the GIL.
 
 It changes settings of the whole process, so a node uses it only with ``NodeConfig.tune_interpreter``.
 """
@@ -15,20 +15,24 @@ from .system import at_fork
 
 T = TypeVar("T")
 
-SWITCH_S = 0.0005  # Python's own is 5 ms. A flush waits so long some fifteen times, once after each system call
+SWITCH_S = 0.0005  # the default is 5 ms, and a flush waits for the GIL about 15 times: once after each system call
 
 
 class _Sharing:
-    """Shortens Python's switch interval while long work runs, and lets full garbage collections wait. An interval that
-    the program sets meanwhile stays."""
+    """Shortens the switch interval and postpones full garbage collections while long work runs.
+
+    An interval that the program sets meanwhile is kept.
+    """
 
     def __init__(self) -> None:
-        self._lock, self._running = threading.Lock(), 0
-        self._before = self._ours = 0.0
+        self._lock = threading.Lock()
+        self._running = 0  # calls of ``run`` in progress, from all nodes of this process
+        self._before = 0.0  # the interval to restore
+        self._ours = 0.0  # the shortened interval, as Python has rounded it
         self._collections = FullCollections()
 
     def run(self, work: Callable[[], T]) -> T:
-        """Do ``work``, and let other threads have the interpreter soon when they want it."""
+        """Call ``work`` with these settings."""
         with self._lock:
             if not self._running:
                 self._before = sys.getswitchinterval()
@@ -45,9 +49,9 @@ class _Sharing:
                     self._restore()
 
     def go_on(self) -> None:
-        """Long work is being done on the loop, in short steps."""
+        """Postpone the next full collection, for long work that runs on the loop in short steps."""
         with self._lock:
-            self._collections.put_off()
+            self._collections.postpone()
 
     def _restore(self) -> None:
         self._collections.release()
@@ -55,14 +59,15 @@ class _Sharing:
             _switch_every(self._before)
 
     def in_child(self) -> None:
-        """No thread came along with ``fork()``."""
+        """Reset the state after a fork, since the threads that would restore it do not exist in the child."""
         if self._running:
             self._restore()
-        self._lock, self._running = threading.Lock(), 0
+        self._lock = threading.Lock()
+        self._running = 0
 
 
 def _switch_every(seconds: float) -> None:
-    sys.setswitchinterval(seconds + 1e-7)  # it is cut to whole microseconds
+    sys.setswitchinterval(seconds + 1e-7)  # Python truncates it to whole microseconds
 
 
 SHARING = _Sharing()

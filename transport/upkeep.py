@@ -32,7 +32,7 @@ class UpkeepCall(partial[None]):
     due_in: Callable[[], float] = staticmethod(never)
 
     def until(self, due_in: Callable[[], float]) -> Self:
-        """Name the deadline for which this poll looks: see ``Upkeep``."""
+        """Set the function that returns the seconds until this poll will find work."""
         self.due_in = due_in
         return self
 

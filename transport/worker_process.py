@@ -1,7 +1,7 @@
-"""Runs work in a separate process, where it cannot block the interpreter of this one.
+"""Runs heavy work in a separate process, where it cannot stall the event loop.
 
-A thread does not help there: reading a state of 20 MB is a few calls into C that let nobody else run Python, and the
-garbage collector stops everything for what it makes (seen: 0.1 s at a time, five times a fold).
+A thread is not enough. Decoding a state of 20 MB takes a few long calls into C that hold the GIL, and the new objects
+trigger garbage collections that stop all threads (measured: five pauses of 0.1 s for one snapshot).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _START = "import sys; sys.path[:] = sys.argv[1:]; from mesh.transport.worker_pro
 
 
 class Helper:
-    """Calls functions elsewhere, one at a time. ``call`` blocks; ``end`` may come from another thread meanwhile.
+    """Runs one function at a time, each in a new process. ``call`` blocks, and another thread may call ``end``.
 
     A ``memoryview`` in the arguments or the answer travels in parts, and is collected by ``spool`` at the other end.
     """
@@ -36,8 +36,11 @@ class Helper:
         self.spool: Spools = Spool
 
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
-        """What ``function``, which is pure and has a name, returns or raises. Without an answer it is called here: not
-        every program can start another Python, and a process may be killed."""
+        """Return ``function(*arguments)``. The function must be pure, and importable by its name.
+
+        If the process gives no result, the function runs in this one. That covers a program that cannot start another
+        Python, a process that was killed, and a function that raises.
+        """
         if is_python(sys.executable):
             with contextlib.suppress(OSError, EOFError, pickle.UnpicklingError, RuntimeError):
                 return self._ask(function, arguments)
@@ -47,10 +50,10 @@ class Helper:
 
     def _ask(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         command = [sys.executable, "-c", _START, *map(str, sys.path)]
-        pipe, nowhere = subprocess.PIPE, subprocess.DEVNULL
-        with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=nowhere, **DETACHED) as process:
+        pipe = subprocess.PIPE
+        with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, **DETACHED) as process:
             self._process = process
-            if self._has_ended:
+            if self._has_ended:  # ``end`` may have run before it could see the process
                 process.kill()
             assert process.stdin is not None and process.stdout is not None
             try:
@@ -58,25 +61,26 @@ class Helper:
                 _send((function, arguments), process.stdin)
                 answer: T = _receive(process.stdout, self.spool)
             finally:
-                process.kill()  # it has nothing more to do, or nobody to do it for
+                process.kill()  # otherwise the end of the ``with`` block would wait for it
                 self._process = None
         return answer
 
     def end(self) -> None:
-        """Nobody wants its answers any more."""
+        """Kill the running process. Its call, and all later ones, raise ``InterruptedError``."""
         self._has_ended = True
-        if (process := self._process) is not None:
+        process = self._process  # read once, because the calling thread may reset it
+        if process is not None:
             process.kill()
 
 
 def is_python(executable: str | None) -> bool:
-    """Whether that starts a Python: it may be a server or a program that has one built in."""
+    """Whether ``executable`` is a Python interpreter, and not a server or application that embeds one."""
     return not getattr(sys, "frozen", False) and Path(executable or "").name.lower().startswith(("python", "pypy"))
 
 
 def serve() -> None:
-    """In the process: read what to call, answer with what it returns."""
-    gc.disable()  # it ends before that would pay
+    """The main function of the worker process: read one call, and write its result."""
+    gc.disable()  # the process exits before a collection would be useful
     lower_priority()
     spool = pickle.load(sys.stdin.buffer)
     function, arguments = _receive(sys.stdin.buffer, spool)
@@ -84,7 +88,7 @@ def serve() -> None:
 
 
 def _send(value: object, pipe: IO[bytes]) -> None:
-    """The sizes of the views in ``value``, their content, then the rest of it (out-of-band buffers, PEP 574)."""
+    """Write the sizes of the views in ``value``, their content, and then the pickle (out-of-band buffers, PEP 574)."""
     views: list[pickle.PickleBuffer] = []
     rest: list[bytes] = []
     pickler = pickle.Pickler(SimpleNamespace(write=rest.append), 5, buffer_callback=views.append)

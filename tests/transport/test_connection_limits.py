@@ -216,7 +216,7 @@ async def test_a_full_house_makes_room_by_cutting_goodbyes_short_and_else_says_s
 async def test_who_comes_after_one_that_was_pushed_out_is_heard(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its descriptor has the same number. The socket was closed under a TLS handshake that still watched that number,
     and whoever got it next was not heard until it was cut, 5 s later."""
-    monkeypatch.setattr(connection_limits, "SHAKING_MAX", 12)
+    monkeypatch.setattr(connection_limits, "UPGRADING_MAX", 12)
     monkeypatch.setattr(connection_limits, "GRACE_S", 0.02)
     monkeypatch.setattr(connection_limits, "UPGRADE_S", 3600.0)  # nobody is cut for being slow: who is deaf stays so
     listener = await net.listen()

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from mesh import Node
-from mesh.transport.host_names import THREADS_MAX, Names, Place
+from mesh.transport.host_names import THREADS_MAX, HostAddress, Names
 from tests.transport.sockets import WAIT_S
 
 LOOPBACK = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", 0))]
@@ -54,7 +54,7 @@ async def test_each_name_is_asked_for_once_at_a_time_on_two_threads(server: Serv
     found = await asyncio.wait_for(asyncio.gather(*asking, return_exceptions=True), WAIT_S)
     assert server.most <= THREADS_MAX and set(server.asked.values()) == {1}
     for host, outcome in zip(hosts * 3, found, strict=True):
-        assert isinstance(outcome, socket.gaierror) if host == "nobody" else outcome == [Place(2, "127.0.0.1")]
+        assert isinstance(outcome, socket.gaierror) if host == "nobody" else outcome == [HostAddress(2, "127.0.0.1")]
     assert await names.find("a") and server.asked["a"] == 2  # nothing is remembered: addresses change
 
 
@@ -72,7 +72,7 @@ async def test_who_gave_up_is_not_asked_for(server: Server) -> None:
 
 async def test_an_address_is_no_name(server: Server) -> None:
     names = Names(server)
-    assert await names.find("127.0.0.1") == [Place(socket.AF_INET, "127.0.0.1")]
+    assert await names.find("127.0.0.1") == [HostAddress(socket.AF_INET, "127.0.0.1")]
     assert [each.host for each in await names.find("::1")] == ["::1"]
     assert not server.asked
 

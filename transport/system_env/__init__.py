@@ -1,6 +1,6 @@
 """The real ``Env``: the running event loop, the clocks and random numbers of the system, threads and sockets.
 
-The rest of a node uses neither ``time`` nor ``os.urandom`` nor threads: it asks this.
+The rest of a node reaches these only through its ``Env``, so that the simulator can replace them.
 """
 
 from __future__ import annotations
@@ -33,30 +33,30 @@ from ..system import at_fork, memory_bytes, result_of
 from ..system.machine_ids import machine_ids
 from ..system.program_end import LastingExecutor, at_program_end
 from ..tasks import start_later
-from ..threads import Worker
+from ..threads import WorkerThread
 from ..worker_process import Helper
 
 __all__ = ["LoopThread", "SystemEnv"]
 
 T = TypeVar("T")
 
-OFFLOADS_MAX = 4096  # waiting or running; who offloads keeps few under way, so more is a bug of ours
-HELPED_BYTES = 2 << 20  # a process takes 0.2 s of processor time to start, and a fold of so much as long
+OFFLOADS_MAX = 4096  # queued or running; each caller keeps only a few in flight, so more than this is a bug
+HELPED_BYTES = 2 << 20  # starting a process takes 0.2 s of processor time, as does a snapshot of this size
 THREAD_END_S = 0.1  # a thread with nothing left to do ends within microseconds
-CLOSE_S = 5.0  # how long ``close`` waits for work under way: whoever needs its outcome has waited for it before
+CLOSE_S = 5.0  # how long ``close`` waits for offloaded work; callers that need a result have already awaited it
 
 
 class LoopThread:
-    """An event loop in a thread of its own, for callers that have none. ``farewell`` is called when the program ends
-    while it still runs (``program_end``)."""
+    """An event loop in its own thread, for callers that have none."""
 
     _is_closing = False
 
     def __init__(self) -> None:
-        self.farewell: Callable[[], None] | None = None
-        self._begun: set[asyncio.Task[Any]] = set()  # asyncio itself holds tasks weakly
-        self.ending = threading.RLock()  # held by a thread that stops what runs here, and then closes it
-        self._submitting = threading.RLock()  # work that reached the loop behind that of ``close`` would never end
+        self.farewell: Callable[[], None] | None = None  # called if the program exits while this thread still runs
+        self._begun: set[asyncio.Task[Any]] = set()  # asyncio keeps only weak references to tasks
+        self.ending = threading.RLock()  # held by the thread that stops the work on this loop, and then closes it
+        # Keeps ``run`` from submitting work after ``close`` has cancelled all tasks. Its caller would wait for ever.
+        self._submitting = threading.RLock()
         self._loop = asyncio.new_event_loop()
         self._loop.set_default_executor(LastingExecutor())
         self._thread = threading.Thread(target=self._loop.run_forever, name="gossamer", daemon=True)
@@ -70,23 +70,25 @@ class LoopThread:
 
     @property
     def is_left_behind(self) -> bool:
-        """Whether this is a fork of the process in which it runs."""
+        """Whether the caller is in a forked child, in which the thread does not exist."""
         return not self._thread.is_alive() and not self.has_ended
 
     def begin(self, work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
-        """Have ``work()`` run beside the caller, who is on the thread, and need not wait for it."""
+        """Start ``work()`` as a background task. The caller must be on this thread."""
         task = start_later(work(), "begun by a handler")
         self._begun.add(task)
         task.add_done_callback(self._begun.discard)
         return task
 
     def is_here(self) -> bool:
-        """Whether the caller runs on it."""
+        """Whether the caller runs on this thread."""
         return threading.current_thread() is self._thread
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """What ``work()`` returns or raises there; the caller waits, and calls it off by an exception of its own
-        (Ctrl-C). Never from the thread itself. Raises ``Misuse`` after ``close``, and in a fork of the process."""
+        """Run ``work()`` on the loop, and block for its result. Calling this from the loop's thread would deadlock.
+
+        If the wait is interrupted, as by Ctrl-C, the work is cancelled. Raises ``Misuse`` after ``close`` or a fork.
+        """
         if self.is_left_behind:
             raise Forked
         with self._submitting:
@@ -103,7 +105,7 @@ class LoopThread:
         return self._is_closing and isinstance(error, CancelledError | Misuse)
 
     def close(self) -> None:
-        """End whatever still runs there, then the thread. Who waits for it gets ``CancelledError``."""
+        """Cancel all tasks, and stop the thread. Callers that wait in ``run`` get ``CancelledError``."""
         with self._submitting:
             self._is_closing = True
 
@@ -122,10 +124,10 @@ class LoopThread:
 
 
 class SystemEnv:
-    """``transport.base.Env`` of a real process. Make it on the running loop, ``close`` it on the same one.
+    """The ``Env`` of a real process; that protocol documents the methods. Create and close it on the same running loop.
 
-    ``open_storage`` is given, since storage lives above this package. ``seed`` makes ``rng`` repeatable (never
-    ``entropy``). ``interfaces`` stands in for the system's list of addresses. With ``tune_interpreter``, work on
+    ``open_storage`` is passed in, since storage is in a higher layer. ``seed`` makes ``rng`` repeatable, but never
+    ``entropy``. ``interfaces`` replaces the system's list of addresses. With ``tune_interpreter``, work on
     ``Thread.LONG`` changes settings of the whole process while it runs (``switch_interval``).
     """
 
@@ -150,51 +152,47 @@ class SystemEnv:
         self._tunes = tune_interpreter
         self._seed = os.urandom(32) if seed is None else seed
         self._streams: dict[str, Random] = {}  # their names are constants of the code, so it stays small
-        self._workers = {thread: Worker(f"gossamer-{thread.value}") for thread in Thread}
+        self._workers = {thread: WorkerThread(f"gossamer-{thread.value}") for thread in Thread}
         self._helper = Helper()
         self.spool: Spools = Spool
         self._has_disk = True
-        self._offloads = 0
-        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._offloads = 0  # queued or running
+        self._tasks: dict[asyncio.Task[Any], None] = {}  # from ``spawn``, until they finish or are released
         self._closed = False
-        self._idle: asyncio.Future[None] | None = None  # ``close`` waits for it: no offload is under way any more
+        self._idle: asyncio.Future[None] | None = None  # wakes ``close`` when the last offload has finished
         self._thread = threading.get_ident()
         _ENVS.add(self)
 
     def elsewhere(self) -> Elsewhere:
-        """See ``transport.base.Env``. A fork replaces it."""
+        """Return why the caller may not use the node, or "". In a forked child, ``_in_fork`` replaces this method."""
         is_here = threading.get_ident() == self._thread
-        if is_here and self._loop.is_running():  # and no other one does in this thread
+        if is_here and self._loop.is_running():  # a thread runs only one loop at a time
             return ""
         if self._loop.is_closed():
             return "closed loop"
         if not is_here:
             return "thread"
-        # None runs: the node's will, and take up what was done meanwhile.
+        # Between two runs of the node's loop, calls are safe: the next run continues what they have scheduled.
         return "" if asyncio._get_running_loop() is None else "loop"
 
     def now(self) -> int:
-        """Wall time in ns; may jump."""
         return time.time_ns()
 
     def mono(self) -> int:
-        """Monotonic time in ns. It stands still while the machine sleeps (Linux), so nobody is late after a resume."""
+        """On Linux this clock stops while the machine sleeps, so timeouts do not all expire at a resume."""
         return time.monotonic_ns()
 
     def busy(self) -> int:
-        """Processor time in ns of the calling thread, which is the node's."""
         return time.thread_time_ns()
 
     def usage(self) -> Usage:
-        """See ``transport.base.Env``."""
         return Usage(time.process_time(), memory_bytes())
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> _Timer:
-        """Call once at ``mono() >= when_ns``, never earlier: loops round, cores compare exactly."""
+        """Never calls early. Event loops round their times, but the protocols compare them exactly."""
         return _Timer(self._loop, when_ns, callback)
 
     def rng(self, stream: str) -> Random:
-        """The generator of ``stream``; the same object each time."""
         made = self._streams.get(stream)
         if made is None:
             digest = hashlib.blake2b(stream.encode(), key=self._seed[:64], digest_size=32).digest()
@@ -203,22 +201,18 @@ class SystemEnv:
 
     @staticmethod
     def entropy(count: int) -> bytes:
-        """Bytes nobody can guess. Needs no loop, hence no instance."""
         return os.urandom(count)
 
     def discoveries(self) -> Sequence[Discovery]:
-        """A fresh multicast scout and mDNS source. The caller starts and stops them."""
         from ..discovery.lan_multicast import Scout
         from ..discovery.mdns import MulticastDns
 
         return [Scout(self, interfaces=self.interfaces), MulticastDns(self, interfaces=self.interfaces)]
 
     def machine_ids(self) -> Sequence[str]:
-        """See ``transport.base.Env``."""
         return machine_ids()
 
     def load_seed(self, data: str | None) -> bytes:
-        """See ``transport.base.Env``: the key file of ``data``, or 32 bytes that live as long as this process."""
         if data is None:
             return os.urandom(KEY_BYTES)
         try:
@@ -227,7 +221,6 @@ class SystemEnv:
             raise StorageFault(str(failed)) from failed
 
     def open_storage(self, data: str | None) -> Storage:
-        """See ``transport.base.Env``."""
         self._has_disk = data is not None
         self.spool = self._helper.spool = Spool if data is None else partial(FileSpool, str(Path(data).absolute()))
         return self._open_storage(data)
@@ -235,8 +228,10 @@ class SystemEnv:
     def offload(
         self, work: Callable[[], T], done: Callable[[T | BaseException], None], thread: Thread = Thread.SHORT
     ) -> None:
-        """Run ``work`` on ``thread``, after what was given to it before, then ``done`` on the loop. Raises ``Misuse``
-        after ``close`` and past ``OFFLOADS_MAX``; then nothing was started. In a forked process nothing happens."""
+        """Queue ``work`` on ``thread``, and call ``done`` on the loop afterwards. In a forked child, do nothing.
+
+        Raises ``Misuse``, and starts nothing, after ``close`` or beyond ``OFFLOADS_MAX``.
+        """
         if self.elsewhere is _in_fork:
             return
         if self._closed or self._offloads >= OFFLOADS_MAX:
@@ -244,33 +239,30 @@ class SystemEnv:
         self._offloads += 1
         if thread is Thread.LONG and self._tunes:
             work = partial(SHARING.run, work)
-        if thread is Thread.DISK and not self._has_disk:  # memory takes less time than a thread does to begin
+        if thread is Thread.DISK and not self._has_disk:  # a commit to memory is faster than waking a thread
             self._loop.call_soon(self._done, done, _outcome(work))
         else:
             self._workers[thread].do(partial(self._work, work, done))
 
     def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
-        """See ``transport.base.Env``: in a process of its own, from ``HELPED_BYTES`` on."""
+        """Call ``function``, in a separate process if ``size`` is at least ``HELPED_BYTES``."""
         return function(*arguments) if size < HELPED_BYTES else self._helper.call(function, *arguments)
 
     def spawn(self, task: Coroutine[Any, Any, None], name: str) -> Timer:
-        """Run a coroutine beside the others. What it raises goes to the loop's exception handler, under ``name``."""
+        """Start a background task. Its exception goes to the loop's exception handler, under ``name``."""
         made = start_later(task, name, self._loop)
         self._tasks[made] = None
         made.add_done_callback(self._finished)
         return _Spawned(made, self._tasks)
 
     def release(self, task: asyncio.Task[Any]) -> None:
-        """See ``transport.base.Env``."""
         self._tasks.pop(task, None)
 
     async def sleep(self, seconds: float) -> None:
-        """Let others run for that long."""
         await asyncio.sleep(seconds)
 
     async def close(self) -> None:
-        """End the transport and every spawned task, and wait for work under way on the threads, at most ``CLOSE_S``.
-        Idempotent."""
+        """Close the transport, cancel the spawned tasks, and wait at most ``CLOSE_S`` for the threads. Idempotent."""
         if self._closed or self.elsewhere is _in_fork:
             return
         try:
@@ -292,8 +284,10 @@ class SystemEnv:
             worker.end(wait_s=THREAD_END_S)
 
     def abandon(self) -> None:
-        """Let go of everything although the loop is closed, so that nothing can end in order: others see that the node
-        fell. Waits for what the threads have begun, at most ``CLOSE_S``."""
+        """Release all resources after the loop was closed, when an orderly stop is impossible. Peers see a crash.
+
+        It waits at most ``CLOSE_S`` for the work of each thread.
+        """
         self._closed = True
         self._helper.end()
         for worker in self._workers.values():
@@ -302,12 +296,12 @@ class SystemEnv:
         let_go(self._loop)
 
     def _work(self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
-        """On a thread."""
+        """Run ``work`` on a worker thread, and pass its outcome to the loop."""
         outcome = _outcome(work)
         try:
             self._loop.call_soon_threadsafe(self._done, done, outcome)
         except RuntimeError:
-            pass  # the loop was closed under us: there is no one left to hear the outcome
+            pass  # the loop was closed meanwhile, so no caller waits for the outcome
 
     def _done(self, done: Callable[[T | BaseException], None], outcome: T | BaseException) -> None:
         self._offloads -= 1
@@ -324,10 +318,10 @@ class SystemEnv:
 
 
 def _outcome(work: Callable[[], T]) -> T | BaseException:
-    """What ``work`` returns or raises: that is for ``done`` to judge, since a thread has nobody else to tell."""
+    """Return the result or the exception of ``work``. An exception must not end the worker thread."""
     try:
         return work()
-    except BaseException as raised:  # noqa: BLE001 - handed on whole
+    except BaseException as raised:  # noqa: BLE001 - ``done`` gets it
         return raised
 
 
@@ -336,9 +330,9 @@ _ENVS: weakref.WeakSet[SystemEnv] = weakref.WeakSet()
 
 
 def _say_farewell() -> None:
-    for each in list(_LOOP_THREADS):
-        if each.farewell is not None and each._thread.is_alive():
-            each.farewell()
+    for thread in list(_LOOP_THREADS):
+        if thread.farewell is not None and thread._thread.is_alive():
+            thread.farewell()
 
 
 def _in_fork() -> Elsewhere:
@@ -346,10 +340,10 @@ def _in_fork() -> Elsewhere:
 
 
 def _forked() -> None:
-    """A forked process has neither a node's threads nor its loop: whoever uses it there is told."""
-    for each in _ENVS:
-        each.elsewhere = _in_fork  # type: ignore[method-assign]
-        each._websockets.abandon()
+    """Make each use of an inherited node raise an error, since a forked child has neither its threads nor its loop."""
+    for env in _ENVS:
+        env.elsewhere = _in_fork  # type: ignore[method-assign]
+        env._websockets.abandon()
 
 
 at_program_end(_say_farewell, is_needed=lambda: any(thread._thread.is_alive() for thread in _LOOP_THREADS))
@@ -360,21 +354,26 @@ class _Spawned:
     __slots__ = ("_own", "_task")
 
     def __init__(self, task: asyncio.Task[Any], own: Container[asyncio.Task[Any]]) -> None:
-        self._task, self._own = task, own
+        self._task = task
+        self._own = own  # the tasks that the environment may still cancel
 
     def cancel(self) -> None:
-        if self._task in self._own:  # else it is over, or was released
+        if self._task in self._own:  # otherwise it has finished, or was released
             self._task.cancel()
 
 
 class _Timer:
-    """Once it has rung or was cancelled it holds nothing, so that no circle is left to the garbage collector: who set
-    it mostly keeps it."""
+    """A timer that never fires early.
+
+    It drops its callback when it fires or is cancelled. The callback's object usually keeps the timer, and the two
+    would form a reference cycle.
+    """
 
     __slots__ = ("_callback", "_handle", "_loop", "_when_ns")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, when_ns: int, callback: Callable[[], None]) -> None:
-        self._loop, self._when_ns = loop, when_ns
+        self._loop = loop
+        self._when_ns = when_ns
         self._callback: Callable[[], None] | None = callback
         self._arm()
 
@@ -388,14 +387,15 @@ class _Timer:
         wait_ns = self._when_ns - time.monotonic_ns()
         if wait_ns > 0:
             self._handle: asyncio.Handle = self._loop.call_later(wait_ns / SECOND, self._ring)
-        else:  # due: no heap
+        else:  # it is already due, so skip the loop's heap of timers
             self._handle = self._loop.call_soon(self._ring)
 
     def _ring(self) -> None:
         if time.monotonic_ns() < self._when_ns:
             self._arm()  # uvloop counts whole milliseconds, and floats round
             return
-        callback, self._callback = self._callback, None
+        callback = self._callback
+        self._callback = None
         del self._handle
         assert callback is not None
         callback()
