@@ -32,7 +32,7 @@ _PAUSE_S = 0.1  # after the system refused a socket (no descriptors left)
 _POLL_S = 0.01  # between checks for a free slot, or for the rest of a ClientHello
 
 
-class Door:
+class Acceptor:
     """Accepts sockets on ``listeners``, and passes each one after TLS to a new protocol from ``make``.
 
     The owner calls ``admitted`` when a protocol has become a WebSocket, and ``lost`` when its connection has closed.

@@ -19,7 +19,7 @@ from aiohttp.web_ws import WebSocketResponse
 from .address import is_loopback, join_address
 from .base import MESSAGE_BYTES_MAX
 from .conduit import CLOSE_S, WebSocketConduit
-from .connection_limits import UPGRADE_S, Door
+from .connection_limits import UPGRADE_S, Acceptor
 from .interfaces import Interface, Interfaces, reachable_hosts
 from .sockets import clamp_window
 
@@ -55,7 +55,7 @@ class WebSocketListener:
             max_line_size=1024,
             max_field_size=2048,
         )
-        self._door = server.door = Door(listeners, context, server)
+        self._acceptor = server.acceptor = Acceptor(listeners, context, server)
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -80,11 +80,11 @@ class WebSocketListener:
 
     def explain(self) -> Mapping[str, int]:
         """What came to this door: sockets accepted, and those cut before they were WebSockets, by reason."""
-        return {**self._door.counts, "pending": self._door.pending, "open": len(self._open)}
+        return {**self._acceptor.counts, "pending": self._acceptor.pending, "open": len(self._open)}
 
     async def close(self) -> None:
         """Accept no more. Conduits that are open live on."""
-        await self._door.close()
+        await self._acceptor.close()
 
     async def finish(self) -> None:
         """Cut what is left of it, and let aiohttp's handlers end."""
@@ -96,16 +96,16 @@ class WebSocketListener:
         # A browser always names its origin, a node never does: no web page may talk to the node of its reader.
         upgrade = WebSocketResponse(timeout=CLOSE_S, autoping=False, compress=False, max_msg_size=MESSAGE_BYTES_MAX + 1)
         if request.path != PATH or "Origin" in request.headers or not upgrade.can_prepare(request).ok:
-            self._door.counts["http"] += 1
+            self._acceptor.counts["http"] += 1
             return _refusal(404)
         if sum(not each.is_client for each in self._open) >= CONDUITS_MAX and not self._make_room():
-            self._door.counts["full"] += 1
+            self._acceptor.counts["full"] += 1
             return _refusal(503)
         transport = request.transport
         if transport is None:  # it left while the request was read
             return _refusal(400)
         await upgrade.prepare(request)
-        self._door.admitted(request.protocol)
+        self._acceptor.admitted(request.protocol)
         peer = transport.get_extra_info("peername")
         conduit = WebSocketConduit(
             upgrade, transport, remote=_address_text(peer), binding=self._binding,
@@ -152,19 +152,19 @@ class _Handler(RequestHandler):
 
 
 class _Server(Server):
-    """aiohttp's, telling the door when a connection is over."""
+    """aiohttp's server, which also notifies the acceptor when a connection closes."""
 
-    door: Door
+    acceptor: Acceptor
 
     def __call__(self) -> _Handler:
         return _Handler(self, loop=self._loop, **self._kwargs)
 
     def connection_lost(self, handler: Any, exc: BaseException | None = None) -> None:
-        self.door.lost(handler)
+        self.acceptor.lost(handler)
         super().connection_lost(handler, exc)
 
 
-# Strangers choose what aiohttp would log here; the door counts it instead.
+# Strangers choose what aiohttp would log here; the acceptor counts it instead.
 _silent = logging.getLogger("mesh.transport.websocket.http")
 _silent.setLevel(logging.CRITICAL + 1)
 

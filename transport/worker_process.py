@@ -24,7 +24,7 @@ T = TypeVar("T")
 _START = "import sys; sys.path[:] = sys.argv[1:]; from mesh.transport.worker_process import serve; serve()"
 
 
-class Helper:
+class WorkerProcess:
     """Runs one function at a time, each in a new process. ``call`` blocks, and another thread may call ``end``.
 
     A ``memoryview`` in the arguments or the answer travels in parts, and is collected by ``spool`` at the other end.

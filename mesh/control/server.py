@@ -20,7 +20,7 @@ from mesh.core.node import CoreNode
 from mesh.transport.process_forks import hold
 from mesh.transport.system.files import remove
 from mesh.transport.system.local_server import serve_locally
-from mesh.transport.system.local_socket import Listener, spare_folder
+from mesh.transport.system.local_socket import LocalListener, spare_folder
 from mesh.transport.system.paths import make_link
 from mesh.transport.tasks import start_later
 
@@ -64,11 +64,11 @@ class ControlServer:
         path = self._data / SOCKET
         remove(path)
         try:
-            self._listener = Listener(path, CLIENTS_MAX)
+            self._listener = LocalListener(path, CLIENTS_MAX)
         except OSError:  # the path is too long, or a shared folder (SMB, some virtual machines') holds no sockets
             remove(path)
             self._elsewhere = spare_folder()
-            self._listener = Listener(self._elsewhere / SOCKET, CLIENTS_MAX)
+            self._listener = LocalListener(self._elsewhere / SOCKET, CLIENTS_MAX)
             make_link(path, self._elsewhere / SOCKET)
         listening = hold(self._listener.socket)
         self._server = await serve_locally(listening, self._listener.token, self._accept, CLIENTS_MAX)

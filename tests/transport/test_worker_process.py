@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from mesh.transport.file_spool import MEMORY_BYTES_MAX, FileSpool
-from mesh.transport.worker_process import Helper, is_python
+from mesh.transport.worker_process import WorkerProcess, is_python
 from tests.transport.sockets import WAIT_S
 
 
@@ -34,7 +34,7 @@ def echo(*views: memoryview) -> tuple[int, list[bool], tuple[memoryview, ...]]:
 
 
 def test_large_views_are_in_files_at_both_ends(tmp_path: Path) -> None:
-    helper = Helper()
+    helper = WorkerProcess()
     helper.spool = partial(FileSpool, str(tmp_path))
     values = (b"", os.urandom(MEMORY_BYTES_MAX + 1), b"small")
     process, were_mapped, back = helper.call(echo, *map(memoryview, values))
@@ -43,7 +43,7 @@ def test_large_views_are_in_files_at_both_ends(tmp_path: Path) -> None:
 
 
 def test_it_calls_in_another_process() -> None:
-    process, total = Helper().call(process_of, 3, 4)
+    process, total = WorkerProcess().call(process_of, 3, 4)
     assert total == 7 and process != os.getpid()
 
 
@@ -54,16 +54,16 @@ def test_where_no_python_can_be_started_it_calls_here(executable: str, monkeypat
     monkeypatch.setattr(sys, "executable", executable)
     if executable == "/bin/false":  # it starts, and has no answer
         monkeypatch.setattr("mesh.transport.worker_process.is_python", lambda _: True)
-    assert Helper().call(process_of, 1) == (os.getpid(), 1)
+    assert WorkerProcess().call(process_of, 1) == (os.getpid(), 1)
 
 
 def test_what_the_function_raises_is_raised() -> None:
     with pytest.raises(KeyError, match="mine"):
-        Helper().call(refuse)
+        WorkerProcess().call(refuse)
 
 
 def test_the_end_of_the_node_ends_it() -> None:
-    helper = Helper()
+    helper = WorkerProcess()
     outcome: list[BaseException] = []
 
     def call() -> None:

@@ -59,7 +59,7 @@ def test_the_log_of_an_archive_is_private_in_a_shared_folder(tmp_path: Path) -> 
 
 
 async def test_only_a_client_with_the_token_is_served_however_many_are_silent(tmp_path: Path) -> None:
-    listener = local_socket.Listener(tmp_path / "socket", 8)
+    listener = local_socket.LocalListener(tmp_path / "socket", 8)
     address = listener.socket.getsockname()
     async with await serve_locally(listener.socket, listener.token, greet, 8):
         silent = [await asyncio.open_connection(*address) for _ in range(8)]
@@ -72,7 +72,7 @@ async def test_only_a_client_with_the_token_is_served_however_many_are_silent(tm
 
 
 def test_a_client_avoids_the_port_of_a_server_that_has_ended(tmp_path: Path) -> None:
-    listener = local_socket.Listener(tmp_path / "socket", 8)
+    listener = local_socket.LocalListener(tmp_path / "socket", 8)
     listener.withdraw()
     with listener.socket, local_socket.new_socket() as client, pytest.raises(ConnectionRefusedError):
         local_socket.connect(client, tmp_path / "socket")

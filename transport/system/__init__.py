@@ -71,8 +71,8 @@ def at_fork(in_child: Callable[[], object]) -> None:
 def fetch_ahead() -> None:
     """Import aiohttp on a thread, for a program that will soon need it and has other things to import meanwhile.
 
-    A third of that is two reads of the system's certificate authorities (nobody here asks them anything), for which
-    OpenSSL lets go of the interpreter: 70 ms less until a node is ready.
+    aiohttp loads the system's certificate authorities twice at import. OpenSSL releases the GIL meanwhile, so a node is
+    ready 70 ms sooner.
     """
     aside(partial(importlib.import_module, "aiohttp.web_server"))
 

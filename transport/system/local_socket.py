@@ -28,7 +28,7 @@ _ADDRESS = re.compile(rb"port (\d{1,5}) token ([0-9a-f]{64})\n")
 _ADDRESS_BYTES_MAX = 128
 
 
-class Listener:
+class LocalListener:
     """Listens at ``path``. Pass its ``socket`` and ``token`` to ``serve_locally``.
 
     Raises ``OSError`` if the path is too long, or its disk can hold no such socket.
@@ -84,7 +84,7 @@ def new_socket() -> socket.socket:
 
 
 def is_socket(path: Path) -> bool:
-    """Whether a ``Listener`` has made ``path``, on any system."""
+    """Whether a ``LocalListener`` has made ``path``, on any system."""
     if not path.is_file():
         return path.is_socket()
     with path.open("rb") as file:

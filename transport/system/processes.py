@@ -16,7 +16,7 @@ if sys.platform == "win32":
     from . import jobs, win32
 
     DETACHED = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
-    KILLED = 137  # the return code after ``Child.kill``
+    KILLED = 137  # the return code after ``ChildProcess.kill``
 else:
     DETACHED = {"start_new_session": True}
     KILLED = -signal.SIGKILL
@@ -25,7 +25,7 @@ HAS_UNIX_SIGNALS = sys.platform != "win32"  # without them, ``guard`` cannot run
 _NICER = 10
 
 
-class Child:
+class ChildProcess:
     """A Python process that does not get the terminal's Ctrl-C. Its methods do nothing once it has ended."""
 
     process: asyncio.subprocess.Process

@@ -34,7 +34,7 @@ from ..system.machine_ids import machine_ids
 from ..system.program_end import LastingExecutor, at_program_end
 from ..tasks import start_later
 from ..threads import WorkerThread
-from ..worker_process import Helper
+from ..worker_process import WorkerProcess
 
 __all__ = ["LoopThread", "SystemEnv"]
 
@@ -153,7 +153,7 @@ class SystemEnv:
         self._seed = os.urandom(32) if seed is None else seed
         self._streams: dict[str, Random] = {}  # their names are constants of the code, so it stays small
         self._workers = {thread: WorkerThread(f"gossamer-{thread.value}") for thread in Thread}
-        self._helper = Helper()
+        self._worker_process = WorkerProcess()
         self.spool: Spools = Spool
         self._has_disk = True
         self._offloads = 0  # queued or running
@@ -222,7 +222,9 @@ class SystemEnv:
 
     def open_storage(self, data: str | None) -> Storage:
         self._has_disk = data is not None
-        self.spool = self._helper.spool = Spool if data is None else partial(FileSpool, str(Path(data).absolute()))
+        self.spool = self._worker_process.spool = (
+            Spool if data is None else partial(FileSpool, str(Path(data).absolute()))
+        )
         return self._open_storage(data)
 
     def offload(
@@ -246,7 +248,7 @@ class SystemEnv:
 
     def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
         """Call ``function``, in a separate process if ``size`` is at least ``HELPED_BYTES``."""
-        return function(*arguments) if size < HELPED_BYTES else self._helper.call(function, *arguments)
+        return function(*arguments) if size < HELPED_BYTES else self._worker_process.call(function, *arguments)
 
     def spawn(self, task: Coroutine[Any, Any, None], name: str) -> Timer:
         """Start a background task. Its exception goes to the loop's exception handler, under ``name``."""
@@ -273,7 +275,7 @@ class SystemEnv:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._deadlines.close()
         self._closed = True
-        self._helper.end()
+        self._worker_process.end()
         for worker in self._workers.values():
             worker.end()
         if self._offloads:
@@ -289,7 +291,7 @@ class SystemEnv:
         It waits at most ``CLOSE_S`` for the work of each thread.
         """
         self._closed = True
-        self._helper.end()
+        self._worker_process.end()
         for worker in self._workers.values():
             worker.end(wait_s=CLOSE_S)
         self._websockets.abandon()

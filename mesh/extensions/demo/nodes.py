@@ -22,7 +22,7 @@ from mesh.cli.process.stopping import stop_timeout_s
 from mesh.control.async_client import AsyncClient
 from mesh.control.errors import NoNode, Unanswered
 from mesh.transport.system.private_files import create_private
-from mesh.transport.system.processes import Child
+from mesh.transport.system.processes import ChildProcess
 from mesh.transport.tasks import start_later
 
 if TYPE_CHECKING:
@@ -39,14 +39,14 @@ class NodeProcess:
     def __init__(self, name: str, cluster: Cluster, program: Path | None = None, options: tuple[str, ...] = ()) -> None:
         self.name, self.data, self.id, self.program, self._options = name, cluster.folder / name, "", program, options
         self._cluster = cluster
-        self._child: Child | None = None
+        self._child: ChildProcess | None = None
         self._reading: asyncio.Task[None] | None = None
 
     async def start(self, *options: str) -> dict[str, Any]:
         """Start the process with further ``options``, and return its ready event. Raises ``Unanswered`` if it ends."""
         command = ["up"] if self.program is None else ["run", str(self.program)]
         with (self._cluster.folder / f"{self.name}.err").open("ab") as errors:
-            self._child = await Child.start(
+            self._child = await ChildProcess.start(
                 sys.executable, "-m", "mesh.cli", *command, self.name, "--json", "--chaos",
                 "--mesh", self._cluster.mesh, "--secret-file", str(self._cluster.secret_file),
                 "--listen", "127.0.0.1:0", "--data", str(self.data), *self._options, *options,

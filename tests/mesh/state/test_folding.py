@@ -24,7 +24,7 @@ from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.frame import parse
 from mesh.transport.identity import NodeId
-from mesh.transport.worker_process import Helper
+from mesh.transport.worker_process import WorkerProcess
 from tests import inside
 from tests.mesh.state.bench import MESH, Peer, Table, forged, slot_of, write
 
@@ -75,7 +75,7 @@ def test_a_process_that_helps_folds_alike() -> None:
     assert frames
     log = SpooledLogs((slot_of(a).origin, raw) for raw in frames)
     base = fold(Snapshot("main", {}, b""), SpooledLogs((slot_of(a).origin, raw) for raw in frames[:10]), {})
-    process, there = Helper().call(fold_there, base, log, {})
+    process, there = WorkerProcess().call(fold_there, base, log, {})
     here = fold(base, log, {})
     assert process != os.getpid()
     assert there.seal(a.identity, MESH) == here.seal(a.identity, MESH)

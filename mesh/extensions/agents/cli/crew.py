@@ -29,7 +29,7 @@ from mesh.extensions.agents.cli.crew_file import Crew, Role, node_names, read_cr
 from mesh.extensions.agents.cli.crew_settings import AGENT_VARIABLE, NODE_VARIABLE, AgentSettings, NodeSettings
 from mesh.transport.address import join_address, read_advertised, split_address
 from mesh.transport.backoff import Backoff
-from mesh.transport.system.processes import Child
+from mesh.transport.system.processes import ChildProcess
 from mesh.transport.system.service_manager import child_environment, send_reload_signal
 
 __all__ = ["Crew", "Member", "Role", "read_crew", "run"]
@@ -57,7 +57,7 @@ class Member:
         self.name, self._role, self._command, self._environment = name, role, command, environment
         self._mark = f"\x1b[{color}m{name}\x1b[0m" if sys.stdout.isatty() and "NO_COLOR" not in os.environ else name
         self.stop_timeout_s = stop_timeout_s(grace_s)
-        self._child: Child | None = None
+        self._child: ChildProcess | None = None
         self.has_ended_once = False
 
     async def run(self) -> None:
@@ -78,7 +78,7 @@ class Member:
             await asyncio.sleep(wait)
 
     async def _run_once(self) -> int:
-        child = self._child = await Child.start(
+        child = self._child = await ChildProcess.start(
             *self._command, env=self._environment, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
             stdin=asyncio.subprocess.DEVNULL, limit=LINE_BYTES_MAX,
         )  # fmt: skip
@@ -110,7 +110,7 @@ class Member:
             except ValueError:
                 self._say(f"(a part of a line of over {LINE_BYTES_MAX >> 20} MiB is left out)")
 
-    async def _stop(self, child: Child) -> None:
+    async def _stop(self, child: ChildProcess) -> None:
         """Ask the process to stop, and kill it if it takes longer than a graceful stop can."""
         child.request_stop()
         process = child.process

@@ -15,7 +15,7 @@ from mesh.cli.output.printer import complain
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals, stop_timeout_s
 from mesh.transport.system.paths import relative
-from mesh.transport.system.processes import Child
+from mesh.transport.system.processes import ChildProcess
 from mesh.transport.system.service_manager import child_environment, send_reload_signal
 
 POLL_S = 0.3
@@ -85,7 +85,7 @@ async def run(target: Path, arguments: Sequence[str], grace_s: float) -> int:
     safe_path = () if {"", str(Path.cwd())} & {*sys.path} else ("-P",)  # the child imports what this process would
     # Bytecode hides a second change within a second.
     environment = {**child_environment(), "PYTHONDONTWRITEBYTECODE": "1"}
-    child: Child | None = None
+    child: ChildProcess | None = None
 
     def force(number: int) -> None:
         if child is not None:
@@ -99,7 +99,7 @@ async def run(target: Path, arguments: Sequence[str], grace_s: float) -> int:
     report_ready(reload_child)
     complain(f"restarting whenever a Python file in {sources.folders[-1]} changes")
     while not over.is_set():
-        child = await Child.start(sys.executable, *safe_path, "-m", "mesh.cli", *arguments, env=environment)
+        child = await ChildProcess.start(sys.executable, *safe_path, "-m", "mesh.cli", *arguments, env=environment)
         process = child.process
         try:
             changed = await _next_change(sources, process, over)

@@ -23,7 +23,7 @@ import msgspec
 from mesh.core.function_threads import as_runtime_error
 from mesh.extensions.tasks.journal.errors import Fatal, TookTooLong, Uncertain, UnfitValue
 from mesh.transport.system import step_program
-from mesh.transport.system.processes import Child
+from mesh.transport.system.processes import ChildProcess
 from mesh.transport.worker_process import is_python
 
 START_S = 300.0  # for the imports of the function's module, which may load a model; a guess
@@ -37,7 +37,7 @@ class StepProcess:
         self._name = name
         self._is_once = is_once
         self._request, self._classes = pack(name, call)
-        self._child: Child | None = None
+        self._child: ChildProcess | None = None
 
     async def start(self) -> None:
         """Return when the process has loaded the function, and calls it."""
@@ -46,7 +46,7 @@ class StepProcess:
         command = (sys.executable, "-P", "-u", str(Path(step_program.__file__)))
         pipe = asyncio.subprocess.PIPE
         # It does not get the terminal's Ctrl-C, so it can use the grace period of a stop.
-        self._child = await Child.start(*command, stdin=pipe, stdout=pipe)
+        self._child = await ChildProcess.start(*command, stdin=pipe, stdout=pipe)
         process = self._child.process
         assert process.stdin is not None and process.stdout is not None
         process.stdin.write(pickle.dumps((sys.path, sys.argv, _module_places(), self._request)))
