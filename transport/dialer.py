@@ -71,7 +71,9 @@ class Dialer:
         on_link: Callable[[EstablishedLink], None], on_lost: Callable[[EstablishedLink, str], None],
         on_refused: Callable[[Refusal], None], on_unreached: Callable[[NodeId, bool], None],
         is_served: Callable[[NodeId], bool] = lambda member: False, gate: Gate | None = None,
-        boot: bytes = b"", is_isolated: bool = False,
+        boot: bytes = b"", is_isolated: bool = False, check_key: KeyCheck = assume_unused,
+        on_clone: Callable[[], None] = ignore, on_seed: Callable[[NodeId], None] = ignore,
+        on_outdated: Callable[[NodeId], None] = ignore,
     ) -> None:  # fmt: skip
         self._env = env
         self._id = identity.id
@@ -87,15 +89,14 @@ class Dialer:
         self._on_lost = on_lost
         self._on_refused = on_refused
         self._on_unreached = on_unreached
+        self._on_clone = on_clone  # ``is_clone`` has changed
+        self._on_seed = on_seed  # a node has answered at an address that was given to join
+        self._on_outdated = on_outdated  # a node was refused again after ``refuse_version``
 
-        # Optional hooks. Features such as clients and pairing set theirs while the node runs.
-        self.check_key: KeyCheck = assume_unused
-        self.on_clone: Callable[[], None] = ignore  # ``is_clone`` has changed
+        # Hooks of optional features (clients, pairing, invitations), which set them when they start.
         self.on_client: Callable[[EstablishedLink], None] | None = None  # takes over a client's link; None declines it
         self.on_knock: Callable[[Conduit], None] = _refuse_pairing  # takes over the conduit of a node that asks to pair
         self.on_admitted: Callable[[EstablishedLink], None] = ignore  # sees each link before its owner gets it
-        self.on_outdated: Callable[[NodeId], None] = ignore  # a node was refused again after ``refuse_version``
-        self.on_seed: Callable[[NodeId], None] = ignore  # a node has answered at an address that was given to join
 
         # Links.
         self._links: dict[NodeId, EstablishedLink] = {}
@@ -108,7 +109,7 @@ class Dialer:
         self._open = partial(
             Opening, env, identity=identity, mesh=mesh, boot=boot or env.entropy(BOOT_BYTES), on_end=self._ended,
             timeout_ns=_ns(self._config.handshake_timeout_s), lanes=self._config.lanes, gate=gate,
-            check_key=lambda proven, done: self.check_key(proven, done), running_ms=self._running_ms,
+            check_key=check_key, running_ms=self._running_ms,
         )  # fmt: skip
         self._committed: dict[NodeId, DialAttempt] = {}  # dials that have sent their proof, and wait for the welcome
         self._half_open = HalfOpen(self._config.half_open_max, self._config.half_open_per_host_max)
@@ -453,10 +454,10 @@ class Dialer:
             self._rounds.fail(attempt, "denied", "")
             return ""
         if self._outdated.get(peer) == proven.boot:
-            self.on_outdated(peer)
+            self._on_outdated(peer)
             return WrongVersion.reason
         if candidate.is_seed:
-            self.on_seed(peer)
+            self._on_seed(peer)
         if self._is_redundant(candidate):  # the overlay has learned of this node during the handshake
             self._rounds.stop(candidate.key)
             self._schedule.start(candidate)
@@ -479,7 +480,7 @@ class Dialer:
         if self._is_closed:
             return "closing"
         if self._outdated.get(peer) == proven.boot:
-            self.on_outdated(peer)
+            self._on_outdated(peer)
             return WrongVersion.reason
         if proven.version == CLIENT_VERSION:
             return "busy" if self.on_client is None else None
@@ -573,7 +574,7 @@ class Dialer:
     def _set_clone(self, is_clone: bool) -> None:
         if is_clone != self.is_clone:
             self.is_clone = is_clone
-            self.on_clone()
+            self._on_clone()
 
     def _report(self, refusal: Refusal) -> None:
         if self._refusals.should_report(refusal, self._env.mono()) and not self._is_closed:

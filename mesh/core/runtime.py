@@ -232,7 +232,7 @@ class Runtime:
 
     def _create_dialer(self, config: NodeConfig, boot: bytes) -> Dialer:
         # The lambdas look ``links`` up late, since it needs the dialer. No link exists before the node listens.
-        dialer = Dialer(
+        return Dialer(
             self.env,
             self.identity,
             self.mesh,
@@ -245,12 +245,11 @@ class Runtime:
             gate=self.admission.gate if self.admission else None,
             boot=boot,
             is_isolated=self.restore is not None and self.restore.is_copy,
+            check_key=lambda proven, done: self.links.second_processes.check(proven, done),
+            on_clone=self._on_clone,
+            on_seed=lambda member: self.feed(do.SeedFound(member)),
+            on_outdated=lambda peer: self.stack.swim.outdated.on_handshake(peer, self.env.mono()),
         )
-        dialer.check_key = lambda proven, done: self.links.second_processes.check(proven, done)
-        dialer.on_clone = self._on_clone
-        dialer.on_seed = lambda member: self.feed(do.SeedFound(member))
-        dialer.on_outdated = lambda peer: self.stack.swim.outdated.on_handshake(peer, self.env.mono())
-        return dialer
 
     def _create_services(self, config: NodeConfig, has_disk: bool) -> Services:
         guard = self.guard
