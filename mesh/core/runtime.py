@@ -77,7 +77,7 @@ from mesh.transport.handshake import BOOT_BYTES
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink, ignore
 from mesh.transport.offload import offloaded
-from mesh.transport.switch_interval import SHARING
+from mesh.transport.switch_interval import TUNING
 from mesh.transport.upkeep import never, next_of
 from mesh.trust.trust import Trust
 
@@ -460,7 +460,7 @@ class Runtime:
         if event.__class__ is do.Held and event.source is not None:
             self.delivery.relay.heard(event.slot.origin.node, event.source)
             if self._tunes_interpreter and event.size >= BULK_BYTES and event.slot in self.stack.logs.asked:
-                SHARING.go_on()
+                TUNING.postpone_collection()
         elif event.__class__ is do.Held and event.size:
             self._drain.on_own_frame(event.slot)
         if self._is_feeding:

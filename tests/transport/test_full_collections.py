@@ -5,8 +5,8 @@ import gc
 import pytest
 
 from mesh import Node, NodeConfig
-from mesh.transport import full_collections
-from mesh.transport.switch_interval import SHARING
+from mesh.transport import switch_interval
+from mesh.transport.switch_interval import TUNING
 
 USUAL = (100, 2, 3)
 
@@ -37,7 +37,7 @@ def objects(count):
 
 
 def test_none_starts_during_the_work_or_right_after_it_but_later(full):
-    kept = [SHARING.run(lambda: objects(50_000)), objects(500)]
+    kept = [TUNING.run(lambda: objects(50_000)), objects(500)]
     assert not full
     kept.append(objects(5_000))
     assert full and gc.get_threshold() == USUAL
@@ -46,21 +46,21 @@ def test_none_starts_during_the_work_or_right_after_it_but_later(full):
 def test_small_work_puts_nothing_off_however_often_it_comes(full):
     kept = []
     for _ in range(100):
-        kept += SHARING.run(lambda: objects(300)), objects(300)
+        kept += TUNING.run(lambda: objects(300)), objects(300)
         assert gc.get_threshold() == USUAL
     assert full
 
 
 def test_large_work_without_end_puts_it_off_only_so_far(full, monkeypatch):
-    monkeypatch.setattr(full_collections, "YOUNG_MAX", 50)
-    kept = [SHARING.run(lambda: objects(5_000)) for _ in range(3)]
+    monkeypatch.setattr(switch_interval, "YOUNG_MAX", 50)
+    kept = [TUNING.run(lambda: objects(5_000)) for _ in range(3)]
     assert not full
-    kept += [SHARING.run(lambda: objects(5_000)) for _ in range(3)]
+    kept += [TUNING.run(lambda: objects(5_000)) for _ in range(3)]
     assert full
 
 
 def test_a_threshold_that_the_program_sets_meanwhile_stays(full):
-    SHARING.run(lambda: (objects(50_000), gc.set_threshold(500, 5, 7)))
+    TUNING.run(lambda: (objects(50_000), gc.set_threshold(500, 5, 7)))
     gc.collect()
     assert gc.get_threshold() == (500, 5, 7)
 

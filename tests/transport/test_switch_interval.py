@@ -7,7 +7,7 @@ import pytest
 from mesh.state.disk.memory import open_storage
 from mesh.transport.base import Thread
 from mesh.transport.offload import offloaded
-from mesh.transport.switch_interval import SHARING, SWITCH_S
+from mesh.transport.switch_interval import SWITCH_S, TUNING
 from mesh.transport.system_env import SystemEnv
 
 
@@ -30,9 +30,9 @@ async def test_it_is_short_for_long_work_alone(own):
 
 
 def test_it_stays_short_until_the_last_work_ends():
-    assert SHARING.run(lambda: SHARING.run(list) or sys.getswitchinterval()) == pytest.approx(SWITCH_S)
+    assert TUNING.run(lambda: TUNING.run(list) or sys.getswitchinterval()) == pytest.approx(SWITCH_S)
 
 
 def test_what_the_program_sets_meanwhile_stays():
-    SHARING.run(lambda: sys.setswitchinterval(0.02))
+    TUNING.run(lambda: sys.setswitchinterval(0.02))
     assert sys.getswitchinterval() == pytest.approx(0.02)

@@ -28,7 +28,7 @@ from ..interfaces import Interfaces, system_interfaces
 from ..keyfile import KEY_FILE, load_or_create_seed
 from ..process_forks import let_go
 from ..spool import Spool, Spools
-from ..switch_interval import SHARING
+from ..switch_interval import TUNING
 from ..system import at_fork, memory_bytes, result_of
 from ..system.machine_ids import machine_ids
 from ..system.program_end import LastingExecutor, at_program_end
@@ -240,7 +240,7 @@ class SystemEnv:
             raise Misuse("offload after close" if self._closed else f"more than {OFFLOADS_MAX} offloads under way")
         self._offloads += 1
         if thread is Thread.LONG and self._tunes:
-            work = partial(SHARING.run, work)
+            work = partial(TUNING.run, work)
         if thread is Thread.DISK and not self._has_disk:  # a commit to memory is faster than waking a thread
             self._loop.call_soon(self._done, done, _outcome(work))
         else:
