@@ -43,7 +43,7 @@ class _Question(NamedTuple):
 _Answer = asyncio.Future[list[HostAddress]]
 
 
-class Names:
+class HostResolver:
     """Looks up names for all event loops of a process. Tests pass ``look_up`` in place of ``socket.getaddrinfo``."""
 
     def __init__(self, look_up: Callable[..., Any] | None = None) -> None:
@@ -135,5 +135,5 @@ def _addresses(found: list[tuple[Any, ...]]) -> list[HostAddress]:
     return list(dict.fromkeys(addresses))
 
 
-NAMES = Names()
+NAMES = HostResolver()
 at_fork(NAMES.forget)

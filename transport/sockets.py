@@ -8,7 +8,7 @@ import errno
 import socket
 from collections.abc import Sequence
 
-from .host_names import NAMES, HostAddress, Names
+from .host_names import NAMES, HostAddress, HostResolver
 from .process_forks import hold
 from .system.network import allow_restart
 
@@ -17,7 +17,7 @@ UNSENT_BYTES = 256 << 10  # in the kernel's send queue: enough to fill a LAN, bu
 _SILENCE_MS = 10_000  # unacknowledged data closes a socket after this time; membership notices a failure far earlier
 
 
-async def open_listeners(hosts: Sequence[str], port: int, names: Names = NAMES) -> list[socket.socket]:
+async def open_listeners(hosts: Sequence[str], port: int, names: HostResolver = NAMES) -> list[socket.socket]:
     """Listen on the same port at all addresses of ``hosts``, except for those that this machine does not have.
 
     Raises ``OSError`` if the port is in use or no address works, and ``socket.gaierror`` for an unknown name.

@@ -23,7 +23,7 @@ from .base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed, DialFault
 from .certificate import binding_of, client_context, server_context
 from .conduit import CLOSE_S, WebSocketConduit, printable
 from .errors import NO_NODE, UNKNOWN_NAME
-from .host_names import NAMES, Names
+from .host_names import NAMES, HostResolver
 from .interfaces import Interfaces, system_interfaces
 from .listener import PATH, WebSocketListener
 from .process_forks import hold
@@ -38,7 +38,7 @@ END_S = 0.1  # and at the transport's end
 class WebSocketTransport:
     """``transport.base.Transport`` over ``wss``. Make and close it on one running loop."""
 
-    def __init__(self, *, interfaces: Interfaces = system_interfaces, names: Names = NAMES) -> None:
+    def __init__(self, *, interfaces: Interfaces = system_interfaces, names: HostResolver = NAMES) -> None:
         self.interfaces, self._names = interfaces, names
         self._loop = asyncio.get_running_loop()
         self._listeners: list[WebSocketListener] = []  # closed ones too, while conduits they accepted may live
@@ -195,9 +195,9 @@ class WebSocketTransport:
 
 
 class _Resolver(AbstractResolver):
-    """``Names`` as aiohttp asks them. Its own one keeps the program's threads busy while a name server is silent."""
+    """Adapts ``HostResolver`` for aiohttp, whose own resolver blocks the default executor while DNS is silent."""
 
-    def __init__(self, names: Names) -> None:
+    def __init__(self, names: HostResolver) -> None:
         self._names = names
 
     async def resolve(

@@ -21,7 +21,7 @@ from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.content.trace import TraceContexts
-from mesh.messaging.durable.dead_letters import DeadLetters
+from mesh.messaging.durable.dead_letters import DeadLetterQueue
 from mesh.messaging.durable.inbox import Inbox
 from mesh.messaging.durable.outbox import Outbox
 from mesh.messaging.routing.expiry import LANES
@@ -74,7 +74,7 @@ class Delivery:
         )  # fmt: skip
         self.outbox = Outbox(
             env, storage, spaces.journal, config, out=self.out, is_present=is_present, why_gone=spaces.quorum.why_gone,
-            called=called, dead=DeadLetters(storage, spaces.journal, config, tell=tell, drop=drop),
+            called=called, dead=DeadLetterQueue(storage, spaces.journal, config, emit=tell, drop=drop),
             drop=drop,
         )  # fmt: skip
         self.inbox = Inbox(env, storage, self.out, take=self.handlers.take, commit=spaces.batch.add)

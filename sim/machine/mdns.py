@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from mesh.transport.base import SECOND, Announcement, Hint
-from mesh.transport.discovery.mdns_core import MdnsCore, Send
+from mesh.transport.discovery.mdns_core import MdnsCore, MdnsMessage
 from mesh.transport.errors import Misuse
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
@@ -96,11 +96,11 @@ class SimMdns:
         if self._core is None or self._own is None:
             return
         for send in self._core.due(self.process.loop.now):
-            if send is Send.RECORDS:
+            if send is MdnsMessage.RECORDS:
                 self._multicast(self._own)
             else:
                 self._counts["asked"] += 1
-                self._multicast(Question(tuple(self._core.known), send is Send.PROBE))
+                self._multicast(Question(tuple(self._core.known), send is MdnsMessage.PROBE))
         self._set_timer()
 
     def _multicast(self, message: Question | Service) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 from mesh.transport.base import Announcement, Hint
 from mesh.transport.discovery.lan_multicast import GATHER_NS
-from mesh.transport.discovery.lan_multicast_core import NONCE_BYTES, Answer, ScoutCore
+from mesh.transport.discovery.lan_multicast_core import NONCE_BYTES, ScoutCore, SendAnswer
 from mesh.transport.errors import Misuse
 from mesh.transport.upkeep import UpkeepCall
 from sim.base.occurrence import Occurrence
@@ -91,7 +91,7 @@ class SimScout:
             return
         now = self.process.loop.now
         for effect in self._core.on_datagram(now, raw, sender.process.machine.address):
-            if isinstance(effect, Answer):
+            if isinstance(effect, SendAnswer):
                 self._send([sender], effect.datagram)
             else:
                 self.process.at(now + max(effect.after_ns, GATHER_NS), partial(self._report_hint, effect.hint))

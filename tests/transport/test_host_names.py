@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from mesh import Node
-from mesh.transport.host_names import THREADS_MAX, HostAddress, Names
+from mesh.transport.host_names import THREADS_MAX, HostAddress, HostResolver
 from tests.transport.sockets import WAIT_S
 
 LOOPBACK = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", 0))]
@@ -46,7 +46,7 @@ def server() -> Any:
 
 
 async def test_each_name_is_asked_for_once_at_a_time_on_two_threads(server: Server) -> None:
-    names = Names(server)
+    names = HostResolver(server)
     hosts = ["a", "b", "c", "nobody", "d"]
     asking = [asyncio.ensure_future(names.find(host)) for host in hosts * 3]
     await asyncio.sleep(0)
@@ -59,7 +59,7 @@ async def test_each_name_is_asked_for_once_at_a_time_on_two_threads(server: Serv
 
 
 async def test_who_gave_up_is_not_asked_for(server: Server) -> None:
-    names = Names(server)
+    names = HostResolver(server)
     asking = [asyncio.ensure_future(names.find(f"host-{number}")) for number in range(10)]
     await asyncio.sleep(0)
     for each in asking:
@@ -71,7 +71,7 @@ async def test_who_gave_up_is_not_asked_for(server: Server) -> None:
 
 
 async def test_an_address_is_no_name(server: Server) -> None:
-    names = Names(server)
+    names = HostResolver(server)
     assert await names.find("127.0.0.1") == [HostAddress(socket.AF_INET, "127.0.0.1")]
     assert [each.host for each in await names.find("::1")] == ["::1"]
     assert not server.asked

@@ -21,9 +21,9 @@ from mesh.transport.discovery.lan_multicast_core import (
     ASK_SLOWEST_NS,
     DATAGRAM_BYTES_MAX,
     REMEMBERED,
-    Answer,
     NodeFound,
     ScoutCore,
+    SendAnswer,
 )
 from mesh.transport.identity import NodeId
 from mesh.transport.interfaces import Interface
@@ -44,12 +44,12 @@ def core(number: int, *, tag: bytes = b"mesh-tag", loopback_only: bool = False, 
     return ScoutCore(made, bytes([number]) * 8, Random(number), now)
 
 
-def found_by(effects: list[Answer | NodeFound]) -> list[Hint]:
+def found_by(effects: list[SendAnswer | NodeFound]) -> list[Hint]:
     return [effect.hint for effect in effects if isinstance(effect, NodeFound)]
 
 
-def answers_in(effects: list[Answer | NodeFound]) -> list[bytes]:
-    return [effect.datagram for effect in effects if isinstance(effect, Answer)]
+def answers_in(effects: list[SendAnswer | NodeFound]) -> list[bytes]:
+    return [effect.datagram for effect in effects if isinstance(effect, SendAnswer)]
 
 
 def test_one_question_and_one_answer_make_both_known() -> None:
@@ -86,7 +86,7 @@ def test_of_two_who_hear_of_each_other_at_once_the_greater_key_holds_back() -> N
     one, two = core(1), core(2)
     [there, answer] = two.on_datagram(0, one.ask(0), "10.0.0.1")
     assert isinstance(there, NodeFound)
-    assert isinstance(answer, Answer)
+    assert isinstance(answer, SendAnswer)
     [here] = one.on_datagram(0, answer.datagram, "10.0.0.2")
     assert isinstance(here, NodeFound)
     waits = {identity(1).id: here.after_ns, identity(2).id: there.after_ns}

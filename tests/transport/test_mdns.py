@@ -15,7 +15,7 @@ from zeroconf import DNSIncoming, DNSOutgoing, DNSRecord
 
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.discovery.mdns import MulticastDns
-from mesh.transport.discovery.mdns_core import MdnsCore, Send
+from mesh.transport.discovery.mdns_core import MdnsCore, MdnsMessage
 from mesh.transport.discovery.mdns_records import INSTANCES_MAX, MdnsServices, OwnRecords, decode, question
 from mesh.transport.interfaces import Interface
 from tests.transport.scouting import announcement, env, eventually, in_namespace
@@ -27,9 +27,9 @@ RECORDS = OwnRecords("ann", announcement(1), ["10.0.0.1", "fd00::1"])
 
 def sent(
     core: MdnsCore, until_s: int, questions_at: tuple[int, ...] = (), *, is_probe: bool = False
-) -> dict[Send, list[int]]:
+) -> dict[MdnsMessage, list[int]]:
     """When it sends what, if other nodes ask at these times."""
-    times: dict[Send, list[int]] = {send: [] for send in Send}
+    times: dict[MdnsMessage, list[int]] = {send: [] for send in MdnsMessage}
     questions = sorted(questions_at, reverse=True)
     while core.next_ns < until_s * SECOND or questions:
         if questions and questions[-1] < core.next_ns:
@@ -50,9 +50,9 @@ def response(*records: DNSRecord) -> DNSIncoming:
 
 def test_it_asks_at_once_announces_twice_and_is_then_silent_for_an_hour() -> None:
     times = sent(MdnsCore(announcement(1), Random(0), 0), 3600)
-    assert [at / SECOND for at in times[Send.PROBE]] == [0, 0.25, 0.5]
-    assert [at / SECOND for at in times[Send.QUESTION]] == [1.5, 4.5, 13.5]
-    assert [at / SECOND for at in times[Send.RECORDS]] == [0.5, 1.5]
+    assert [at / SECOND for at in times[MdnsMessage.PROBE]] == [0, 0.25, 0.5]
+    assert [at / SECOND for at in times[MdnsMessage.QUESTION]] == [1.5, 4.5, 13.5]
+    assert [at / SECOND for at in times[MdnsMessage.RECORDS]] == [0.5, 1.5]
 
 
 @pytest.mark.parametrize(("is_probe", "gap_ms"), [(False, 1000), (True, 250)])  # section 6
@@ -62,7 +62,7 @@ def test_each_question_is_answered_as_soon_as_the_records_may_be_repeated(
 ) -> None:
     asked = tuple(ms * MILLISECOND for ms in asked_ms)
     gap_ns = gap_ms * MILLISECOND
-    answers = sent(MdnsCore(announcement(1), Random(seed), 0), 10, asked, is_probe=is_probe)[Send.RECORDS]
+    answers = sent(MdnsCore(announcement(1), Random(seed), 0), 10, asked, is_probe=is_probe)[MdnsMessage.RECORDS]
     assert all(later - earlier >= gap_ns for earlier, later in pairwise(answers))
     assert all(any(at <= answer <= at + gap_ns for answer in answers) for at in asked)
 
@@ -70,10 +70,10 @@ def test_each_question_is_answered_as_soon_as_the_records_may_be_repeated(
 def test_a_round_lasts_until_its_second_probe_can_be_answered_however_late_that_is() -> None:
     core = MdnsCore(announcement(1), Random(0), 0)
     core.due(0)
-    assert Send.PROBE in core.due(5 * SECOND)
+    assert MdnsMessage.PROBE in core.due(5 * SECOND)
     assert core.round_left_ns(5 * SECOND) == 250 * MILLISECOND
     assert core.round_left_ns(6 * SECOND) > 0
-    assert Send.PROBE in core.due(6 * SECOND)
+    assert MdnsMessage.PROBE in core.due(6 * SECOND)
     assert core.round_left_ns(6 * SECOND) == 0
 
 

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from ..base import MILLISECOND, SECOND, Announcement, Env, Hint, Timer
-from ..discovery.lan_multicast_core import NONCE_BYTES, Answer, NodeFound, ScoutCore
+from ..discovery.lan_multicast_core import NONCE_BYTES, NodeFound, ScoutCore, SendAnswer
 from ..discovery.multicast_sockets import GROUP_V4, GROUP_V6, MulticastSockets, SocketsV4, SocketsV6
 from ..identity import NodeId
 from ..interfaces import Interface, Interfaces, system_interfaces
@@ -110,7 +110,7 @@ class Scout:
             self._on_returned(source)
         for effect in self._core.on_datagram(self._env.mono(), raw, _host_of(source)):
             match effect:
-                case Answer(datagram):
+                case SendAnswer(datagram):
                     self._send(f"answer to {source[0]}", lambda: sockets.unicast.sendto(datagram, source))
                 case NodeFound(hint, after_ns):
                     self._gather(hint, max(after_ns, GATHER_NS))

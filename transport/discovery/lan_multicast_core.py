@@ -79,7 +79,7 @@ class Datagram(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class SendAnswer:
     """Send ``datagram`` to the source of the question."""
 
     datagram: bytes
@@ -152,14 +152,14 @@ class ScoutCore:
             self._next_ask_ns = now
             self._asked = 0
 
-    def on_datagram(self, now: int, raw: bytes, host: str) -> list[Answer | NodeFound]:
+    def on_datagram(self, now: int, raw: bytes, host: str) -> list[SendAnswer | NodeFound]:
         """Return the effects of a datagram from ``host``. An invalid one is counted by reason, and never raises."""
         body = self._read(now, raw, host)
         if isinstance(body, str):
             self.counts[body] += 1
             return []
         self.counts["asks_heard" if body.kind == ASK else "answers_heard"] += 1
-        found: list[Answer | NodeFound] = []
+        found: list[SendAnswer | NodeFound] = []
         address = join_address(host, body.port)
         if self._hinted.is_due((body.node, body.nonce, address), now, HINT_AGAIN_NS):
             self.counts["hints"] += 1
@@ -172,7 +172,7 @@ class ScoutCore:
         if body.kind == ASK and self._answered.is_due((body.nonce, host), now, again_ns):
             if self._answers.take(now):
                 self.counts["answered"] += 1
-                found.append(Answer(self._make(ANSWER, body.nonce)))
+                found.append(SendAnswer(self._make(ANSWER, body.nonce)))
             else:
                 self.counts["answers_limited"] += 1
         return found

@@ -30,7 +30,7 @@ ANNOUNCEMENTS = 2  # without a question (section 8.3)
 KNOWN_MAX = 24  # names in a question, which then fits in one datagram
 
 
-class Send(enum.Enum):
+class MdnsMessage(enum.Enum):
     """What to multicast."""
 
     PROBE = "probe"  # a question that also proposes this node's name
@@ -65,13 +65,13 @@ class MdnsCore:
         until_next_ns = max(1, self._ask_at - now)  # the round is not over while a probe is overdue
         return until_next_ns + (self._probes_left - 1) * PROBE_NS
 
-    def due(self, now: int) -> list[Send]:
+    def due(self, now: int) -> list[MdnsMessage]:
         """Return what must be sent now, and schedule what follows."""
         sends = []
         if now >= self._ask_at:
             sends += self._probe(now) if self._probes_left else self._ask(now)
         if self._announce_at is not None and now >= self._announce_at and self._announce(now):
-            sends.append(Send.RECORDS)
+            sends.append(MdnsMessage.RECORDS)
         return sends
 
     def on_question(self, now: int, *, is_probe: bool = False) -> None:
@@ -99,14 +99,14 @@ class MdnsCore:
             self._announcements_left = ANNOUNCEMENTS
             self.on_question(now)
 
-    def _probe(self, now: int) -> list[Send]:
+    def _probe(self, now: int) -> list[MdnsMessage]:
         is_first = self._probes_left == PROBES
         self._probes_left -= 1
         self._asked = 1  # together they are the first question
         self._ask_at = now + (PROBE_NS if self._probes_left else ASK_AGAIN_NS[0])
-        return [Send.PROBE] if is_first or self._is_voice() else []
+        return [MdnsMessage.PROBE] if is_first or self._is_voice() else []
 
-    def _ask(self, now: int) -> list[Send]:
+    def _ask(self, now: int) -> list[MdnsMessage]:
         self._asked += 1
         if self._asked <= len(ASK_AGAIN_NS):
             self._ask_at = now + ASK_AGAIN_NS[self._asked - 1]
@@ -114,7 +114,7 @@ class MdnsCore:
             self._ask_at = now + ASK_SLOWEST_NS
         if self._asked > len(ASK_AGAIN_NS) + 1:
             self.known.clear()  # more than half of their lifetime is over
-        return [Send.QUESTION] if self._asked == 1 or self._is_voice() else []
+        return [MdnsMessage.QUESTION] if self._asked == 1 or self._is_voice() else []
 
     def _announce(self, now: int) -> bool:
         if not self._is_voice():

@@ -10,7 +10,7 @@ from ..base import PAIRING_TAG, Announcement, Env, Hint, Timer
 from ..identity import NodeId
 from ..interfaces import Interface
 from . import mdns_records
-from .mdns_core import MdnsCore, Send
+from .mdns_core import MdnsCore, MdnsMessage
 from .mdns_records import MdnsService, MdnsServices, OwnRecords
 from .mdns_socket import PORT, MdnsSocket, Source
 
@@ -82,12 +82,12 @@ class MdnsLink:
 
     def _act(self) -> None:
         for send in self._core.due(self._env.mono()):
-            if send is Send.RECORDS:
+            if send is MdnsMessage.RECORDS:
                 self._multicast(self._own.announcement())
             else:
                 # The question comes back to this node, which must not answer it.
                 known = [self.instance, *self._core.known]
-                proposed = self.instance if send is Send.PROBE else None
+                proposed = self.instance if send is MdnsMessage.PROBE else None
                 self._multicast(mdns_records.question(known, proposed=proposed))
         self._arm()
 

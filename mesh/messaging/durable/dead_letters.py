@@ -16,16 +16,16 @@ from mesh.transport.identity import NodeId
 BATCH_MAX = 256  # dead letters in one commit
 
 
-class DeadLetters:
+class DeadLetterQueue:
     """A node's dead letters, in memory and on disk. At the limit of their number or size, the oldest are dropped."""
 
     def __init__(
-        self, storage: Storage, journal: Journal, config: MessagingConfig, *, tell: Callable[[Fact], None], drop: Drops
+        self, storage: Storage, journal: Journal, config: MessagingConfig, *, emit: Callable[[Fact], None], drop: Drops
     ) -> None:
         self._storage = storage
         self._journal = journal
         self._config = config
-        self._emit = tell
+        self._emit = emit
         self._drop = drop
         self._letters: dict[str, Letter] = {}  # by id, the oldest first
         self._bytes = 0

@@ -28,7 +28,7 @@ from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.failures import BUSY, NO_HANDLER
 from mesh.messaging.content.shares import Shares
-from mesh.messaging.durable.dead_letters import DeadLetters, cut_of
+from mesh.messaging.durable.dead_letters import DeadLetterQueue, cut_of
 from mesh.messaging.durable.message import (
     LIFE_BYTES,
     OUTBOX,
@@ -92,7 +92,7 @@ class Outbox:
     def __init__(
         self, env: Env, storage: Storage, journal: Journal, config: MessagingConfig, *,
         out: Outgoing, is_present: Callable[[NodeId], bool], why_gone: GoneReason,
-        called: Callable[[str], list[NodeId]], dead: DeadLetters, drop: Drops,
+        called: Callable[[str], list[NodeId]], dead: DeadLetterQueue, drop: Drops,
     ) -> None:  # fmt: skip
         self._out = out
         self._env = env

@@ -9,7 +9,7 @@ from unittest.mock import patch
 from mesh.messaging.calls.answers import Answers
 from mesh.messaging.calls.handlers import Handlers
 from mesh.messaging.calls.idempotency import Once
-from mesh.messaging.durable.dead_letters import DeadLetters
+from mesh.messaging.durable.dead_letters import DeadLetterQueue
 from mesh.messaging.durable.inbox import Inbox
 from mesh.messaging.durable.outbox import Outbox
 from mesh.messaging.routing.outgoing import Outgoing
@@ -112,7 +112,7 @@ def expired_in_silence() -> Iterator[None]:
     def forget(self: Any, letters: Any, reason: str) -> None:
         self._journal.append([], [each.cut for each in letters], saved=lambda: None)
 
-    with patch.object(DeadLetters, "add", forget):
+    with patch.object(DeadLetterQueue, "add", forget):
         yield
 
 
