@@ -1,0 +1,5 @@
+"""The former place of ``FullCollections``."""
+
+from .switch_interval import FullCollections
+
+__all__ = ["FullCollections"]
