@@ -63,8 +63,8 @@ CORES = (
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/extensions/tasks/journal/{each}.py" for each in ("entries", "status", "wire", "errors", "failures")),
     *(f"mesh/extensions/tasks/journal/{each}.py"
-      for each in ("timeline", "child_records", "head", "call_records", "rewind")),
-    "mesh/extensions/tasks/journal/inbox.py",
+      for each in ("timeline", "child_records", "head", "call_records", "rewind", "reducer", "refusals")),
+    "mesh/extensions/tasks/journal/inbox.py", "mesh/extensions/tasks/journal/status_parts.py",
     "mesh/extensions/tasks/journal/http_responses.py",
     "mesh/extensions/tasks/execution/names.py", "mesh/extensions/tasks/execution/child_retry.py",
 

@@ -35,6 +35,8 @@ from mesh.extensions.tasks.journal.entries import (
     with_stored,
 )
 from mesh.extensions.tasks.journal.head import ENDED, Head
+from mesh.extensions.tasks.journal.reducer import apply_entry
+from mesh.extensions.tasks.journal.refusals import refusal_of
 from mesh.extensions.tasks.journal.status import Status
 
 KIND = "task"
@@ -99,20 +101,20 @@ def read_journal(id: str, lines: Sequence[Line], notes: Mapping[str, Any]) -> tu
     entries = [entry for entry in map(read_entry, lines) if entry is not None]
     status = Status(id)
     for entry in entries:
-        status.apply(entry)
+        apply_entry(status, entry)
     # An end uses up the requests that it has seen, also if the task was retried later.
     used = max((entry.requests for entry in entries if isinstance(entry, Ended)), default=0)
     requests = [request for request in _requests_in(notes) if request.number > used]
     answers = [
         Answered(question, Raw(encode(note["value"])), str(note.get("by", "")))
-        for question in status.questions
+        for question in status.question_records.own
         if (note := notes.get(_answer_note(question)))
     ]
     # A failed task takes an answer only after its retry.
     commands: list[Command] = [*requests, *answers] if status.is_over else [*answers, *requests]
     for command in commands:
-        if status.refusal(command) is None:
-            status.apply(command)
+        if refusal_of(status, command) is None:
+            apply_entry(status, command)
             entries.append(command)
     return entries, status
 

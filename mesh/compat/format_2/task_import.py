@@ -35,6 +35,7 @@ from mesh.extensions.tasks.journal import values
 from mesh.extensions.tasks.journal.entries import Ended, JournalEntry, encode
 from mesh.extensions.tasks.journal.head import decode_head
 from mesh.extensions.tasks.journal.interface import prepare
+from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.store.duplicates import Record, dropped, find_all, is_dropped
 from mesh.extensions.tasks.store.record_journal import Bodies, add_lines
@@ -64,7 +65,13 @@ class Advance(NamedTuple):
     @classmethod
     def of(cls, status: Status) -> Advance:
         is_canceled = status.state in ("canceled", "rejected")
-        return cls(status.state == "completed", is_canceled, status.onces, status.results, len(status.accepted))
+        return cls(
+            status.state == "completed",
+            is_canceled,
+            status.onces.starts,
+            status.operations.results,
+            len(status.commands.accepted),
+        )
 
 
 class TaskImport:
@@ -244,7 +251,7 @@ class TaskImport:
         bodies = Bodies()
         status = Status(self._id)
         for entry in entries:
-            status.apply(add_lines(bodies, prepare(entry), 0, CREATED))
+            apply_entry(status, add_lines(bodies, prepare(entry), 0, CREATED))
         created = await self._records.create(self._id, bodies, encode(status.head()), is_unique=is_unique)
         if created is not None and (copy.closed_ms or status.is_over):
             # Readers hold back an end that is not committed. A failed task stays open, since it can be retried.

@@ -172,7 +172,7 @@ class Tasks:
 async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begins:
     """Answer the question that the task shows, by its name: if it is closed meanwhile, no later one is answered."""
     status, before = task.known, task.known.seq
-    if (asked := status.next_question or next(reversed(status.questions.values()), None)) is None:
+    if (asked := status.next_question or next(reversed(status.question_records.own.values()), None)) is None:
         raise NotAsked(task.id)
     if unpacked(asked.data) is not None:
         value = packed(params.message) | {ENVELOPE: envelope_of(params, context)}
@@ -187,7 +187,7 @@ async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begin
 
 def _has_answer(task: TaskHandle, by: str) -> bool:
     status = task.known
-    answers = map(status.answer_to, (*status.questions, *status.child_questions))
+    answers = map(status.answer_to, (*status.question_records.own, *status.question_records.of_children))
     return any(answer is not None and answer.by == by for answer in answers)
 
 

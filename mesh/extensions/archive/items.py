@@ -23,6 +23,7 @@ from mesh.extensions.tasks.journal.entries import (
     stored_of,
 )
 from mesh.extensions.tasks.journal.head import Head, decode_head
+from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import Status, TaskEvent
 
 HOLDER_BYTES = 8  # of the id of a node, in ``Item.holders``
@@ -107,7 +108,7 @@ def _head(journal: Journal) -> Head:
         return decode_head(journal.head)
     status = Status("")
     for each in journal.entries:
-        status.apply(decode(each))
+        apply_entry(status, decode(each))
     return status.head()
 
 
@@ -132,7 +133,7 @@ def events_of(item: Item) -> list[ArchiveRow]:
     for entry in map(decode, journal.entries):
         if journal.omitted and isinstance(entry, Ended):
             break  # its number is unknown
-        status.apply(entry)
+        apply_entry(status, entry)
         took_ms = entry.duration_ms if isinstance(entry, StepCompleted | StepFailed) else None
         at_ms = valid_time(max(at_ms, getattr(entry, "at_ms", 0) + (took_ms or 0)))
         for event in events[len(rows) :]:

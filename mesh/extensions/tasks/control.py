@@ -405,7 +405,12 @@ async def _running_steps(node: CoreNode, task: TaskHandle) -> list[RunningStep] 
     """Ask the owner what the task is doing. Return None if it does not answer."""
     status = task.known
     _, owner = status.epoch
-    if status.is_over or not owner or status.parked is not None or task.state in ("pending", "recovering", "paused"):
+    if (
+        status.is_over
+        or not owner
+        or status.owner.parked is not None
+        or task.state in ("pending", "recovering", "paused")
+    ):
         return []
     context = TasksExtension.of(node).context.within(status.task.namespace)
     with suppress(MeshError, ValueError, msgspec.ValidationError):
@@ -488,7 +493,7 @@ def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
     epoch, owner = status.epoch
     steps = list(status.steps)
     can_resolve = status.state == "failed" and not status.is_final
-    unresolved = sorted(status.begun.difference(steps)) if can_resolve else []
+    unresolved = sorted(status.onces.begun.difference(steps)) if can_resolve else []
     return {
         "id": task.id,
         "name": status.task.name,

@@ -24,8 +24,8 @@ from mesh.extensions.records.repair import Repair
 from mesh.extensions.records.store import RecordStore
 from mesh.extensions.tasks.engine import Engine
 from mesh.extensions.tasks.execution.attempt import Attempt
-from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import Answered, StepFailed, TimedOut
+from mesh.extensions.tasks.journal import reducer, values
+from mesh.extensions.tasks.journal.entries import StepFailed, TimedOut
 from mesh.extensions.tasks.journal.status import Status
 from tests.mesh.extensions.tasks.promises.generator import case_of
 from tests.mesh.extensions.tasks.promises.laws import violations
@@ -79,7 +79,7 @@ def old_copy_revives_a_task() -> Iterator[None]:
 @mutant("a branch stays", 43, 55, 186)
 def failed_steps_are_not_recorded() -> Iterator[None]:
     """A replay runs a step again that has failed."""
-    apply, init = Status._apply, Attempt.__init__
+    apply, init = reducer._apply, Attempt.__init__
 
     def forget(status: Status, name: str) -> None:
         outcome = status.outcomes.get(name)
@@ -95,7 +95,7 @@ def failed_steps_are_not_recorded() -> Iterator[None]:
             forget(own.journal.status, name)
         init(self, own, *limits, **named)
 
-    with patch.object(Status, "_apply", overwrite), patch.object(Attempt, "__init__", begin):
+    with patch.object(reducer, "_apply", overwrite), patch.object(Attempt, "__init__", begin):
         yield
 
 
@@ -112,19 +112,19 @@ def no_hand_over() -> Iterator[None]:
 @mutant("one answer", 1297, 1633, 500)
 def late_answer_is_accepted() -> Iterator[None]:
     """An answer replaces the timeout of its question."""
-    refusal, init = Status.refusal, Engine.__init__
+    refusal, init = Status.answer_refusal, Engine.__init__
 
-    def accept(self: Status, command: Any) -> Any:
-        outcome = self.outcomes.get(command.name) if isinstance(command, Answered) else None
+    def accept(self: Status, name: str) -> Any:
+        outcome = self.outcomes.get(name)
         if outcome is not None and isinstance(outcome.entry, TimedOut) and not self.is_over:
-            del self.outcomes[command.name]
-        return refusal(self, command)
+            del self.outcomes[name]
+        return refusal(self, name)
 
     def without_clock(self: Engine, *arguments: Any) -> None:
         init(self, *arguments)
         self.now_ms = AsyncMock(return_value=0)
 
-    with patch.object(Status, "refusal", accept), patch.object(Engine, "__init__", without_clock):
+    with patch.object(Status, "answer_refusal", accept), patch.object(Engine, "__init__", without_clock):
         yield
 
 

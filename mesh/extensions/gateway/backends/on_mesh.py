@@ -123,7 +123,7 @@ class MeshBackend:
         value, end = await task, task.known.end
         assert end is not None
         result = with_parts(value, end.is_parts, await self._access_to(key[0]).result_schema(task))
-        parts = [part for event, sent in emitted if event.step_try not in task.known.void_tries for part in sent]
+        parts = [part for event, sent in emitted if event.step_try not in task.known.output.void_tries for part in sent]
         return Reply.of_task(parts, to_parts(result), task)
 
     async def health_check(self, name: str) -> bool:
@@ -149,7 +149,11 @@ def _forward(value: Any, on_part: Callable[[Part], None] | None) -> list[Part]:
 
 def _is_open(task: TaskHandle, question: str) -> bool:
     status = task.known
-    return question in status.child_questions.open if status.origin_of(question) else question not in status.outcomes
+    return (
+        question in status.question_records.of_children.open
+        if status.origin_of(question)
+        else question not in status.outcomes
+    )
 
 
 def _plain_answer(parts: tuple[Part, ...], returns: Any) -> Any:

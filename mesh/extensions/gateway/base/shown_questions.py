@@ -21,9 +21,9 @@ NOTED_MAX = 500  # questions of one task, which take half the space for notes; l
 def was_shown(task: TaskHandle, question: str) -> bool:
     """Whether the caller may have seen this question, or cannot mean another one."""
     status = task.known
-    questions = [*status.questions, *status.child_questions]
+    questions = [*status.question_records.own, *status.question_records.of_children]
     # If the task and a child have both asked, this list does not show which question came first.
-    is_first = question == questions[0] and not (status.questions and status.child_questions)
+    is_first = question == questions[0] and not (status.question_records.own and status.question_records.of_children)
     return is_first or len(questions) > NOTED_MAX or _note_for(question) in task.notes
 
 

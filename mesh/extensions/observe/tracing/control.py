@@ -69,7 +69,7 @@ class ShowTrace(ControlQuery, frozen=True, tag="trace"):
             "trace_id": trace_id,
             "spans": msgspec.to_builtins(spans[:SPANS_MAX]),
             "missing": missing,
-            "incomplete": has_holes or is_cut or not are_all or any(each.omitted for each in tasks),
+            "incomplete": has_holes or is_cut or not are_all or any(each.recent.omitted for each in tasks),
         }
 
 

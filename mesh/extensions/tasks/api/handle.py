@@ -37,6 +37,7 @@ from mesh.extensions.tasks.journal.head import State
 from mesh.extensions.tasks.journal.history import History, Journals
 from mesh.extensions.tasks.journal.inbox import QUEUED_BYTES_MAX
 from mesh.extensions.tasks.journal.interface import Source
+from mesh.extensions.tasks.journal.refusals import refusal_of
 from mesh.extensions.tasks.journal.status import Status, TaskEvent
 from mesh.extensions.tasks.journal.submission import check_faithful, check_signal_name, encoded
 from mesh.extensions.tasks.journal.wire import id_of
@@ -395,7 +396,7 @@ class TaskHandle(Generic[Result]):
             with self._errors():
                 return await source.load(status.end.stored)
         kind = TaskCanceled if status.state == "canceled" else TaskFailed
-        failed_onces = (step for step in status.end.clears if step in status.begun and status.has_failed(step))
+        failed_onces = (step for step in status.end.clears if step in status.onces.begun and status.has_failed(step))
         once = next(failed_onces, None)
         can_retry = status.is_finished and not status.is_final
         raise kind(self.id, status.task.name, status.state, status.error, once, can_retry=can_retry)
@@ -440,7 +441,7 @@ class TaskHandle(Generic[Result]):
                 if event.seq > last_seq:
                     last_seq = event.seq
                     if event.question is not None:
-                        self.known.read_questions = [event.text]
+                        self.known.question_records.last_read = [event.text]
                     yield event
             await retry.pause()
 
@@ -486,7 +487,7 @@ class TaskHandle(Generic[Result]):
         self, do: Literal["pause", "resume", "cancel", "retry"], by: str, *, is_forced: bool = False
     ) -> None:
         status = await self._refresh()
-        if do == "retry" and status.was_resolved:
+        if do == "retry" and status.retry.was_resolved:
             # ``resolve`` has restarted the task already, so this command would be refused.
             return
         command = Requested(do, self._by(by), self._tasks.new_id(), is_forced=is_forced)
@@ -543,7 +544,7 @@ class TaskHandle(Generic[Result]):
         """
         check_faithful(value, "the answer")
         raw = encoded(value, "the answer")
-        read = next((name for name in self.known.read_questions if name not in self._answered), None)
+        read = next((name for name in self.known.question_records.last_read if name not in self._answered), None)
         status = await self.refresh()
         question = (read or _default_question(status)) if question is None else _question_name(status, question)
         if question is None:
@@ -561,15 +562,15 @@ class TaskHandle(Generic[Result]):
         except values.ValueUnfit as wrong:
             unfit = NotAsked(self.id, f"{question!r:.200} wants another type: {wrong}")
             # If the question is closed, another type would not help.
-            raise status.refusal(answer) or unfit from None
-        if status.refusal(answer) is None and asked.until_ms is not None:
+            raise refusal_of(status, answer) or unfit from None
+        if refusal_of(status, answer) is None and asked.until_ms is not None:
             # The journal shows a timeout only once a node has recorded it, which may be long after the deadline.
             asked_ms = asked.until_ms - asked.timeout_ms
             now_ms = await self._tasks.now_ms(asked_ms)
             if now_ms >= asked.until_ms:
                 raise NotAsked(self.id, f"the time for {question!r:.200} is over")
-        copy = status.child_questions.open.get(question)
-        if copy is None and status.origin_of(question) and (refusal := status.refusal(answer)):
+        copy = status.question_records.of_children.open.get(question)
+        if copy is None and status.origin_of(question) and (refusal := refusal_of(status, answer)):
             # The child may have been removed since, and could not refuse it.
             raise refusal
         await self._command(answer, "an answer")
@@ -579,7 +580,7 @@ class TaskHandle(Generic[Result]):
             with suppress(TimeoutError, MeshError):
                 async with asyncio.timeout(RELAY_S):
                     await self._read_until(
-                        lambda: self.known.child_questions.open.get(question) is not copy, for_end=False
+                        lambda: self.known.question_records.of_children.open.get(question) is not copy, for_end=False
                     )
 
     async def signal(self, name: str, value: Any = None, by: str = "", *, key: str | None = None) -> None:
@@ -608,7 +609,12 @@ class TaskHandle(Generic[Result]):
         status = await self._refresh()
         wait = next((wait for wait in status.awaited_signals if wait.name == name), None)
         # Behind a queued signal it is meant for a later call, which may take another type.
-        if wait is not None and not readings and not any(status.inbox.named(name)) and signal.id not in status.accepted:
+        if (
+            wait is not None
+            and not readings
+            and not any(status.inbox.named(name))
+            and signal.id not in status.commands.accepted
+        ):
             try:
                 values.check_answer(wait.returns, values.decode(raw))
             except values.ValueUnfit as wrong:
@@ -675,7 +681,7 @@ def _question_name(status: Status, question: str) -> str:
     """Return the name of the question that has this name or text."""
     for asked in status.asking:
         # The late answer to a question of this task must not go to a child that asks the same.
-        is_shadowed = question in status.questions and status.origin_of(asked.name) is not None
+        is_shadowed = question in status.question_records.own and status.origin_of(asked.name) is not None
         if asked.text == question and not is_shadowed:
             return asked.name
     return question
@@ -686,7 +692,7 @@ def _default_question(status: Status) -> str | None:
     if asked is not None:
         return asked.name
     # All are closed. With the last one, the refusal reports who has answered it, or that its time is over.
-    return next(reversed(status.questions or status.child_questions), None)
+    return next(reversed(status.question_records.own or status.question_records.of_children), None)
 
 
 async def _take_events(pending: list[TaskEvent], after: int, source: Source) -> list[TaskEvent]:

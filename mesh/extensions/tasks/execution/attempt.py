@@ -174,14 +174,16 @@ class Attempt:
         self.left_out: list[str] = []  # steps that were refused after a cancel
         self.cut_short = ""  # the last call of the clean-up that the function has cancelled
         self.is_out_of_time = False  # the function did not end in its time after an interruption
-        self.unsure = status.begun - status.outcomes.keys()  # each ``once`` that has begun and has no outcome
+        self.unsure = status.onces.begun - status.outcomes.keys()  # each ``once`` that has begun and has no outcome
 
         # Replay.
         known_code = status.call_records.identify(*code)
         self.replay_check = ReplayCheck(self.journal, known_code)
         self.position = ReplayPosition(status, known_code)
-        self.is_replaying = bool(status.outcomes) or status.checkpoint is not None  # until new work begins
-        self.unreached = status.frontier  # the last recorded operation; "" once the function has called it again
+        self.is_replaying = bool(status.outcomes) or status.checkpoint.stored is not None  # until new work begins
+        self.unreached = (
+            status.operations.frontier
+        )  # the last recorded operation; "" once the function has called it again
         self.is_standing = False  # a branch of a replay for the clean-up has come to new work
         self.spared = ""  # a ``once`` whose result the function has got after a cancel
         self.cut_calls: set[str] = set()  # in which the cancel has arrived, and which may be in a ``finally`` block
@@ -196,9 +198,9 @@ class Attempt:
         self._must_replay = False  # see ``_replay_soon``
         self._canceled_at: float | None = None  # from this loop time on, it only replays and cleans up
         self._after_replay: Interruption = "canceled"
-        if status.overdue is not None:
-            self.too_long = TookTooLong(status.overdue.error)
-            self.running_step = status.overdue.step
+        if status.retry.overdue is not None:
+            self.too_long = TookTooLong(status.retry.overdue.error)
+            self.running_step = status.retry.overdue.step
             self._after_replay = "timeout"
             self._canceled_at = began
         elif status.request.do == "cancel":
@@ -216,7 +218,9 @@ class Attempt:
         # Outside of a call it may be waiting for anything, such as a socket.
         is_in_call = self.is_plain or self.main in self.branches.values()
         has_other_waits = self.activity.waiting != len(self.branches)
-        return is_in_call and not has_other_waits and all(call.name in self.status.waits for call in self.branches)
+        return (
+            is_in_call and not has_other_waits and all(call.name in self.status.owner.waits for call in self.branches)
+        )
 
     @property
     def has_own_work(self) -> bool:
@@ -330,14 +334,16 @@ class Attempt:
             return
         status = self.status
         calls = (operation.name for operation in self.branches if operation.is_cleanup)
-        if self.backoffs or any(name not in status.questions and name not in status.inbox.waits for name in calls):
+        if self.backoffs or any(
+            name not in status.question_records.own and name not in status.inbox.waits for name in calls
+        ):
             self.limits.pause()
         elif not self.is_out_of_time:
             self.limits.resume()
 
     def _lacks_majority_to_clean_up(self) -> bool:
         is_waiting = any(operation.is_cleanup and operation.waits for operation in self.branches)
-        return is_waiting and (self.journal.lacks_majority() or bool(self.status.key_obstacle))
+        return is_waiting and (self.journal.lacks_majority() or bool(self.status.submission.key_obstacle))
 
     def _on_time_over(self, was_cut_off: bool = False) -> None:
         """Stop waiting for an interrupted function, unless its clean-up was waiting for a majority."""
@@ -461,7 +467,7 @@ class Attempt:
             return
         self.too_long = error
         self.running_step = self._newest_running_step()
-        if self._is_last and self.status.overdue is None:
+        if self._is_last and self.status.retry.overdue is None:
             # The clean-up may undo the work, so a later owner must not continue the task as if it still had time.
             self.add(Overdue(str(error), self.running_step[:STEP_CHARS_MAX]))
         self.interrupt("timeout")
@@ -663,7 +669,7 @@ class Attempt:
     def _record_state(self, is_suspended: bool) -> None:
         status = self.status
         # If this node dies, these two entries show whether the task was computing, and so may have been the cause.
-        is_busy = bool(status.waits) and not is_suspended
+        is_busy = bool(status.owner.waits) and not is_suspended
         if is_busy != self._is_busy:
             self._is_busy = is_busy
             self.add(Busy(is_busy))
@@ -980,7 +986,7 @@ class Attempt:
         if self.replay_check.differences and operation.parent is not None and not operation.is_in_once:
             # The rest of the enclosing step is new work.
             await self._stop_for_differences(operation)
-        cancelled = self.status.cancelled.get(operation.name)
+        cancelled = self.status.operations.cancelled.get(operation.name)
         if cancelled is not None:
             # An earlier run cancelled this call, so any other outcome would change the path. The wait returns only if
             # the function does not cancel it again.
@@ -1113,7 +1119,7 @@ class Attempt:
         if not needs_replay:
             await self._record_cancel(operation, order, error)
             return
-        if has_held_outcome and self.status.releases:
+        if has_held_outcome and self.status.owner.releases:
             # The first time, an error that does not recur may be the cause. But the task was released already without
             # progress, and with the same order it could be replayed for ever.
             order.give_up()
@@ -1129,7 +1135,7 @@ class Attempt:
         if self.why is not None and operation.parent is None and not operation.name.startswith(TIMER):
             self.cut_short = operation.name
         self.errors.add(operation, error, "cancel")
-        if operation.name not in self.status.cancelled:
+        if operation.name not in self.status.operations.cancelled:
             # The cancel need not wait for this write, since ``safe_point`` does before any work follows from it.
             self._cancel_write = self.own.write(order.cancel(operation, self.own.wall_ms()))
             # The entry may put a signal back, for which another branch waits.

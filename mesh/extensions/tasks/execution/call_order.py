@@ -65,7 +65,7 @@ class CallOrder:
         self._add = add
         self._step = step
         self._loop = asyncio.get_running_loop()
-        self.pace = Pace(step, scope.clock, status.paces.get(step), partial(_has_ended, journal))
+        self.pace = Pace(step, scope.clock, status.timers.paces.get(step), partial(_has_ended, journal))
 
         # Timers.
         self._is_advancing = False
@@ -74,7 +74,7 @@ class CallOrder:
         self._last_timers: dict[asyncio.Task[Any], list[int]] = {}  # the times of those that may end each branch
         # The delays of timers outside of calls, as in ``TimersPassed``. The next try of a step waits for them again.
         self._new_passed: list[int] = []
-        self._passed = {} if step else {after: list(delays) for after, delays in status.passed_timers.items()}
+        self._passed = {} if step else {after: list(delays) for after, delays in status.timers.passed.items()}
 
         # This run.
         self._last_outcome = ""  # the operation whose outcome the function saw last
@@ -85,7 +85,7 @@ class CallOrder:
         # The recorded calls that this run has not repeated yet.
         self._missing: dict[str, Called] = {}
         self._expected: list[ExpectedCall] = []  # a heap of them, from which ``holds`` drops the repeated ones
-        for name, call in status.calls.get(step, {}).items():
+        for name, call in status.operations.calls.get(step, {}).items():
             # The outcome that led to this call was cleared, as by a retry. So the call need not come again.
             if call.after and call.after not in status.outcomes:
                 continue
@@ -145,7 +145,7 @@ class CallOrder:
                 self._add(entry)
 
     def _is_in_journal(self, call: Called) -> bool:
-        recorded = self._journal.status.calls.get(self._step, {}).get(call.operation)
+        recorded = self._journal.status.operations.calls.get(self._step, {}).get(call.operation)
         return recorded is not None and recorded.after == call.after
 
     def _record_pace(self) -> None:
@@ -177,7 +177,7 @@ class CallOrder:
     def has_won_race(self, operation: str) -> bool:
         """Return whether ``operation`` has an outcome, and a call that was open then has a later one."""
         status = self._journal.status
-        calls = status.calls.get(self._step, {})
+        calls = status.operations.calls.get(self._step, {})
         if operation not in calls or operation not in status.outcomes:
             return False
 
@@ -225,7 +225,7 @@ class CallOrder:
         """Return the ``after`` of a ``TimersPassed``."""
         status = self._journal.status
         outcome = status.outcomes.get(self._last_outcome)
-        return self._last_outcome if outcome is not None and outcome.position > status.checkpoint_position else ""
+        return self._last_outcome if outcome is not None and outcome.position > status.checkpoint.position else ""
 
     def _passed_timer(self) -> Timer | None:
         """Return the pending timer that has fired at this place in an earlier run."""
@@ -382,7 +382,7 @@ class CallOrder:
 
 
 def _has_ended(journal: Journal, operation: str) -> bool:
-    return operation in journal.status.outcomes or operation in journal.status.cancelled
+    return operation in journal.status.outcomes or operation in journal.status.operations.cancelled
 
 
 def _verb_and_operation(name: str) -> tuple[str, str]:

@@ -38,7 +38,7 @@ def renewal_of(child: Status | None, parent: Status) -> Renewal:
 def obstacle_to(child: Status, parent: Status) -> str:
     """Explain why the retry of ``parent`` has left ``child`` at its end. Returns "" if that needs no explanation."""
     is_canceled = _was_canceled_by(parent, child)
-    if not parent.retries or not (is_canceled or child.state == "failed"):
+    if not parent.retry.count or not (is_canceled or child.state == "failed"):
         return ""
     if is_canceled and not child.is_resumable:
         return f"{NO_RETRY}: its cancel was recorded as final, and a new child could repeat a `once`. Submit a new task"

@@ -180,7 +180,7 @@ class Children:
                     at_ms=self._context.now_ms() if earlier is None else earlier.at_ms,
                     keepers=self._choose_keepers(id, () if earlier is None else earlier.keepers),
                     # The failure of the parent may have canceled what an earlier try has created, so that stays stale.
-                    retries=self._status.retries if earlier is None else earlier.retries,
+                    retries=self._status.retry.count if earlier is None else earlier.retries,
                     namespace=submission.namespace,
                     version=submission.version,
                     agent=submission.agent,
@@ -269,7 +269,7 @@ class Children:
         """Record that a child is no longer stale, so that its end counts again."""
         started = self.started(name)
         self._watch(name, self.engine.task(started.id))
-        await attempt.write(operation, replace(started, retries=self._status.retries))
+        await attempt.write(operation, replace(started, retries=self._status.retry.count))
 
     async def _renew_if_stale(self, attempt: Attempt, operation: Operation, name: str, submission: Submission) -> None:
         """Make sure that the child for which the function waits will have an end that counts."""
@@ -483,7 +483,7 @@ class Children:
 async def cancel_children(engine: EngineAccess, context: Context, parent: Status, end: Ended) -> None:
     """Cancel each attached child. Returns when a majority of its keepers has the cancel, however long that takes."""
     # A clean-up that continues still needs its own children.
-    needed = parent.cleanup_calls if end.is_cleaning_up else ()
+    needed = parent.commands.cleanup_calls if end.is_cleaning_up else ()
     remaining = iter([child for child in parent.attached.values() if child.started.name not in needed])
     rng = context.rng(BACKOFF_STREAM)
     may_be_retried = end.state == "failed" or (end.state == "canceled" and parent.request.is_resumable)
@@ -558,7 +558,7 @@ async def _result(attempt: Attempt, operation: Operation, end: ChildEnded, retur
 
 async def _relay_questions(own: Ownership, name: str, child: Status, source: Source) -> None:
     """Make the task of ``own`` show what its child ``name`` asks now. ``source`` reads the journal of that child."""
-    shown = own.journal.status.child_questions.open_of(name)
+    shown = own.journal.status.question_records.of_children.open_of(name)
     asking = {name_in_parent(name, asked.name): asked for asked in child.asking}
     entries: list[ChildAsked | ChildAnswered] = []
     for key, question in shown.items():
@@ -588,4 +588,6 @@ async def _relay_hold(own: Ownership, name: str, child: Status) -> None:
 
 
 def _id_of(asked: Asked, child: Status) -> QuestionId:
-    return child.origin_of(asked.name) or QuestionId(child.id, asked.name, child.refused_answers.get(asked.name, 0))
+    return child.origin_of(asked.name) or QuestionId(
+        child.id, asked.name, child.question_records.refused_answers.get(asked.name, 0)
+    )

@@ -99,7 +99,7 @@ class TaskContext(BaseTaskContext, Steps):
         self.epoch: int = attempt.own.epoch
         self._restored = restored
         self._is_restored_read = False
-        self._patches = dict(status.patches)
+        self._patches = {} if status.is_bare else dict(status.operations.patches)
 
     @property
     def restored(self) -> Any:
@@ -647,7 +647,7 @@ class TaskContext(BaseTaskContext, Steps):
                 return await attempt.recorded(operation, work(operation))
             except BaseException:
                 # The name of a failed call may be used again, except that of a ``once``, which would then run twice.
-                if key not in attempt.status.begun:
+                if key not in attempt.status.onces.begun:
                     attempt.names.fail(key)
                 raise
             finally:

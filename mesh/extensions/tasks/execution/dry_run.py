@@ -35,6 +35,7 @@ from mesh.extensions.tasks.journal.entries import TIMER, CallDiffered, Cleared
 from mesh.extensions.tasks.journal.errors import Fatal, UnknownTask
 from mesh.extensions.tasks.journal.interface import Journal, Write
 from mesh.extensions.tasks.journal.lease_records import LockCall
+from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import NO_REQUEST, Outcome, Status
 from mesh.extensions.tasks.journal.submission import Submission
 from mesh.transport.tasks import start_later
@@ -76,18 +77,18 @@ async def dry_run(functions: Sequence[TaskFunction], status: Status, load: Load,
     if function is None:
         needed = f"version {status.version}" if status.version else "the function without a version"
         return Verdict("held", f"it needs {needed}, which the code here lacks")
-    given = await load(status.filled.get("", status.task.stored))
-    defaults = None if status.defaults is None else await load(status.defaults)
+    given = await load(status.operations.filled.get("", status.task.stored))
+    defaults = None if status.submission.defaults is None else await load(status.submission.defaults)
     try:
         arguments = read_arguments(function, given, defaults, status.call_records).encoded
     except (ArgumentsRefused, values.ValueUnfit) as refusal:
         return Verdict("held", f"the code here takes other arguments than it has: {refusal}")
-    if not (status.outcomes or status.begun or status.questions):
+    if not (status.outcomes or status.onces.begun or status.question_records.own):
         # Nothing can differ, and a function without steps would do its real work here.
         return FITS
 
     status.request = NO_REQUEST
-    status.overdue = None
+    status.retry.overdue = None
     status.call_records.start(*function.code)
     own = DryOwnership(DryJournal(status, load))
     attempt = await _replay(function, arguments, own, node_class)
@@ -99,7 +100,7 @@ async def dry_run(functions: Sequence[TaskFunction], status: Status, load: Load,
 
 async def _replay(function: TaskFunction, arguments: bytes, own: DryOwnership, node_class: type) -> _DryAttempt:
     status = own.journal.status
-    restored = None if status.checkpoint is None else values.decode(await own.load(status.checkpoint))
+    restored = None if status.checkpoint.stored is None else values.decode(await own.load(status.checkpoint.stored))
     own.epoch += 1
     node = DryNode(status, node_class)
     variables = copy_context()
@@ -147,7 +148,7 @@ class _DryAttempt(Attempt):
     async def _stand(self, operation: Operation) -> NoReturn:
         self._standing[operation] = None
         is_enclosing = any(operation.name in call.steps for call in self.replay_check.missing())
-        if is_enclosing or operation.name in self.status.failed_tries:
+        if is_enclosing or operation.name in self.status.operations.failed_tries:
             operation.passable_as = None
         self.replay_check.pass_step(operation.name)
         while self.why is None and not self.is_closed and operation not in self._passed:
@@ -242,7 +243,7 @@ class DryJournal(Journal):
 
     def _queue(self, write: Write) -> None:
         if isinstance(write.entry, CallDiffered | Cleared):
-            self.status.apply(write.entry)
+            apply_entry(self.status, write.entry)
         write.finish(copies=0)
 
     async def load(self, stored: Raw) -> bytes:

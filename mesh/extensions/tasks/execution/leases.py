@@ -168,7 +168,7 @@ class Leases:
 
     def _has_outcome(self, operation: str) -> bool:
         status = self._attempt.status
-        return operation in status.outcomes or operation in status.cancelled
+        return operation in status.outcomes or operation in status.operations.cancelled
 
     async def _new_claim(self, lock: Lock) -> Claim:
         acquiring = _start(lock._claim())
@@ -291,7 +291,7 @@ class Leases:
         if not hold.stale_tokens or record is None or record.state != "released" or name in record.operations:
             return
         # After a failure, the error may have ended the block before this call.
-        has_failed = attempt.status.attempts or attempt.status.retries
+        has_failed = attempt.status.attempts or attempt.status.retry.count
         if not has_failed and record.step == "":
             attempt.unfit = f"{name!r} is new in a block of {record.lock} that has ended: give it a block of its own"
             await attempt.stop_here("moved")
@@ -385,12 +385,12 @@ class Leases:
         attempt = self._attempt
         claim = hold.claim
         step = hold.step.name if hold.step else ""
-        earlier_tries = attempt.status.failed_tries.get(step)
+        earlier_tries = attempt.status.operations.failed_tries.get(step)
 
         async def release() -> None:
             with suppress(TimeoutError):
                 await asyncio.wait_for(hold.decided.wait(), UNWIND_S)
-            tries = attempt.status.failed_tries.get(step)
+            tries = attempt.status.operations.failed_tries.get(step)
             try:
                 if tries is not None and tries != earlier_tries:
                     claim.release_after(tries.last.pause_ms / 1000 + REPLAY_S)
@@ -556,9 +556,9 @@ class LockMisses:
                 self._attempt.add(replace(miss, count=0))
 
     def _tries(self, step: str) -> int:
-        failed = self._attempt.status.failed_tries.get(step)
+        failed = self._attempt.status.operations.failed_tries.get(step)
         return 0 if failed is None else failed.total
 
     def _effects(self) -> int:
         status = self._attempt.status
-        return len(status.begun) + len(status.child_records)
+        return len(status.onces.begun) + len(status.child_records)

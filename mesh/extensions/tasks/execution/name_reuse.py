@@ -34,15 +34,15 @@ class NameReuse:
     def use(self, name: str, digest: int, status: Status, *, is_child: bool) -> str:
         """Do what ``Names.use`` does, for a call outside of steps whose arguments have ``digest``."""
         operation = self._names.use(name, None)
-        while status.digests.get(operation, digest) != digest and operation in status.outcomes:
-            may_be_called_again = status.has_failed(operation) and operation not in status.begun
+        while status.checkpoint.digests.get(operation, digest) != digest and operation in status.outcomes:
+            may_be_called_again = status.has_failed(operation) and operation not in status.onces.begun
             if not may_be_called_again:
                 _report_reuse(name, status, is_child=is_child)
                 break
             # The restored function has skipped the call that failed. This one is "NAME (2)", as without a restart.
             self._names.fail(operation)
             operation = self._names.use(name, None)
-        if status.digests.get(operation) != digest:
+        if status.checkpoint.digests.get(operation) != digest:
             self._digests[operation] = digest
         return operation
 

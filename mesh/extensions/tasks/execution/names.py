@@ -106,7 +106,7 @@ class Names:
         for operation in inner:
             self._take(operation, step)
             # A ``once`` that failed may have had its effect, so it cannot be called again.
-            if status.has_failed(operation) and operation not in status.begun:
+            if status.has_failed(operation) and operation not in status.onces.begun:
                 self._failed.add(operation)
 
     def fail(self, operation: str) -> None:
@@ -140,11 +140,11 @@ class Names:
         self.slept += 1
         # A journal that was imported from format 2 knows a sleep only by its number.
         numbered = TIMER + str(self.slept)
-        if numbered in status.timers or numbered in status.outcomes:
+        if numbered in status.timers.sleeps or numbered in status.outcomes:
             return numbered
         step = f"in/{parent.name if parent else ''}"
         operation = self._next_wait(f"{TIMER}{step}/{duration_ms}/")
-        if operation not in status.timers and operation not in status.outcomes:
+        if operation not in status.timers.sleeps and operation not in status.outcomes:
             # A duration with jitter differs in each run, and the sleep would begin anew in each replay.
             site = SleepSite(step, place)
             if similar := self._similar_sleep(site, duration_ms, status):
@@ -228,12 +228,14 @@ class Names:
     def _finished_sleep(self, site: SleepSite, seen: int, status: Status) -> str | None:
         """Return the next finished sleep that ran alone, if this one may be it with another duration."""
         if self._finished_sleeps is None:
-            sleeps = (name for name in status.unnamed if name.startswith(f"{TIMER}in/") and name in status.outcomes)
+            sleeps = (
+                name for name in status.operations.unnamed if name.startswith(f"{TIMER}in/") and name in status.outcomes
+            )
             self._finished_sleeps = sorted((status.outcomes[name].position, name) for name in sleeps)
-        overlapping = status.calls.get(site.step.removeprefix("in/"), {})
+        overlapping = status.operations.calls.get(site.step.removeprefix("in/"), {})
         for _, name in self._finished_sleeps[bisect_left(self._finished_sleeps, (seen + 1, "")) :]:
             is_in_step = name.rsplit("/", 2)[0] == TIMER + site.step
-            is_at_place = name in status.timers and status.timers[name].place == site.place
+            is_at_place = name in status.timers.sleeps and status.timers.sleeps[name].place == site.place
             is_free = name not in overlapping and name not in self.repeated and not self._is_taken(name)
             if is_in_step and is_free and (is_at_place or status.call_records.has_deploy):
                 return name
@@ -257,7 +259,7 @@ class Names:
 
 def _sleeps_by_site(status: Status) -> dict[SleepSite, deque[TimerStarted]]:
     sleeps: dict[SleepSite, deque[TimerStarted]] = {}
-    for timer in status.timers.values():
+    for timer in status.timers.sleeps.values():
         if timer.place:
             step = timer.name.rsplit("/", 2)[0]  # without the duration and the count
             sleeps.setdefault(SleepSite(step, timer.place), deque()).append(timer)

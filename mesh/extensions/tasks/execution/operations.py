@@ -120,7 +120,7 @@ class Step:
         operation = self._operation
         await require_kind(attempt, self._name, "step")
         # What has begun as a ``once`` must not run again, even if a deploy has made it a step since.
-        is_once = is_once or self._name in attempt.status.begun
+        is_once = is_once or self._name in attempt.status.onces.begun
         operation.passable_as = None if is_once else "step"
         operation.result_type = self._wanted
         outcome = await attempt.outcome(operation, self._run_once if is_once else self._run)
@@ -131,7 +131,7 @@ class Step:
             try:
                 value = await self._read(entry)
             except values.ValueUnfit as wrong:
-                if self._name in attempt.status.resolved:
+                if self._name in attempt.status.onces.resolved:
                     # A person gave this result. The ``once`` becomes uncertain again, so that they can give another.
                     self._note = f"The result that was given for it was refused: {wrong}"[:REFUSAL_CHARS_MAX]
                     await attempt.write(operation, Cleared(self._name, "answer", self._note))
@@ -152,7 +152,7 @@ class Step:
     async def _read(self, entry: StepCompleted) -> Any:
         """Decode the result, also in the first run, so that each run gets the same value. Raises ``ValueUnfit``."""
         attempt = self._attempt
-        is_resolved = self._name in attempt.status.resolved
+        is_resolved = self._name in attempt.status.onces.resolved
         reading = entry.reading
         if not entry.at_ms and not is_resolved:
             # Only entries of format 2 have no time, and their results may not fit the annotation.
@@ -176,7 +176,7 @@ class Step:
         """Try the function until it returns or has no try left, and record the outcome."""
         attempt = self._attempt
         operation = self._operation
-        failed, last_try = attempt.status.failed_tries.get(self._name, (0, None))
+        failed, last_try = attempt.status.operations.failed_tries.get(self._name, (0, None))
         if last_try is not None:
             # An earlier attempt was interrupted, perhaps in its pause. The clock of its node may have been ahead, so
             # the rest is at most the whole pause.
@@ -239,7 +239,7 @@ class Step:
         # Only a majority can commit the start. And the timeout of an enclosing step waits for each running ``once``,
         # so new ones could put it off for ever.
         await attempt.back_off(operation, lambda: not attempt.journal.lacks_majority() and not operation.is_in_overdue)
-        if self._name in attempt.status.begun:
+        if self._name in attempt.status.onces.begun:
             # A majority may hold a result that this node has not seen. Only without one is the step uncertain.
             await attempt.write(operation, None, decision=True)
             if self._name in attempt.status.outcomes:
@@ -293,7 +293,7 @@ class Step:
         operation.inner_order = None
         operation.is_cut_short = False
         step_token = STEP.set(operation)
-        try_token = CURRENT_TRY.set(CurrentTry(self._deadline(), self._name in attempt.status.failed_tries))
+        try_token = CURRENT_TRY.set(CurrentTry(self._deadline(), self._name in attempt.status.operations.failed_tries))
         scope = Scope(attempt.scheduler, self._name)
         operation.scope = scope
         scope_token = OBSERVER.set(scope)
@@ -444,7 +444,7 @@ class Step:
             attempt.own.notify()
         if self._raw is not None:
             entry = StepCompleted(self._name, Raw(self._raw), inner, self._began_ms, self._duration_ms, self._reading)
-            if self._name in attempt.status.begun:
+            if self._name in attempt.status.onces.begun:
                 attempt.own.keep_once_result(entry)
             try:
                 await attempt.write(operation, entry)
@@ -475,7 +475,7 @@ class Step:
 
     def _schema(self) -> dict[str, Any] | None:
         """Return the schema of the result of a ``once``. The command that resolves it reads its argument by that."""
-        if self._name in self._attempt.status.begun and self._wanted not in (Any, Unresolved):
+        if self._name in self._attempt.status.onces.begun and self._wanted not in (Any, Unresolved):
             with suppress(values.ValueUnfit):
                 schema = values.answer_schema(self._wanted)
                 return schema if len(values.encode(schema)) <= SCHEMA_BYTES_MAX else None
@@ -490,7 +490,7 @@ async def require_kind(attempt: Attempt, name: str, kind: str) -> None:
     status = attempt.status
     if name in status.child_records:
         recorded = "child"
-    elif name in status.begun:
+    elif name in status.onces.begun:
         recorded = "step"
     elif name in status.outcomes:
         recorded = KINDS.get(type(status.outcomes[name].entry), kind)
@@ -524,7 +524,7 @@ async def _read_answer(attempt: Attempt, operation: Operation, answer: Answered,
     try:
         return await _read_value(attempt, operation, answer.stored, Any if returns is None else returns, reading)
     except values.ValueUnfit:
-        asked = attempt.status.questions.get(answer.name)
+        asked = attempt.status.question_records.own.get(answer.name)
         # A schema of format 2 has another form, so it cannot show that a deploy has changed the type.
         has_same_type = asked is not None and (asked.returns == schema or asked.is_parts is None)
         value = values.decode(await attempt.load(operation, answer.stored))
@@ -537,7 +537,7 @@ async def filled_in(
     attempt: Attempt, operation: Operation, name: str, stored: Raw, build: Callable[[bytes], Any]
 ) -> Any:
     """Return what ``build`` makes of a stored value, and record the defaults that it adds under ``name``."""
-    raw = await attempt.load(operation, attempt.status.filled.get(name, stored))
+    raw = await attempt.load(operation, attempt.status.operations.filled.get(name, stored))
     filled = values.with_defaults(raw, build)
     if filled is not raw:
         # A ``default_factory`` may make an id or a time, which would differ in each replay.
@@ -569,7 +569,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
         try:
             value = await _read_answer(attempt, operation, outcome.entry, returns, schema)
         except values.ValueUnfit as wrong:
-            asked = attempt.status.questions.get(name)
+            asked = attempt.status.question_records.own.get(name)
             if asked is None or asked.returns != schema:
                 # Other code has asked, and may have acted on this answer. So the answer has to stay.
                 attempt.unfit = f"the answer to {name!r} does not fit the code here: {wrong}"
@@ -615,7 +615,7 @@ async def _wait_for_answer(attempt: Attempt, operation: Operation, question: Ask
     name = operation.name
     deadline = Deadline(attempt, operation)
     # A question that was asked before keeps its deadline, or each restart would extend it.
-    asked = attempt.status.questions.get(name) or await deadline.begin(question, timeout)
+    asked = attempt.status.question_records.own.get(name) or await deadline.begin(question, timeout)
     # An old question is written again, since the status shows only what the current attempt waits for.
     await attempt.write(operation, asked)
 
@@ -644,7 +644,7 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
     async def perform() -> Outcome:
         if operation.is_detour:
             return Outcome(attempt.status.count + 1, TimerFired(name))
-        timer = None if is_repeated else attempt.status.timers.get(operation.name)
+        timer = None if is_repeated else attempt.status.timers.sleeps.get(operation.name)
         ends = loop.time() + seconds
         if timer is not None:
             # It is written again, since the status shows only what the current attempt waits for.
@@ -742,7 +742,7 @@ async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
     # The counts belong to the value, so they are taken before another branch can receive a signal.
     signals = attempt.names.signals.changes_from(attempt.status.inbox.saved_counts)
     await attempt.safe_point(operation)
-    last = attempt.status.checkpoint
+    last = attempt.status.checkpoint.stored
     is_replay = last is not None and not attempt.names.slept and not signals and bytes(last) == raw
     attempt.names.checkpoint()
     if is_replay:
@@ -757,7 +757,7 @@ async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
     copies = await attempt.write(operation, entry, with_grace=True)
     await attempt.resume(operation)
     if is_replay:
-        attempt.position.on_outcome(attempt.status.checkpoint_position)
+        attempt.position.on_outcome(attempt.status.checkpoint.position)
     else:
         attempt.on_checkpoint()
     return copies

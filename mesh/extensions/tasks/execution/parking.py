@@ -26,7 +26,7 @@ class Parking:
     def consider(self, attempt: Attempt) -> None:
         """Park the task if it still waits in a moment."""
         status = attempt.status
-        if self._timer is None and status.waits and status.parked is None:
+        if self._timer is None and status.owner.waits and status.owner.parked is None:
             self._timer = asyncio.get_running_loop().call_later(PARK_AFTER_S, self._park, attempt, status.count)
 
     def cancel(self) -> None:
@@ -54,8 +54,10 @@ class Parking:
         if not attempt.only_waits or self._own.has_news():
             return None
 
-        timers = [status.timers[name] for name in status.waits if name in status.timers]
-        questions = [status.questions[name] for name in status.waits if name in status.questions]
+        timers = [status.timers.sleeps[name] for name in status.owner.waits if name in status.timers.sleeps]
+        questions = [
+            status.question_records.own[name] for name in status.owner.waits if name in status.question_records.own
+        ]
         deadlines = [(timer.until_ms, timer.duration_ms) for timer in timers]
         deadlines += [(asked.until_ms, asked.timeout_ms) for asked in questions if asked.until_ms is not None]
         deadlines += [(wait.until_ms, wait.timeout_ms) for wait in status.awaited_signals if wait.until_ms is not None]

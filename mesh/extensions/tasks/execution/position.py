@@ -23,11 +23,13 @@ class ReplayPosition:
         records = status.call_records
         self.seen = 0  # the position of the outcome that the function has seen last
         self._recorded = status.count
-        self._last = max([status.checkpoint_position, *(outcome.position for outcome in status.outcomes.values())])
+        self._last = max([status.checkpoint.position, *(outcome.position for outcome in status.outcomes.values())])
         self._reached = 0.0  # the highest position of a replayed outcome
-        self._reopened = status.reopened - status.outcomes.keys()
-        waits = {status.frontier, *records.last_waits} - {""}
-        self._uncalled = {name for name in waits if name not in status.outcomes and name not in status.cancelled}
+        self._reopened = status.operations.reopened - status.outcomes.keys()
+        waits = {status.operations.frontier, *records.last_waits} - {""}
+        self._uncalled = {
+            name for name in waits if name not in status.outcomes and name not in status.operations.cancelled
+        }
 
         # The waits at which a detour ends, and the outcomes on the way there, in their order.
         self._goals = records.last_waits if records.waiting_code != code else frozenset()
@@ -35,10 +37,10 @@ class ReplayPosition:
         self._positions = {
             name: outcome.position
             for name, outcome in (status.outcomes.items() if self._goals else ())
-            if outcome.position > status.checkpoint_position and not status.is_withheld(name)
+            if outcome.position > status.checkpoint.position and not status.is_withheld(name)
         }
         self._ahead = deque(sorted(self._positions.values()))
-        self._has_effects = bool(status.begun or status.child_records)
+        self._has_effects = bool(status.onces.begun or status.child_records)
 
     @property
     def is_behind(self) -> bool:

@@ -195,7 +195,11 @@ class Errors:
 
     def __init__(self, status: Status) -> None:
         # A replay that fails early does not see what has followed from an error. These positions are before that.
-        is_open = status.frontier and status.frontier not in status.outcomes and status.frontier not in status.cancelled
+        is_open = (
+            status.operations.frontier
+            and status.operations.frontier not in status.outcomes
+            and status.operations.frontier not in status.operations.cancelled
+        )
         positions = (outcome.position for outcome in status.outcomes.values())
         self._followed_before = status.count + 1 if is_open else max(positions, default=0)
         self.unseen: dict[str, None] = {}  # steps and waits for children whose failure is recorded, and not raised yet
@@ -337,7 +341,7 @@ class Errors:
     def _was_followed(self, operation: str, status: Status) -> bool:
         """Return whether an earlier run has recorded further calls behind the failure or cancel of ``operation``."""
         outcome = status.outcomes.get(operation)
-        position = status.cancel_positions.get(operation) or (outcome and outcome.position)
+        position = status.operations.cancel_positions.get(operation) or (outcome and outcome.position)
         return position is not None and position < self._followed_before
 
     def _involved_in(self, error: BaseException, chain: Collection[int]) -> list[Raised]:

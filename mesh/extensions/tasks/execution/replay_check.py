@@ -96,7 +96,7 @@ class ReplayCheck:
 
     def _has_begun(self, name: str) -> bool:
         status = self._journal.status
-        return name in status.begun or name in status.questions or name in status.child_records
+        return name in status.onces.begun or name in status.question_records.own or name in status.child_records
 
     # -- recorded calls ----------------------------------------------------------------------------------------------
 
@@ -180,7 +180,7 @@ class ReplayCheck:
 
     def _has_passed(self, step: str) -> bool:
         status = self._journal.status
-        return step in self._called and (step in status.outcomes or step in status.cancelled)
+        return step in self._called and (step in status.outcomes or step in status.operations.cancelled)
 
     # -- new calls ---------------------------------------------------------------------------------------------------
 
@@ -233,7 +233,9 @@ class ReplayCheck:
         if outcome is None or not isinstance(outcome.entry, Answered) or call.digests["text"] != digest(call.name):
             return False
         # A later outcome shows that the question was removed, unless that may belong to another branch.
-        return outcome.position > self._position or any(call.name in calls for calls in status.calls.values())
+        return outcome.position > self._position or any(
+            call.name in calls for calls in status.operations.calls.values()
+        )
 
     def judge(self, operation: Operation) -> None:
         """Add a difference if the new ``operation`` may repeat a recorded call, or follow a misleading answer."""

@@ -223,7 +223,7 @@ class Run:
         # An offer may arrive late. It must not displace an owner that has started since it was made.
         epoch, owner = status.epoch
         has_other_owner = epoch >= self.offer.epoch and owner != self._me and not status.left
-        return status.is_retried or not has_other_owner
+        return status.retry.is_pending or not has_other_owner
 
     async def _take_over(self, *, must_record_start: bool) -> None:
         """Check the arguments, record the start, make the attempts, and write the last entry."""
@@ -234,8 +234,10 @@ class Run:
             return
         self._journal.is_exclusive = function.exclusive
         try:
-            recorded = await self._load(self.status.filled.get("", self.status.task.stored))
-            defaults = None if self.status.defaults is None else await self._load(self.status.defaults)
+            recorded = await self._load(self._stored_arguments())
+            defaults = (
+                None if self.status.submission.defaults is None else await self._load(self.status.submission.defaults)
+            )
             filled = read_arguments(function, recorded, defaults, self.status.call_records)
         except Fatal as expired:
             await self._finish(self._failed(expired))
@@ -249,15 +251,22 @@ class Run:
         if filled.is_filled:
             # A default factory may give another value in each run. A ``once`` that is named after it would run twice.
             await self._wait_for_keepers(self._journal.write(Filled("", Raw(filled.encoded))))
-        if self.status.child_records:
+        if not self.status.is_bare and self.status.child_records:
             self.children().watch_all()
         last_entry = await self._make_attempts(function, filled.encoded)
         parked = self._parked
         is_unchanged = parked is not None and parked.after == self.status.count and self._journal.is_idle
         if not is_unchanged or last_entry != Released(NODE_IS_LEAVING):
             await self._finish(last_entry)
-        elif self.status.parked is None:
+        elif self.status.owner.parked is None:
             await self._wait_for_keepers(self._journal.write(parked, decision=True))
+
+    def _stored_arguments(self) -> Raw:
+        """Return the arguments as an earlier owner has completed them, or else as they were submitted."""
+        status = self.status
+        if status.is_bare:
+            return status.task.stored
+        return status.operations.filled.get("", status.task.stored)
 
     async def _record_start(self, function: TaskFunction, *, must_wait: bool) -> None:
         """Begin a new epoch with this node as the owner."""
@@ -265,7 +274,7 @@ class Run:
             # The task may have killed its last owner, and may kill this process too. If both are keepers, no majority
             # would be left to record that the task has failed.
             await self._journal.replace_dead_keepers()
-        if self.status.is_retried and (warning := self.status.call_records.retry_warning()):
+        if self.status.retry.is_pending and (warning := self.status.call_records.retry_warning()):
             log.warning("the task %s (%s) is retried: %s", self.status.id, function.name, warning)
         last_epoch, _ = self.status.epoch
         self.own.epoch = last_epoch + 1
@@ -380,7 +389,7 @@ class Run:
     ) -> AttemptFailed | Ended | Released:
         """Call the function once, and return what that means for the task. ``first`` is as for ``Attempt``."""
         own = self.own
-        checkpoint = self.status.checkpoint
+        checkpoint = None if self.status.is_bare else self.status.checkpoint.stored
         try:
             restored = None if checkpoint is None else values.decode(await self._load(checkpoint))
         except Fatal as expired:
@@ -521,7 +530,7 @@ class Run:
         """Return the end of a canceled task. It names each uncertain ``once``, whose effect a person has to check."""
         status = self.status
         uncertain = set(attempt.unsure)
-        for name in status.begun & status.outcomes.keys():
+        for name in status.onces.begun & status.outcomes.keys():
             entry = status.outcomes[name].entry
             if isinstance(entry, StepFailed) and entry.failure.text.startswith("Uncertain:"):
                 uncertain.add(entry.name)
@@ -541,7 +550,7 @@ class Run:
         keep_ms = function.offer.keep_ms
         _, _, message = failures.describe(refusal).text.partition(": ")
         is_recent = now_ms - status.task.at_ms < REJECTED_WITHIN_MS
-        if is_recent and status.task.start_ms is None and not status.retries:
+        if is_recent and status.task.start_ms is None and not status.retry.count:
             return Ended("rejected", now_ms, error=message, keep_ms=keep_ms)
         # The code may have changed since the submission. Unlike a rejected task, a failed one can be retried.
         error = f"the code here does not take its arguments: {message}. Deploy code that does"
@@ -553,7 +562,7 @@ class Run:
     def _release_until(self, awaited: str, reason: str) -> Released:
         # All nodes may have this code. Without a delay they would pass the task around, and fill its journal.
         rng = self._context.rng(BACKOFF_STREAM)
-        delay_s = pause_after(self.status.releases + 1, OTHER_CODE_S, OTHER_CODE_MAX_S, rng)
+        delay_s = pause_after(self.status.owner.releases + 1, OTHER_CODE_S, OTHER_CODE_MAX_S, rng)
         delay_ms = round(delay_s * 1000)
         # A lone surrogate in the application's text could not be stored.
         reason = reason.encode(errors="replace").decode()[:REASON_CHARS_MAX]

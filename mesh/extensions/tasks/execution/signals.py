@@ -80,7 +80,7 @@ class Receive:
         waiting = (
             operation
             for operation, name in self._attempt.receivers.items()
-            if name == self._name and operation not in status.outcomes and operation not in status.cancelled
+            if name == self._name and operation not in status.outcomes and operation not in status.operations.cancelled
         )
         pairs = zip(status.inbox.named(self._name), waiting, strict=False)
         return next((signal for signal, operation in pairs if operation == self._operation.name), None)
@@ -105,7 +105,11 @@ class Receive:
         name = self._operation.name
         # The function may be about to make further calls, or to cancel this one after another has returned.
         await attempt.scheduler.idle()
-        unserved = {call: signal for call, signal in attempt.receivers.items() if call not in attempt.status.cancelled}
+        unserved = {
+            call: signal
+            for call, signal in attempt.receivers.items()
+            if call not in attempt.status.operations.cancelled
+        }
         signals = attempt.status.inbox.share_out(unserved, attempt.status.outcomes)
         if name not in signals:
             return
@@ -144,7 +148,7 @@ class Receive:
         # A wait that has begun before keeps its deadline, or each restart would extend it.
         wait = attempt.status.inbox.waits.get(operation.name)
         wait = wait or await self._deadline.begin(Receiving(operation.name, self._name, at_ms=0), self._timeout)
-        if operation.name not in attempt.status.waits:
+        if operation.name not in attempt.status.owner.waits:
             await attempt.write(operation, replace(wait, returns=self._schema))
         was_queued = False
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from mesh.core.extension import Context
 from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.journal.status import Status, was_computing
+from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.scheduling.decisions import DEATHS_MAX
 from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId
@@ -23,9 +23,9 @@ def may_be_blocked(status: Status, cause: str) -> bool:
 
     A running ``once`` would lose its result. A step that has silenced an owner before would block each node in turn.
     """
-    if cause != "timeout" or status.left or status.is_retried or status.request.do == "cancel":
+    if cause != "timeout" or status.left or status.retry.is_pending or status.request.do == "cancel":
         return False
-    return status.has_running_once or (bool(status.silent) and was_computing(status))
+    return status.has_running_once or (bool(status.owner.silent) and status.was_computing)
 
 
 def grace_left_s(context: Context, owner: NodeId) -> float:
@@ -40,8 +40,8 @@ def is_suspect(status: Status, cause: str) -> bool:
     """Return whether the task fails if its next owner dies too."""
     if status.request.do == "cancel":
         return False
-    is_new_loss = cause in ("closed", "lost", "timeout") and was_computing(status)
-    return status.deaths + len(status.silent) + is_new_loss >= DEATHS_MAX - 1
+    is_new_loss = cause in ("closed", "lost", "timeout") and status.was_computing
+    return status.owner.deaths + len(status.owner.silent) + is_new_loss >= DEATHS_MAX - 1
 
 
 class Quarantine:
@@ -84,7 +84,7 @@ class Quarantine:
         journal = own.journal
         status = journal.status
         epoch, _ = status.epoch
-        is_harmless = not (status.deaths or status.silent) or not was_computing(status)
+        is_harmless = not (status.owner.deaths or status.owner.silent) or not status.was_computing
         # The next suspect may end the process at once, so the keepers must have the proof.
         is_cleared = own.epoch == epoch > 0 and is_harmless and not journal.backlog
         if is_cleared or left_s <= 0:

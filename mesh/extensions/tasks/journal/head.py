@@ -102,5 +102,11 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         """See ``Status``."""
         return self.cleanup_state or self.state
 
+    @property
+    def was_computing(self) -> bool:
+        """Whether the task may have caused the death of its owner. This must agree with ``Status.was_computing``."""
+        is_waiting = self.open_state in WAITING or self.is_joining or self.is_backing_off
+        return self.is_busy or not is_waiting
+
 
 decode_head = msgspec.msgpack.Decoder(Head).decode

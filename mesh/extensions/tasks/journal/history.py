@@ -7,6 +7,7 @@ from typing import Protocol
 
 from mesh.extensions.tasks.journal.entries import Command, Ended, JournalEntry
 from mesh.extensions.tasks.journal.interface import Source
+from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import Status, TaskEvent
 
 
@@ -65,7 +66,9 @@ class History:
                 entries = await source.page()
                 if entries is None:
                     # Entries were replaced. A status cannot undo them, so it is computed again from the beginning.
-                    self.status = Status(self.status.id, self.status.events, read_questions=self.status.read_questions)
+                    status = Status(self.status.id, self.status.events)
+                    status.question_records.last_read = self.status.question_records.last_read
+                    self.status = status
                     self._end = None
                     return True
                 self._apply(entries)
@@ -93,7 +96,7 @@ class History:
                 # Callers act on a result, and an end that no majority holds may still be replaced.
                 self._end = entry
             else:
-                self.status.apply(entry)
+                apply_entry(self.status, entry)
 
     def _check_end(self, source: Source) -> None:
         may_show, is_provisional = source.holds_end()
@@ -104,7 +107,7 @@ class History:
 
     def _show_end(self) -> None:
         if self._end is not None:
-            self.status.apply(self._end)
+            apply_entry(self.status, self._end)
             self._end = None
 
     async def wait(self, *, for_end: bool = False) -> None:

@@ -27,13 +27,13 @@ def _ended_steps(status: Status) -> dict[str, StepCompleted | StepFailed]:
 def obstacle(status: Status, step: str) -> str:
     """Return why the task cannot run again from ``step``, or ""."""
     steps = _ended_steps(status)
-    if step in status.begun or any(step in steps[once].inner for once in status.begun & steps.keys()):
+    if step in status.onces.begun or any(step in steps[once].inner for once in status.onces.begun & steps.keys()):
         return f"{step!r:.200} is a `once` or a part of one. Only `resolve` repeats that, if it has no result"
     if step not in steps:
-        names = [f"{name!r:.80}" for name in steps if name not in status.begun]
+        names = [f"{name!r:.80}" for name in steps if name not in status.onces.begun]
         remedy = f"its last steps are {', '.join(names[-NAMES_SHOWN:])}" if names else "retry it without a step"
         return f"it has no step {step!r:.200} that has ended; {remedy}"
-    if status.outcomes[step].position < status.checkpoint_position:
+    if status.outcomes[step].position < status.checkpoint.position:
         return f"it has saved a checkpoint since {step!r:.200}; choose a later step, or submit a new task"
     return ""
 
@@ -48,11 +48,13 @@ def operations_from(status: Status, step: str) -> list[str]:
         for name, outcome in status.outcomes.items()
         if (outcome.position >= first or name in inner) and not isinstance(outcome.entry, ChildCreated | Joined)
     ]
-    operations += [name for name, position in status.cancel_positions.items() if position >= first or name in inner]
+    operations += [
+        name for name, position in status.operations.cancel_positions.items() if position >= first or name in inner
+    ]
     # A question that is still open shows data that the step may now replace.
-    waits = (*status.questions, *status.timers)
-    operations += [name for name in waits if name not in status.outcomes and name not in status.cancelled]
-    effects = {*status.begun, *status.child_records}
+    waits = (*status.question_records.own, *status.timers.sleeps)
+    operations += [name for name in waits if name not in status.outcomes and name not in status.operations.cancelled]
+    effects = {*status.onces.begun, *status.child_records}
     kept = effects | _samples_before(status, effects)
     return [name for name in operations if name not in kept]
 
@@ -91,7 +93,7 @@ def first_step(status: Status, tokens: Collection[int]) -> str | None:
     """Return the earliest finished step of these blocks from which the task can run again."""
     positions = {name: status.outcomes[name].position for name in _finished(status, tokens)}
     for name in sorted(positions, key=positions.__getitem__):
-        is_candidate = status.is_repeatable(name) and positions[name] >= status.checkpoint_position
+        is_candidate = status.is_repeatable(name) and positions[name] >= status.checkpoint.position
         if is_candidate and not obstacle(status, name):
             return name
     return None

@@ -88,7 +88,7 @@ def task_span(spans: Spans, journal: HasStatus) -> Iterator[None]:
     status = journal.status
     name = status.task.name
     own, parent_id = place_of(status)
-    if status.retries:
+    if status.retry.count:
         # The task's own span ended when the task failed, so a retry gets a new one below it.
         span = spans.span("retry", name, own)
     else:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Literal, TypeAlias
 
 from mesh.extensions.tasks.journal.entries import (
@@ -32,6 +32,7 @@ from mesh.extensions.tasks.journal.entries import (
     StepCompleted,
     StepFailed,
     Submitted,
+    TimedEntry,
     TimedOut,
     TimerFired,
     TimerStarted,
@@ -121,6 +122,28 @@ def command_text(command: Accepted | Requested | Resolved) -> str:
         start = "" if command.from_step is None else f", from the step {command.from_step!r:.200}"
         return CAUSES["retry"] + by + start
     return "requested" + by
+
+
+@dataclass(slots=True)
+class RecentEntries:
+    """The last entries of a journal that have a time. A status keeps them for its timeline."""
+
+    entries: list[JournalEntry] = field(default_factory=list)
+    omitted: int = 0  # how many older entries were dropped
+    omitted_owner: str = ""  # the owner after the last dropped entry
+
+    def add(self, entry: JournalEntry | None) -> None:
+        if not isinstance(entry, TimedEntry):
+            return
+        if len(self.entries) == ENTRIES_MAX:
+            half = ENTRIES_MAX // 2
+            # Only ``Started`` names a node, and the entries that remain still need their owner.
+            for dropped in self.entries[:half]:
+                if isinstance(dropped, Started):
+                    self.omitted_owner = dropped.node
+            self.entries = self.entries[half:]
+            self.omitted += half
+        self.entries.append(entry)
 
 
 def timeline(task: Submitted, entries: Iterable[JournalEntry], omitted: int, node: str) -> list[TimelineEntry]:

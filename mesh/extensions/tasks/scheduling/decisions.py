@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from mesh.extensions.tasks.journal.entries import Ended
 from mesh.extensions.tasks.journal.errors import NOW_PRIVATE
 from mesh.extensions.tasks.journal.head import ENDED, Head, decode_head
-from mesh.extensions.tasks.journal.status import FAILED_KEEP_MS, KEEP_MS, was_computing
+from mesh.extensions.tasks.journal.status import FAILED_KEEP_MS, KEEP_MS
 
 DEATHS_MAX = 3  # owners that may die while they run a task, without any progress in between
 SILENCES_MAX = 10  # the same for owners that fell silent and returned: the task may block their event loop
@@ -137,7 +137,7 @@ def _decide_ended(head: Head, known: Situation) -> Decision:
 
 def _is_poison(head: Head, owner: Owner, still_silent: int) -> bool:
     """Whether the task seems to crash or block its owners. It would do that to every node in turn."""
-    if owner not in ("closed", "lost", "timeout") or not was_computing(head):
+    if owner not in ("closed", "lost", "timeout") or not head.was_computing:
         return False
     # The head counts the loss of an owner only at the next start.
     deaths = head.deaths + 1

@@ -47,7 +47,7 @@ class Reasons:
             return restored_state(status.state)
         _, owner = status.epoch
         is_released = status.state == "pending"
-        return self._state(status.state, owner, is_released, status.request.do, status.parked is not None)
+        return self._state(status.state, owner, is_released, status.request.do, status.owner.parked is not None)
 
     def _state(self, state: State, owner: str, is_released: bool, request: str, is_parked: bool) -> State:
         if not owner or state in ENDED or is_released or state == "paused":
@@ -83,11 +83,11 @@ class Reasons:
                 return "its keepers were not asked yet"
             case "pending" if status.call_records.hold:
                 return status.call_records.hold
-            case "processing" | "scheduled" if status.is_queued:
+            case "processing" | "scheduled" if status.owner.is_queued:
                 return "it is ready to continue, and waits for a free slot of its agent on its node"
-            case "processing" | "scheduled" if status.key_obstacle:
-                return f"a `once` or a child waits until its key is settled: {status.key_obstacle}"
-            case "processing" if status.is_joining and not status.is_busy:
+            case "processing" | "scheduled" if status.submission.key_obstacle:
+                return f"a `once` or a child waits until its key is settled: {status.submission.key_obstacle}"
+            case "processing" if status.is_joining and not status.owner.is_busy:
                 return self._why_joining(status)
             case "waiting_input":
                 names = ", ".join(repr(question.name) for question in status.asking)
@@ -95,14 +95,14 @@ class Reasons:
             case "scheduled" if status.awaited_signals:
                 names = ", ".join(dict.fromkeys(repr(wait.name) for wait in status.awaited_signals))
                 return f"it waits for the signal {names}"
-            case "failed" if status.late_results and not status.is_final:
-                names = ", ".join(f"{name!r:.80}" for name in [*status.late_results][:NAMES_SHOWN])
+            case "failed" if status.onces.late_results and not status.is_final:
+                names = ", ".join(f"{name!r:.80}" for name in [*status.onces.late_results][:NAMES_SHOWN])
                 return f"the result of {names} came late: `gossamer task retry {status.id}` continues with it"
             case "canceled" if status.call_records.hold:
                 return f"its clean-up has yet to run: {status.call_records.hold}"
             case "retrying":
                 return f"an attempt failed, and the next one begins soon: {status.attempts[-1].error}"
-            case "pending" if status.released is not None and status.released.next_ms is not None:
+            case "pending" if status.owner.released is not None and status.owner.released.next_ms is not None:
                 return status.left
         return self._short_reason(status.head(), state, self._offering)
 

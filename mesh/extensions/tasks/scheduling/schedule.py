@@ -224,7 +224,7 @@ class Schedule:
             return False
         if status.is_over:
             return False
-        is_stalled = status.is_backing_off and (status.key_obstacle or task.missing_keepers())
+        is_stalled = status.owner.is_backing_off and (status.submission.key_obstacle or task.missing_keepers())
         return not is_stalled
 
     def _get(self, key: str) -> int | None:

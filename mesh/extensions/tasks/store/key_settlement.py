@@ -68,7 +68,7 @@ class KeySettlement:
         """Return when the key is settled. If the record is dropped instead, its journal is lost. Raises ``Closed``."""
         if self._is_uncontested:
             await self._journal.write(None, decision=True)
-            if self._journal.status.is_key_settled:
+            if self._journal.status.submission.is_key_settled:
                 return
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._context.rng("journals"))
         recorded = ""

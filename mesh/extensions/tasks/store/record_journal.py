@@ -44,6 +44,7 @@ from mesh.extensions.tasks.journal.entries import (
 )
 from mesh.extensions.tasks.journal.head import decode_head
 from mesh.extensions.tasks.journal.interface import Journal, Write
+from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.store.record_source import GetBlob, RecordSource
 from mesh.transport.backoff import pause_after
@@ -122,7 +123,7 @@ class RecordJournal(Journal):
     def begin(self, row: Row) -> None:
         """Open the journal without asking the keepers. Only the writer that was granted the first ballot may."""
         for line in row.lines:
-            self.status.apply(decode(line.body))
+            apply_entry(self.status, decode(line.body))
         self._writer.assume_current()
         self._writer.use_first_ballot()
         self._base = LineId(row.header.seq, row.header.term)
@@ -154,7 +155,7 @@ class RecordJournal(Journal):
                 status = Status(status.id)
                 continue
             for entry in page:
-                status.apply(decode(entry.body))
+                apply_entry(status, decode(entry.body))
         self.status = status
 
     @property
@@ -327,7 +328,7 @@ class RecordJournal(Journal):
             return
         if self._applied.issubset(present):
             for entry in foreign:
-                self.status.apply(entry)
+                apply_entry(self.status, entry)
         else:
             # The status has entries that the record lacks, and an entry cannot be taken back.
             await self._read_all()
@@ -368,7 +369,7 @@ class RecordJournal(Journal):
         bodies: Bodies = []
         for write in writes:
             if write.entry is not None:
-                self.status.apply(add_lines(bodies, write, writer.seq, term))
+                apply_entry(self.status, add_lines(bodies, write, writer.seq, term))
                 line = LineId(writer.seq + len(bodies), term)
                 write.at = line
                 self._applied.add(line)
@@ -409,7 +410,7 @@ class RecordJournal(Journal):
             former = decode_head(former_head)
             if (former.is_held, former.held_child) != (bool(status.call_records.hold), status.child_records.first_held):
                 return True
-        if not (status.questions or status.child_questions):
+        if not (status.question_records.own or status.question_records.of_children):
             return False
         kinds = (Asked, TimedOut, Cancelled, ChildAsked, ChildAnswered, ChildEnded)
         return any(isinstance(write.entry, kinds) for write in self._unconfirmed)
@@ -459,4 +460,4 @@ def _is_of_once(write: Write, status: Status) -> bool:
 
 
 def _ends_once(write: Write, status: Status) -> bool:
-    return isinstance(write.entry, StepCompleted | StepFailed) and write.entry.name in status.begun
+    return isinstance(write.entry, StepCompleted | StepFailed) and write.entry.name in status.onces.begun

@@ -26,6 +26,8 @@ from mesh.extensions.tasks.journal.head import ENDED, RESTORED, Head, decode_hea
 from mesh.extensions.tasks.journal.history import History
 from mesh.extensions.tasks.journal.interface import Source, Write, prepare
 from mesh.extensions.tasks.journal.logs import audit_command
+from mesh.extensions.tasks.journal.reducer import apply_entry
+from mesh.extensions.tasks.journal.refusals import refusal_of
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.store.failed_tasks import FailedTasks
 from mesh.extensions.tasks.store.forwarding import Steer, forward
@@ -446,9 +448,9 @@ class TaskStore:
             raise self.records.no_quorum(header.id, missing, what, may_take_effect=may_take_effect) from None
         source.last_command = journal.snapshot()
         # This comes first, since an answer that was accepted would now be refused as a second one.
-        if command.id in journal.status.accepted:
+        if command.id in journal.status.commands.accepted:
             return
-        refusal = journal.status.refusal(command)
+        refusal = refusal_of(journal.status, command)
         if refusal is not None:
             raise refusal
 
@@ -460,7 +462,7 @@ class TaskStore:
         journal.is_exclusive = True
 
         def is_settled() -> bool:
-            return command.id in journal.status.accepted or journal.status.refusal(command) is not None
+            return command.id in journal.status.commands.accepted or refusal_of(journal.status, command) is not None
 
         try:
             await journal.open(snapshot)
@@ -494,5 +496,5 @@ def _first_lines(id: str, submitted: Write) -> tuple[Bodies, bytes]:
     """Return the lines and the head of a new record."""
     bodies: Bodies = []
     status = Status(id)
-    status.apply(add_lines(bodies, submitted, 0, CREATED))
+    apply_entry(status, add_lines(bodies, submitted, 0, CREATED))
     return bodies, encode(status.head())

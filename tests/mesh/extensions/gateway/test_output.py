@@ -24,6 +24,7 @@ from mesh.extensions.a2a.raw import packed
 from mesh.extensions.a2a.task_view import View
 from mesh.extensions.gateway.backends.on_mesh import MeshBackend
 from mesh.extensions.tasks.journal import entries, values
+from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import Status
 from tests.mesh.extensions.gateway.agents import two_nodes
 
@@ -31,7 +32,7 @@ from tests.mesh.extensions.gateway.agents import two_nodes
 def viewed(story: str, stands_for: dict[str, Any]) -> tuple[Any, Any]:
     """The stored task, and what a client assembles from its updates. Any word without a meaning here is emitted."""
     status = Status("t", events=[])
-    status.apply(entries.Submitted("f", "default", entries.NOTHING, 0, ""))
+    apply_entry(status, entries.Submitted("f", "default", entries.NOTHING, 0, ""))
     for at, word in enumerate(["crash", *story.split()], 1):
         started, stored = entries.Started(0, epoch=at, node="n"), Raw(entries.encode(stands_for.get(word, word)))
         for entry in {
@@ -46,7 +47,7 @@ def viewed(story: str, stands_for: dict[str, Any]) -> tuple[Any, Any]:
                 entries.Answered(id=f"a{at}", name=f"q{at}", stored=entries.NOTHING, by="ada"),
             ],
         }.get(word, [entries.Progress(stored=stored)]):
-            status.apply(entry)
+            apply_entry(status, entry)
     return viewed_events(status)[:2]
 
 
@@ -92,8 +93,8 @@ def test_output_is_neither_doubled_nor_lost(story: str, wanted: str, again: str)
 
 def started() -> Status:
     status = Status("t", events=[])
-    status.apply(entries.Submitted("f", "default", entries.NOTHING, 0, ""))
-    status.apply(entries.Started(0, epoch=1, node="n"))
+    apply_entry(status, entries.Submitted("f", "default", entries.NOTHING, 0, ""))
+    apply_entry(status, entries.Started(0, epoch=1, node="n"))
     return status
 
 
@@ -109,17 +110,19 @@ def test_only_the_output_of_tries_that_complete_remains(actions: list[tuple[str,
         if action in ("text", "value"):
             emitted.append(number)
             stored = entries.encode(f"<{number}>" if action == "text" else [f"<{number}>"])
-            status.apply(entries.Progress(stored=Raw(stored), step_try=step_try))
+            apply_entry(status, entries.Progress(stored=Raw(stored), step_try=step_try))
         elif action == "crash":
             tries.clear()
-            status.apply(entries.Started(0, epoch=number + 1, node="n"))
+            apply_entry(status, entries.Started(0, epoch=number + 1, node="n"))
         elif action == "fail":
             del tries[branch]
-            status.apply(entries.TryFailed(name=step, error="no", traceback="", at_ms=0, duration_ms=0, pause_ms=0))
+            apply_entry(
+                status, entries.TryFailed(name=step, error="no", traceback="", at_ms=0, duration_ms=0, pause_ms=0)
+            )
         else:
             wanted += tries.pop(branch)[1]
             steps[branch] = f"{branch}{number}"
-            status.apply(entries.StepCompleted(step, entries.NOTHING))
+            apply_entry(status, entries.StepCompleted(step, entries.NOTHING))
     stored_task, assembled, messages = viewed_events(status)
     assert stored_task.artifacts == assembled.artifacts
     assert sorted(map(int, re.findall(r"<(\d+)>", content(assembled)))) == sorted(wanted)
@@ -129,11 +132,11 @@ def test_only_the_output_of_tries_that_complete_remains(actions: list[tuple[str,
 @pytest.mark.parametrize(("result", "output"), [("one two", ""), ("three", "one two")])
 def test_a_result_that_was_streamed_is_there_once(result: str, output: str) -> None:
     status = started()
-    status.apply(entries.Progress(0.1, "writing"))
+    apply_entry(status, entries.Progress(0.1, "writing"))
     for word in ("one ", "two"):
-        status.apply(entries.Progress(stored=Raw(entries.encode(word))))
-    status.apply(entries.StepCompleted("generate", entries.NOTHING))
-    status.apply(entries.Ended("completed", 0, stored=Raw(entries.encode(result))))
+        apply_entry(status, entries.Progress(stored=Raw(entries.encode(word))))
+    apply_entry(status, entries.StepCompleted("generate", entries.NOTHING))
+    apply_entry(status, entries.Ended("completed", 0, stored=Raw(entries.encode(result))))
     stored, assembled, messages = viewed_events(status)
     for task in (stored, assembled):
         texts = {artifact.artifact_id: "".join(part.text for part in artifact.parts) for artifact in task.artifacts}

@@ -55,7 +55,7 @@ def test_a_reader_can_drop_the_output_of_failed_tries():
         task = world.run(host.node.submit("write"))
         events = world.run(read(task))
     assert [event.value for event in events] == ["title", "try 1", "try 2", "try 3"]
-    assert [event.value for event in events if event.step_try not in task.known.void_tries] == ["title", "try 3"]
+    assert [event.value for event in events if event.step_try not in task.known.output.void_tries] == ["title", "try 3"]
 
 
 @pytest.mark.parametrize("after", ["fails", "returns", "emits"])
@@ -81,4 +81,4 @@ def test_the_output_of_a_last_try_stays_unless_an_answer_follows(after: str):
         host.node.add(agent)
         task = world.run(host.node.submit("build"))
         world.run_for(5)
-        assert bool(world.run(task.refresh()).void_tries) == (after != "fails")
+        assert bool(world.run(task.refresh()).output.void_tries) == (after != "fails")

@@ -21,6 +21,7 @@ from mesh.extensions.tasks.journal.entries import (
     StepCompleted,
     Submitted,
 )
+from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import Status
 from tests.mesh.extensions.tasks.support import owner_of, result_of, start, submit
 
@@ -83,7 +84,7 @@ def test_the_history_names_who_gave_each_command(command: Command, name: str, te
         *(Requested("pause", "lee", "1"), Requested("pause", "lee", "1"), Requested("resume", "max", "2")),
         *(Started(4, "left"), Started(5, "left")),  # the coordinator reports a task without an owner as "left"
     ):
-        status.apply(entry)
+        apply_entry(status, entry)
     assert [(each.name, each.text) for each in status.timeline[4:]] == [
         (name, text),
         ("pause", "requested by lee"),
@@ -97,9 +98,9 @@ def test_the_history_names_who_gave_each_command(command: Command, name: str, te
 def test_the_timeline_of_a_long_task_says_what_it_omits() -> None:
     status = Status("id")
     for entry in (Submitted("job", "default", NOTHING, 1, "ann"), Started(2, node="first")):
-        status.apply(entry)
+        apply_entry(status, entry)
     for number in range(4500):
-        status.apply(StepCompleted(str(number), NOTHING))
+        apply_entry(status, StepCompleted(str(number), NOTHING))
     _, omitted, *steps = status.timeline
     assert (omitted.kind, omitted.text) == ("omitted", "3000 earlier entries of the journal")
     assert [(each.name, each.node) for each in steps] == [(str(number), "first") for number in range(2999, 4500)]
@@ -108,7 +109,7 @@ def test_the_timeline_of_a_long_task_says_what_it_omits() -> None:
 def test_a_node_that_releases_a_task_for_a_replay_has_not_left() -> None:
     status = Status("id", [])
     for entry in (Submitted("job", "default", NOTHING, 1, "ann"), Started(2), Released("it is replayed once more")):
-        status.apply(entry)
+        apply_entry(status, entry)
     for text in ("it was released", "its node left"):
-        status.apply(Started(3, "left"))
+        apply_entry(status, Started(3, "left"))
         assert status.timeline[-1].text == status.events[-1].text == text

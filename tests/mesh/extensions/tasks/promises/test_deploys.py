@@ -85,7 +85,7 @@ class Site:
         task = self.tasks[number]
         status = task.known
         if status.state == "failed":
-            assert status.retries < RETRIES_MAX and re.search("declined|LeaseLost", status.error), status.error
+            assert status.retry.count < RETRIES_MAX and re.search("declined|LeaseLost", status.error), status.error
             self.reached["retry of a parent" if status.children else "retry"] += 1
             self.bank.retried.add(number)
             await task.retry()

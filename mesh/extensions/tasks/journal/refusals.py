@@ -1,0 +1,61 @@
+"""Decides whether a command has an effect on a task.
+
+The caller of a command and every reader of the journal use these rules, so all of them reach the same verdict.
+"""
+
+from __future__ import annotations
+
+from crdt.core.root_errors import UsageError
+from mesh.base.errors import MeshError
+from mesh.extensions.tasks.journal import rewind
+from mesh.extensions.tasks.journal.entries import (
+    Accepted,
+    Answered,
+    Command,
+    Requested,
+    Resolved,
+    Signaled,
+)
+from mesh.extensions.tasks.journal.errors import NotUncertain, SignalsFull, TaskOver
+from mesh.extensions.tasks.journal.status import Status
+
+
+def refusal_of(status: Status, command: Command) -> MeshError | None:
+    """Return the error that explains why ``command`` would have no effect now, or None if it would have one."""
+    match command:
+        case Answered(name=name):
+            return status.answer_refusal(name)
+        case Signaled():
+            # A failed task keeps its signals for a retry.
+            if status.is_over and not _can_retry(status):
+                return TaskOver(status.id, status.state, "signal")
+            return None if status.inbox.has_space_for(command) else SignalsFull(status.id, len(status.inbox.queued))
+        case Resolved(name=name):
+            return _resolve_refusal(status, name)
+        case Accepted():
+            has_choice = status.call_records.hold or rewind.undecided_blocks(status)
+            return None if has_choice else TaskOver(status.id, status.state, "accept")
+        case Requested(do="retry", from_step=str(step)) if _can_retry(status) or rewind.undecided_blocks(status):
+            # A replay that is under way may have used the outcomes already.
+            is_at_rest = status.is_over or (status.owner.released is not None and status.request.do != "cancel")
+            obstacle = rewind.obstacle(status, step) if is_at_rest else "it is being replayed; try again in a moment"
+            return UsageError(f"the task {status.id} was not retried: {obstacle}") if obstacle else None
+        case Requested(is_forced=True) if status.is_cleaning_up:
+            return None
+        case Requested(do=do):
+            is_allowed = _can_retry(status) if do == "retry" else not status.is_over
+            return None if is_allowed else TaskOver(status.id, status.state, do)
+
+
+def _resolve_refusal(status: Status, name: str) -> MeshError | None:
+    if not _can_retry(status):
+        return TaskOver(status.id, status.state, "resolve")
+    # A ``once`` that has raised is uncertain too, since it may have had its effect first.
+    uncertain = sorted(once for once in status.onces.begun if not status.has_result(once))
+    if name not in uncertain:
+        return NotUncertain(status.id, name, uncertain)
+    return None
+
+
+def _can_retry(status: Status) -> bool:
+    return status.is_finished and not status.is_final
