@@ -9,13 +9,8 @@ call. An operation with a name passes through these methods of ``Attempt``:
 4. ``recorded`` encloses the last two, and records the cancel if the function cancels the call.
 
 The engine ends an attempt early with ``interrupt``. After a cancel of the task, or the timeout of its last attempt, the
-function may still run steps in its ``finally`` and ``except`` blocks: the *clean-up*. A new owner of such a task first
-replays the function up to where it stood, so that it is inside the same ``try`` blocks, and interrupts it there.
-
-The call in which a cancel arrives may be in a ``finally`` block already, which the cancel would then end. That is
-likely if the call handles an error, or if it follows a *spared* ``once``, which was running at the cancel and has
-returned its result. So a second attempt is interrupted earlier: before that error, or in that ``once``. If its clean-up
-comes to the same call, it continues from there.
+function may still run steps in its ``finally`` and ``except`` blocks: the *clean-up*. ``cleanup_replay`` decides where
+it begins.
 """
 
 from __future__ import annotations
@@ -26,34 +21,31 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, S
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar, Token, copy_context
 from dataclasses import dataclass
+from functools import cached_property
 from math import inf
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from msgspec import Raw
 
 from mesh.core import function_threads as threads
 from mesh.extensions.agents.fingerprints import Fingerprint
 from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
-from mesh.extensions.tasks.execution.call_order import CallOrder, Ticket, Turnstile
-from mesh.extensions.tasks.execution.forgotten import ForgottenCalls
-from mesh.extensions.tasks.execution.name_reuse import NameReuse
-from mesh.extensions.tasks.execution.names import Names
+from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, StateRecorder
+from mesh.extensions.tasks.execution.call_order import CallOrder
+from mesh.extensions.tasks.execution.cleanup_replay import CleanupReplay
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.pace import SAME_MS
-from mesh.extensions.tasks.execution.position import ReplayPosition
-from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Errors, Interruption, Operation
-from mesh.extensions.tasks.execution.replay_check import ReplayCheck, admit_call
-from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope
+from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Interruption, Operation
+from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
 from mesh.extensions.tasks.execution.time_limits import TimeLimits
 from mesh.extensions.tasks.journal import failures
 from mesh.extensions.tasks.journal.entries import (
     TIMER,
-    BackingOff,
-    Busy,
+    AttemptFailed,
     Cleared,
+    Ended,
     JournalEntry,
     Overdue,
-    StateChanged,
     large_of,
 )
 from mesh.extensions.tasks.journal.errors import TookTooLong
@@ -63,7 +55,6 @@ from mesh.transport.tasks import OBSERVER, start_later
 if TYPE_CHECKING:
     from mesh.extensions.consensus.recipes.lease import Claim
     from mesh.extensions.consensus.recipes.lock import Lock
-    from mesh.extensions.tasks.execution.leases import Leases
 
 CLEANUP_S = 10.0  # for a clean-up outside of its calls, and for a ``once`` that outlives its attempt
 CLEANUP_MAX_S = 3600.0  # for a whole clean-up
@@ -71,9 +62,10 @@ UNWIND_S = 1.0  # for a function that may run no further step
 ONCE_S = 3600.0  # a replay waits this long for a running ``once``, which may need a branch that is blocked; a guess
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
 SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
-CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
-REPLAY_S = 1.0  # and from there until it has called nothing for this long,
-STANDING_S = 0.1  # or for this long once a branch has come to new work
+POLL_S = 0.05  # the first pause while another branch may still make a recorded call; it doubles
+POLL_MAX_S = 1.0
+IDLE_POLLS = 5  # after this many in a row without a sign of such a branch, the call counts as skipped
+BRANCH_S = 300.0  # a guess: the longest wait for a branch that is not known to lead to the call
 WITH_CLEANUP = ("canceled", "timeout")  # the interruptions after which the function gets ``CLEANUP_S``
 
 T = TypeVar("T")
@@ -102,10 +94,31 @@ class Finally(Generic[T]):
         self.end()
 
 
+class AttemptLeases(Protocol):
+    """What an attempt needs of ``leases.Leases``, which makes its own calls through that attempt."""
+
+    async def acquire(self, lock: Lock, step: Operation | None) -> Claim: ...
+    async def guard(self, operation: Operation) -> None: ...
+    def on_outcome(self, operation: Operation) -> None: ...
+    def on_checkpoint(self) -> None: ...
+    def close(self) -> None: ...
+    def judge(self, error: BaseException, verdict: AttemptFailed | Ended) -> AttemptFailed | Ended: ...
+
+
+class AttemptListener(Protocol):
+    """The run that makes an attempt."""
+
+    def on_suspended(self, attempt: Attempt) -> None:
+        """React to an attempt in which some operations wait, and none computes."""
+
+    def on_canceled(self) -> None:
+        """React to the cancel of the task, which has reached the attempt."""
+
+
 class Attempt:
     """Runs a task's function once. ``retries`` are those of the task, and the default for its steps.
 
-    ``code`` is the fingerprint of the function. ``first`` is the attempt that ``needs_second``.
+    ``code`` is the fingerprint of the function. ``first`` is the attempt after which the clean-up needs a second one.
     """
 
     def __init__(
@@ -116,95 +129,69 @@ class Attempt:
         *,
         retries: int,
         code: Fingerprint,
+        new_leases: Callable[[Attempt], AttemptLeases],
+        listener: AttemptListener | None = None,
         first: Attempt | None = None,
     ) -> None:
         status = own.journal.status
         self.own = own
         self.journal = own.journal
-        self.add = own.add
         self.retries = retries
+        self._code = code
+        self._new_leases = new_leases
+        self._listener = listener
         self._loop = asyncio.get_running_loop()
-        began = self._loop.time()
 
         # The function.
-        self.is_plain = False  # it runs in a thread
-        self.is_closed = False  # it has ended, or its time after an interruption is over
-        self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
-        self._is_last = status.tries >= retries  # no attempt follows if this one takes too long
-        self._context = copy_context()
         self.main: asyncio.Task[Any] | None = None  # has called the function
-        self._over: asyncio.Future[None] = self._loop.create_future()
-        self._end_timer: asyncio.TimerHandle | None = None  # limits a clean-up, a replay, or the wait for a ``once``
+        self.is_plain = False  # it runs in a thread
+        self.scheduler = Scheduler(status.id)
+        self._scope = Scope(self.scheduler, "", listener=self)
+        self._context = copy_context()
 
         # Its operations.
-        self.names = Names()
-        self.errors = Errors(status)
-        self.activity = Activity()
-        self.reuse = NameReuse(self.names)
-        self.forgotten = ForgottenCalls()
-        self.leases: Leases | None = None  # from the first lock that the function asks for
-        self.receivers: dict[str, str] = {}  # the open calls of ``receive`` in their order, each with its signal
-        self.backoffs = 0  # steps that pause before their next try, or as a ``once`` until there is a majority
-        self._decisions = 0  # open writes that only a majority can finish
         self.branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
-        self._cancel_write: asyncio.Future[int] | None = None  # the write of the last ``Cancelled``
-
-        # The order of their outcomes.
-        self.scheduler = Scheduler(status.id)
-        self._turnstile = self._new_turnstile()
-        self._inner_turnstile: Turnstile | None = None  # for operations inside steps
-        self._tickets: dict[Operation, Ticket] = {}
-        self._order = CallOrder(self.journal, self.add, Scope(self.scheduler, ""))
-
-        # The state of the task, as this attempt last wrote it.
-        self._is_busy = False
-        self._is_backing_off = False
-        self._is_paused = False
-        self.on_suspended: Callable[[Attempt], object] = lambda attempt: None
-        self.on_canceled: Callable[[], object] = lambda: None
+        self.activity = Activity()
+        self.leases: AttemptLeases | None = None  # from the first lock that the function asks for
+        self.state = StateRecorder(own)
         self._update_timer: asyncio.TimerHandle | None = None
 
-        # How it has ended, for ``Run`` to judge.
+        # Its end.
         self.why: Interruption | None = None  # once it is interrupted, what the function returns is no result
-        self.error: Exception | None = None  # what the function raised
-        self.too_long: TookTooLong | None = None
-        self.running_step = ""  # the step that ran when it took too long
-        self.unfit = ""  # why the code here cannot continue the task
-        self.cleanups: list[str] = []  # the operations that its clean-up has begun
-        self.left_out: list[str] = []  # steps that were refused after a cancel
-        self.cut_short = ""  # the last call of the clean-up that the function has cancelled
-        self.is_out_of_time = False  # the function did not end in its time after an interruption
-        self.unsure = status.onces.begun - status.outcomes.keys()  # each ``once`` that has begun and has no outcome
-
-        # Replay.
-        known_code = status.call_records.identify(*code)
-        self.replay_check = ReplayCheck(self.journal, known_code)
-        self.position = ReplayPosition(status, known_code)
-        self.is_replaying = bool(status.outcomes) or status.checkpoint.stored is not None  # until new work begins
-        self.unreached = (
-            status.operations.frontier
-        )  # the last recorded operation; "" once the function has called it again
-        self.is_standing = False  # a branch of a replay for the clean-up has come to new work
-        self.spared = ""  # a ``once`` whose result the function has got after a cancel
-        self.cut_calls: set[str] = set()  # in which the cancel has arrived, and which may be in a ``finally`` block
-        self.has_cut_handler = False  # one of them was handling an error
-        self.before_error = ""  # the last call that was not
-        self.awaited_calls = set() if first is None else set(first.cut_calls)  # the clean-up begins with one of these
-        self._stop_at = first.before_error if first is not None and first.has_cut_handler else ""
-        self._is_second = first is not None
-        self._once_timer: asyncio.TimerHandle | None = None  # ends the grace of a ``once`` after a cancel,
-        self._force_timer: asyncio.TimerHandle | None = None  # and after a forced one
+        self.is_closed = False  # it has ended, or its time after an interruption is over
+        self.end = AttemptEnd(status)
+        self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
+        first_replay = None if first is None else first.cleanup_replay
+        self.cleanup_replay: CleanupReplay = CleanupReplay(status, self._loop.time(), first_replay)
+        self._is_last = status.tries >= retries  # no attempt follows if this one takes too long
         self._is_skipping = False  # a forced cancel has interrupted it
         self._must_replay = False  # see ``_replay_soon``
-        self._canceled_at: float | None = None  # from this loop time on, it only replays and cleans up
-        self._after_replay: Interruption = "canceled"
-        if status.retry.overdue is not None:
-            self.too_long = TookTooLong(status.retry.overdue.error)
-            self.running_step = status.retry.overdue.step
-            self._after_replay = "timeout"
-            self._canceled_at = began
-        elif status.request.do == "cancel":
-            self._canceled_at = began
+        self._over: asyncio.Future[None] = self._loop.create_future()
+        self._end_timer: asyncio.TimerHandle | None = None  # limits a clean-up, a replay, or the wait for a ``once``
+        self._once_timer: asyncio.TimerHandle | None = None  # ends the grace of a ``once`` after a cancel,
+        self._force_timer: asyncio.TimerHandle | None = None  # and after a forced one
+
+        self.has_calls = False  # ``calls`` exists
+        if not status.is_bare:
+            # A replay is compared with what the journal has now, before any answer or signal is added.
+            _ = self.calls
+
+    @cached_property
+    def calls(self) -> AttemptCalls:
+        """What is known of the function's calls. It is created at first use, since a short task makes none."""
+        calls = AttemptCalls(self.own, self._scope, self._code)
+        self.has_calls = True
+        if self.is_closed:
+            # The call order has made itself the listener of the scope, which is a cycle of references.
+            self._scope.close()
+        return calls
+
+    def on_timer_started(self) -> None:
+        """Pass the first timer of the function to its call order, which then listens to the scope itself."""
+        self.calls.order.on_timer_started()
+
+    def on_timer_fired(self, timer: Timer) -> None:
+        self.calls.order.on_timer_fired(timer)
 
     @property
     def status(self) -> Status:
@@ -234,12 +221,12 @@ class Attempt:
     async def run(self, function: Callable[..., Any], named: Mapping[str, Any]) -> asyncio.Task[Any]:
         """Call the function, and return when it and its operations have ended, or their time is over.
 
-        The asyncio task that is returned has the function's result, unless ``why`` or ``error`` is set.
+        The asyncio task that is returned has the function's result, unless ``why`` or ``end.error`` is set.
         """
         self.is_plain = not threads.is_async(function)
         main = start_later(self._call(function, named), "attempt of a task", context=self._context)
         self.main = main
-        main.add_done_callback(self._end)
+        main.add_done_callback(self._stop_waiting)
         self.limits.resume()
         self._extend_replay()
         try:
@@ -259,7 +246,7 @@ class Attempt:
             self._close()
             if self.leases is not None:
                 self.leases.close()
-            self._order.scope.close()
+            self._scope.close()
             for task in (main, *self.branches.values()):
                 task.cancel()
             if not main.done():
@@ -275,16 +262,16 @@ class Attempt:
         if self._is_held(None):
             with self.operation("", is_cleanup=False) as operation:
                 await self.safe_point(operation)
-        OBSERVER.set(self._order.scope)
+        OBSERVER.set(self._scope)
         try:
             return await self.call("", function, (), named)
         except Exception as error:  # noqa: BLE001 - it is the attempt's outcome
-            self.error = error
-            self.clear_timeout(self._order, error)
+            self.end.error = error
+            self.clear_timeout(self.calls.order, error)
 
     def clear_timeout(self, order: CallOrder | None, error: Exception) -> None:
         """Give work outside of steps its time again in the next run, if its timeout has led to ``error``."""
-        if order is not None and self.errors.is_own_timeout(error):
+        if order is not None and self.calls.errors.is_own_timeout(error):
             order.clear_timeout(failures.chain(error))
 
     async def call(
@@ -311,7 +298,7 @@ class Attempt:
                 # A cancel does not stop a thread, so it counts towards ``max_concurrency`` until it returns.
                 self.own.hold_slot(name, thread_ends[0])
 
-    def _end(self, main: asyncio.Task[Any] | None = None) -> None:
+    def _stop_waiting(self, main: asyncio.Task[Any] | None = None) -> None:
         if main is not None and not main.cancelled():
             # If the attempt is over already, nothing else retrieves the exception, and asyncio would log that.
             main.exception()
@@ -319,7 +306,7 @@ class Attempt:
             self._over.set_result(None)
 
     def _is_cleaning(self) -> bool:
-        has_time = self.why in WITH_CLEANUP and not self.is_out_of_time
+        has_time = self.why in WITH_CLEANUP and not self.end.is_out_of_time
         return has_time and any(operation.is_cleanup and operation.name for operation in self.branches)
 
     @property
@@ -334,11 +321,11 @@ class Attempt:
             return
         status = self.status
         calls = (operation.name for operation in self.branches if operation.is_cleanup)
-        if self.backoffs or any(
+        if self.state.backoffs or any(
             name not in status.question_records.own and name not in status.inbox.waits for name in calls
         ):
             self.limits.pause()
-        elif not self.is_out_of_time:
+        elif not self.end.is_out_of_time:
             self.limits.resume()
 
     def _lacks_majority_to_clean_up(self) -> bool:
@@ -355,9 +342,9 @@ class Attempt:
             # period after the majority has returned.
             self._end_timer = self._loop.call_later(CLEANUP_S, self._on_time_over, is_cut_off)
         else:
-            self.is_out_of_time = True
+            self.end.is_out_of_time = True
             self.own.notify()
-            self._end()
+            self._stop_waiting()
 
     def _close(self) -> None:
         self.is_closed = True
@@ -408,7 +395,7 @@ class Attempt:
                 task.cancel()
             await self.own.wait(lambda: not open_calls(), UNWIND_S)
         # If the cancels that ended the try stayed on record, the next try would wait for them instead of running.
-        for name in self.errors.last_cancels(step, error):
+        for name in self.calls.errors.last_cancels(step, error):
             await self.write(step, Cleared(name, "cancel"))
 
     # -- interruptions -----------------------------------------------------------------------------------------------
@@ -446,15 +433,10 @@ class Attempt:
             seconds = CLEANUP_MAX_S
         self._end_timer = self._loop.call_later(seconds, self._on_time_over)
         if why == "canceled":
-            self._note_cut_handlers()
-            self.on_canceled()
+            self.cleanup_replay.on_cancel(self.branches)
+            if self._listener is not None:
+                self._listener.on_canceled()
         self.own.notify()
-
-    def _note_cut_handlers(self) -> None:
-        for operation in self.branches:
-            if operation.handles_error and operation.parent is None and operation.name:
-                self.cut_calls.add(operation.name)
-                self.has_cut_handler = True
 
     def _cancel_main(self) -> None:
         assert self.main is not None
@@ -465,11 +447,11 @@ class Attempt:
     def _on_timeout(self, error: TookTooLong) -> None:
         if self.why is not None:
             return
-        self.too_long = error
-        self.running_step = self._newest_running_step()
+        self.end.too_long = error
+        self.end.running_step = self._newest_running_step()
         if self._is_last and self.status.retry.overdue is None:
             # The clean-up may undo the work, so a later owner must not continue the task as if it still had time.
-            self.add(Overdue(str(error), self.running_step[:STEP_CHARS_MAX]))
+            self.own.add(Overdue(str(error), self.end.running_step[:STEP_CHARS_MAX]))
         self.interrupt("timeout")
 
     def _newest_running_step(self) -> str:
@@ -501,10 +483,10 @@ class Attempt:
         ``asyncio.wait`` cancels nothing at its timeout. The only sign is that the function continues although it has
         not just seen an outcome.
         """
-        order = self._order if step is None else step.inner_order
-        if order is None or not self._is_held(None):
+        if not self._is_held(None):
             return False
-        if order.since_outcome_ms() < SAME_MS:
+        order = self.calls.order if step is None else step.inner_order
+        if order is None or order.since_outcome_ms() < SAME_MS:
             return False
         return any(operation.was_paused and operation.order is order for operation in self.branches)
 
@@ -546,27 +528,21 @@ class Attempt:
     @property
     def is_catching_up(self) -> bool:
         """Whether the task is canceled or overdue, and the function has not yet come back to where it stood."""
-        return self._canceled_at is not None and self.why is None and bool(self.unreached)
+        return self.cleanup_replay.since is not None and self.why is None and bool(self.cleanup_replay.unreached)
 
     def _extend_replay(self) -> None:
         """Restart the timer that ends a replay for the clean-up, if this is one.
 
         It takes a timer, since the function may have stood in code of its own, which the journal does not show.
         """
-        if self._canceled_at is None or self.why is not None:
+        if self.cleanup_replay.since is None or self.why is not None:
             return
         if self._end_timer is not None:
             self._end_timer.cancel()
-        if self.is_standing:
-            seconds = STANDING_S
-        elif self.unreached or any(operation.is_detour for operation in self.branches):
-            seconds = self._canceled_at + CATCH_UP_S - self._loop.time()
-        else:
-            seconds = REPLAY_S
+        seconds = self.cleanup_replay.patience_s(self.branches, self._loop.time())
         self._end_timer = self._loop.call_later(seconds, self._end_replay)
 
     def _end_replay(self) -> None:
-        assert self._canceled_at is not None
         if self._spares_once():
             # Its end restarts the timer.
             return
@@ -575,32 +551,15 @@ class Attempt:
             for operation in self.branches
             if not self._is_withheld(operation)
         )
-        has_time = self._loop.time() < self._canceled_at + CATCH_UP_S
-        if self.is_standing and is_replaying and has_time:
+        has_time = self._loop.time() < self.cleanup_replay.deadline
+        if self.cleanup_replay.is_standing and is_replaying and has_time:
             # One branch has arrived, but another may not have entered its ``try`` yet.
             self._extend_replay()
         else:
-            self.interrupt(self._after_replay)
+            self.interrupt(self.cleanup_replay.interruption)
 
     def _is_withheld(self, operation: Operation) -> bool:
-        """Return whether a canceled task must stop before this outcome, which the function never saw.
-
-        With the outcome it could leave a ``try``, and the cancel would then end its ``finally`` block.
-        """
-        name = operation.name
-        if self.why is not None or name not in self.status.outcomes:
-            return False
-        if not self.status.is_withheld(name):
-            return name == self._stop_at
-        is_spared = operation.is_in_once or (self.status.is_spared(name) and not self._is_second)
-        return not (is_spared or operation.is_detour or self.position.leads_past(name))
-
-    @property
-    def needs_second(self) -> bool:
-        """Whether the function may have got past a clean-up: into ``finally``, or with a spared ``once`` to its end."""
-        if self._is_second or self.status.request.is_forced:
-            return False
-        return bool(self.spared) if self.why is None else self.why == "canceled" and bool(self.cut_calls)
+        return self.why is None and self.cleanup_replay.withholds(operation, self.status, self.calls.position)
 
     # -- the state of the task ---------------------------------------------------------------------------------------
 
@@ -608,7 +567,7 @@ class Attempt:
         """React to a change: a request came, the node wants to stop, or an operation began or ceased to wait."""
         if self.is_closed:
             return
-        if self.status.request.do == "cancel" and self._canceled_at is None:
+        if self.status.request.do == "cancel" and self.cleanup_replay.since is None:
             self._on_cancel()
         if self.status.request.is_forced:
             if not self._has_once():
@@ -616,17 +575,18 @@ class Attempt:
             elif self._force_timer is None:
                 self._force_timer = self._loop.call_later(self.own.grace_s, self._skip_cleanup)
         self._time_cleanup()
-        may_change = self.activity.waiting or self._is_busy or self._is_backing_off or self.own.must_stop
+        may_change = self.activity.waiting or self.state.is_busy or self.state.is_backing_off or self.own.must_stop
         if self._update_timer is None and (may_change or self._must_replay):
             # Between two steps nothing computes for a moment. That should neither cost the slot nor write entries.
             self._update_timer = self._loop.call_later(SUSPEND_S, self._update)
 
     def _on_cancel(self) -> None:
-        self._canceled_at = self._loop.time()
+        self.cleanup_replay.since = self._loop.time()
         if self._spares_once():
             self._once_timer = self._loop.call_later(self.own.grace_s, self.interrupt, "canceled")
-            self.on_canceled()
-        elif self.unreached:
+            if self._listener is not None:
+                self._listener.on_canceled()
+        elif self.cleanup_replay.unreached:
             # A cancel now would miss the ``finally`` blocks of each ``try`` that the replay has yet to enter.
             self._extend_replay()
         else:
@@ -662,32 +622,9 @@ class Attempt:
             own.give_slot()
             if self.why is None:
                 self.limits.pause()
-        self._record_state(is_suspended)
-        if is_suspended:
-            self.on_suspended(self)
-
-    def _record_state(self, is_suspended: bool) -> None:
-        status = self.status
-        # If this node dies, these two entries show whether the task was computing, and so may have been the cause.
-        is_busy = bool(status.owner.waits) and not is_suspended
-        if is_busy != self._is_busy:
-            self._is_busy = is_busy
-            self.add(Busy(is_busy))
-        # The majority can also be lost after a ``once`` has checked for it.
-        awaits_majority = self._decisions > 0 and self.journal.lacks_majority()
-        is_backing_off = (self.backoffs > 0 or awaits_majority) and is_suspended
-        if is_backing_off != self._is_backing_off:
-            self._is_backing_off = is_backing_off
-            self.add(BackingOff(is_backing_off))
-        if status.request.do == "pause" and is_suspended and not self._is_paused and self.why is None:
-            self._is_paused = True
-            self.add(StateChanged("paused", status.request.by))
-        self._unpause()
-
-    def _unpause(self) -> None:
-        if self._is_paused and self.status.request.do == "resume":
-            self._is_paused = False
-            self.add(StateChanged(self.status.waiting_state, self.status.request.by))
+        self.state.record(is_suspended=is_suspended, is_interrupted=self.why is not None)
+        if is_suspended and self._listener is not None:
+            self._listener.on_suspended(self)
 
     # -- beginning and ending operations -----------------------------------------------------------------------------
 
@@ -714,22 +651,17 @@ class Attempt:
         """Begin an operation, which ends with the block. Raises ``CancelledError`` if the attempt takes no more."""
         task = asyncio.current_task()
         assert task is not None
-        handles_error = handles_error or task in self._order.scope.handlers
+        handles_error = handles_error or task in self._scope.handlers
         operation = Operation(name, STEP.get(), is_cleanup, handles_error)
         self._check(operation)
-        self.errors.begin(operation)
+        self.calls.errors.begin(operation)
         self.branches[operation] = task
         if is_cleanup and name:
-            self.cleanups.append(name)
-        elif self.spared and operation.parent is None and name and not name.startswith(TIMER):
-            self.cut_calls.add(name)
-        if name and operation.parent is None and self.why is None and not handles_error:
-            self.before_error = name
+            self.end.cleanups.append(name)
+        self.cleanup_replay.on_call(operation, is_interrupted=self.why is not None)
         self.activity.change(operation, is_open=True)
-        self.position.on_call(name)
+        self.calls.position.on_call(name)
         self._time_cleanup()
-        if name == self.unreached:
-            self.unreached = ""
         self._extend_replay()
         # The timers that the engine starts in this call are not the function's.
         scope = OBSERVER.set(self.scheduler)
@@ -742,7 +674,7 @@ class Attempt:
     def _end_operation(self, operation: Operation, scope: Token[object]) -> None:
         if operation.order is not None:
             operation.order.end(operation)
-        self._leave_turnstile(operation)
+        self.calls.leave_turnstile(operation)
         if self.leases is not None and operation.name:
             self.leases.on_outcome(operation)
         del self.branches[operation]
@@ -759,10 +691,10 @@ class Attempt:
 
     def _order_in(self, step: Operation | None) -> CallOrder:
         if step is None:
-            return self._order
+            return self.calls.order
         if step.inner_order is None:
             assert step.scope is not None
-            step.inner_order = CallOrder(self.journal, self.add, step.scope)
+            step.inner_order = CallOrder(self.journal, self.own.add, step.scope)
             if self.why is not None:
                 step.inner_order.release_all()
         return step.inner_order
@@ -770,7 +702,7 @@ class Attempt:
     def _open_orders(self) -> list[CallOrder]:
         """Return the call order of the task's function, and that of each step with an open call."""
         orders = [operation.order for operation in self.branches if operation.order is not None]
-        return list(dict.fromkeys([self._order, *orders]))
+        return list(dict.fromkeys([self.calls.order, *orders]))
 
     async def check(self, operation: Operation) -> None:
         """Raise ``CancelledError`` unless ``operation`` may begin."""
@@ -793,14 +725,11 @@ class Attempt:
         # A ``once`` gets time to finish after the function has returned, and may need further calls for that.
         if self.why is None and (not self.is_closed or operation.is_in_once):
             return
-        if operation.name in self.awaited_calls:
-            self.awaited_calls.clear()
-        # Before that call, a second attempt is in handlers that do not apply, since the cancel has come later.
-        is_early = self.awaited_calls and operation.name and operation.name not in self.status.outcomes
-        if self._may_clean_up and operation.is_cleanup and not is_early and not self.is_closed:
+        is_admitted = self.cleanup_replay.admit(operation.name, self.status)
+        if self._may_clean_up and operation.is_cleanup and is_admitted and not self.is_closed:
             return
         if self.why == "canceled" and self.is_closed and operation.name:
-            self.left_out.append(operation.name)
+            self.end.left_out.append(operation.name)
         raise asyncio.CancelledError(f"the attempt has ended: {self.why or 'its function returned'}")
 
     # -- waiting, and the slot ---------------------------------------------------------------------------------------
@@ -823,11 +752,11 @@ class Attempt:
 
     async def back_off(self, operation: Operation, holds: Callable[[], object], seconds: float | None = None) -> None:
         """``wait``, and record that the task does not compute meanwhile."""
-        self.backoffs += 1
+        self.state.backoffs += 1
         try:
             await self.wait(operation, holds, seconds)
         finally:
-            self.backoffs -= 1
+            self.state.backoffs -= 1
 
     async def wait_for_key(self, operation: Operation) -> None:
         """Return when no other task with the same key can run a ``once``, or submit a child."""
@@ -857,11 +786,9 @@ class Attempt:
 
     async def acquire_lock(self, lock: Lock) -> Claim:
         """Acquire ``lock`` for the function, or give it the lease that it had at this place."""
-        from mesh.extensions.tasks.execution.leases import Leases
-
         if self.is_closed or asyncio._get_running_loop() is not self._loop:
             return await lock._claim()
-        self.leases = self.leases or Leases(self)
+        self.leases = self.leases or self._new_leases(self)
         return await self.leases.acquire(lock, STEP.get())
 
     @contextmanager
@@ -884,7 +811,7 @@ class Attempt:
         """Return when the task has a slot, or the attempt is closed."""
         while not self.own.has_slot and not self.is_closed:
             # The time for a clean-up would run out in the queue, so it takes a slot beyond the limit.
-            self.own.request_slot(force=self.why is not None or self._canceled_at is not None)
+            self.own.request_slot(force=self.why is not None or self.cleanup_replay.since is not None)
             with self.waiting(operation):
                 await self.own.wait_for_slot(lambda: self.is_closed)
         if self.why is None and not self.is_closed:
@@ -911,16 +838,17 @@ class Attempt:
 
     async def safe_point(self, operation: Operation) -> None:
         """Return when new work may begin. Raises ``CancelledError`` if the attempt ends first."""
-        if self.replay_check.differences and not operation.is_in_once:
+        if self.calls.replay_check.differences and not operation.is_in_once:
             await self._stop_for_differences(operation)
-        if self._canceled_at is not None and self.why is None and not (operation.is_detour or operation.is_in_once):
+        replays_for_cleanup = self.cleanup_replay.since is not None and self.why is None
+        if replays_for_cleanup and not (operation.is_detour or operation.is_in_once):
             # A replay for the clean-up must do no new work. The branch stays here until it is interrupted.
-            self.is_standing = True
+            self.cleanup_replay.is_standing = True
             self._extend_replay()
             await self._loop.create_future()
-        if self._cancel_write is not None and not self._cancel_write.done():
+        if self.calls.cancel_write is not None and not self.calls.cancel_write.done():
             # This work may follow from that cancel. If a crash lost the entry, a replay would take the other path too.
-            await self.written(operation, self._cancel_write)
+            await self.written(operation, self.calls.cancel_write)
         # A pause can come during the wait for a slot, and the slot is given back during a pause.
         while self._is_held(operation) or not self.own.has_slot:
             if self._is_held(operation):
@@ -928,9 +856,9 @@ class Attempt:
             await self.wait(operation, lambda: not self._is_held(operation))
             await self.resume(operation)
             await self.check(operation)
-        self._unpause()
+        self.state.unpause()
         await self.check(operation)
-        self.errors.unused_cancels.clear()
+        self.calls.errors.unused_cancels.clear()
 
     # -- the journal -------------------------------------------------------------------------------------------------
 
@@ -939,11 +867,11 @@ class Attempt:
     ) -> int:
         """Write an entry, and return its number of copies. See ``Journal.write``."""
         write = self.own.write(entry, decision=decision, with_grace=with_grace)
-        self._decisions += decision
+        self.state.decisions += decision
         try:
             copies = await self.written(operation, write)
         finally:
-            self._decisions -= decision
+            self.state.decisions -= decision
         self.limits.heartbeat()
         return copies
 
@@ -966,7 +894,7 @@ class Attempt:
 
     def on_checkpoint(self) -> None:
         """Note that a new checkpoint is recorded."""
-        self.position.arrive()
+        self.calls.position.arrive()
         if self.leases is not None:
             self.leases.on_checkpoint()
         for order in self._open_orders():
@@ -982,8 +910,8 @@ class Attempt:
         With ``is_repeated`` it is performed even if it has an outcome.
         """
         assert operation.order is not None
-        self.replay_check.compare(operation)
-        if self.replay_check.differences and operation.parent is not None and not operation.is_in_once:
+        self.calls.replay_check.compare(operation)
+        if self.calls.replay_check.differences and operation.parent is not None and not operation.is_in_once:
             # The rest of the enclosing step is new work.
             await self._stop_for_differences(operation)
         cancelled = self.status.operations.cancelled.get(operation.name)
@@ -993,36 +921,80 @@ class Attempt:
             await self._hold_back(operation, operation.order.wait_for_cancel(cancelled))
             await self.write(operation, Cleared(operation.name, "cancel"))
         # After a refused answer the operation still has that ticket, which would block all later outcomes.
-        self._leave_turnstile(operation)
+        self.calls.leave_turnstile(operation)
         is_new = is_repeated or operation.name not in self.status.outcomes
         if is_new:
-            if self._canceled_at is not None and self.why is None and self.status.call_records.last_waits:
-                operation.is_detour = self.position.admit_detour(operation.name, operation.passable_as)
+            if self.cleanup_replay.since is not None and self.why is None and self.status.call_records.last_waits:
+                operation.is_detour = self.calls.position.admit_detour(operation.name, operation.passable_as)
                 self._extend_replay()
             await self.safe_point(operation)
-            await admit_call(self, operation)
+            await self._admit_new_call(operation)
             if self.leases is not None:
                 await self.leases.guard(operation)
-            self.is_replaying = False
+            self.calls.is_replaying = False
             # In a clean-up it stays, so that the task's error can report that the replay fell short.
             if not operation.is_cleanup and not operation.is_detour:
-                self.unreached = ""
+                self.cleanup_replay.unreached = ""
             outcome = await perform()
         else:
             outcome = self.status.outcomes[operation.name]
-        self._join_turnstile(operation, outcome)
+        self.calls.join_turnstile(operation, outcome)
         if is_new and self._is_held_by_pause(operation):
             # With the outcome the function could enter a ``finally`` block, which a cancel in the pause would end.
             operation.was_paused = True
             await self.wait(operation, lambda: not self._is_held_by_pause(operation))
         if self._is_withheld(operation):
             # In line it would block the result of a spared ``once``.
-            self._leave_turnstile(operation)
-            self.is_standing = True
+            self.calls.leave_turnstile(operation)
+            self.cleanup_replay.is_standing = True
             self._extend_replay()
             await self.own.wait(lambda: not self._is_withheld(operation))
-            self._join_turnstile(operation, outcome)
+            self.calls.join_turnstile(operation, outcome)
         return outcome
+
+    async def _admit_new_call(self, operation: Operation) -> None:
+        """Record the arguments of ``operation`` if it is new. If the task is held, this ends the attempt."""
+        check = self.calls.replay_check
+        if not check.is_new(operation):
+            return
+        try:
+            if check.skipped_by(operation):
+                await self._wait_for_branches(operation)
+        except asyncio.CancelledError:
+            # The wait may have used up a timeout of the function, which must not take its path for that.
+            if self.why is None:
+                operation.was_paused = True
+                check.judge(operation)
+            raise
+        check.judge(operation)
+        await self.safe_point(operation)
+        if check.is_new(operation):
+            check.record(operation)
+
+    async def _wait_for_branches(self, operation: Operation) -> None:
+        """Return when the recorded calls were made, or no longer can be. One branch may be ahead of the others."""
+        check = self.calls.replay_check
+        loop = asyncio.get_running_loop()
+        ends = loop.time() + BRANCH_S
+        pause_s = POLL_S
+        idle_polls = 0
+        operation.awaits_branches = True
+        try:
+            while idle_polls < IDLE_POLLS and not check.differences and (skipped := check.skipped_by(operation)):
+                others = _unblocked(list(self.branches))
+                enclosing = {step for call in skipped for step in call.steps}
+                is_on_the_way = any(other.name in enclosing for other in others)
+                is_active = self.has_own_work or any(
+                    not other.waits or other.is_held_back or other.name in self.status.outcomes for other in others
+                )
+                may_come = is_on_the_way or (is_active and loop.time() < ends)
+                idle_polls = 0 if may_come else idle_polls + 1
+                await self.wait(operation, lambda: False, pause_s)
+                # Without a slot, the other branches could not have advanced.
+                await self.resume(operation)
+                pause_s = min(2 * pause_s, POLL_MAX_S)
+        finally:
+            operation.awaits_branches = False
 
     async def deliver(self, operation: Operation, outcome: Outcome) -> None:
         """Return when the function may see ``outcome``.
@@ -1037,22 +1009,22 @@ class Attempt:
             await self._hold_back(operation, self._let_timers_fire(operation, order))
         # The slot comes first, since branches that waited for it behind the turnstile could overtake each other.
         await self.resume(operation)
-        self._unpause()
+        self.state.unpause()
         branch = None if self.is_plain else asyncio.current_task()
         is_alone = operation.parent is None and order.has_one_call
-        await self._turnstile_of(operation).enter(self._tickets[operation], branch, is_alone=is_alone)
+        await self.calls.turnstile_of(operation).enter(self.calls.tickets[operation], branch, is_alone=is_alone)
         if self.why is not None:
             await self._let_cancel_arrive(operation)
         elif self.status.is_spared(operation.name) and operation.parent is None:
-            self.spared = operation.name
-        self.position.on_outcome(outcome.position)
+            self.cleanup_replay.spared = operation.name
+        self.calls.position.on_outcome(outcome.position)
         order.saw(operation)
-        self.errors.saw(operation)
+        self.calls.errors.saw(operation)
 
     async def _let_timers_fire(self, operation: Operation, order: CallOrder) -> None:
         while True:
             # The function may start or cancel timers after each earlier outcome.
-            await self._turnstile_of(operation).reach_front(self._tickets[operation])
+            await self.calls.turnstile_of(operation).reach_front(self.calls.tickets[operation])
             if order.next_timer() is None:
                 return
             order.advance()
@@ -1063,24 +1035,6 @@ class Attempt:
             await wait
         # This is no ``finally``: after a cancel, ``_on_own_cancel`` needs to know that the call was held back.
         operation.is_held_back = False
-
-    def _new_turnstile(self) -> Turnstile:
-        return Turnstile(self.scheduler, (outcome.position for outcome in self.status.outcomes.values()))
-
-    def _turnstile_of(self, operation: Operation) -> Turnstile:
-        if operation.parent is None:
-            return self._turnstile
-        if self._inner_turnstile is None:
-            self._inner_turnstile = self._new_turnstile()
-        return self._inner_turnstile
-
-    def _join_turnstile(self, operation: Operation, outcome: Outcome) -> None:
-        self._tickets[operation] = self._turnstile_of(operation).join(outcome.position)
-
-    def _leave_turnstile(self, operation: Operation) -> None:
-        ticket = self._tickets.pop(operation, None)
-        if ticket is not None:
-            self._turnstile_of(operation).leave(ticket)
 
     # -- cancels by the function -------------------------------------------------------------------------------------
 
@@ -1107,12 +1061,12 @@ class Attempt:
         """Record that the function has cancelled ``operation``, unless a delay by the engine may have caused that."""
         order = operation.order
         assert order is not None
-        has_held_outcome = operation.is_held_back and operation in self._tickets
-        self._leave_turnstile(operation)
+        has_held_outcome = operation.is_held_back and operation in self.calls.tickets
+        self.calls.leave_turnstile(operation)
         if has_held_outcome and operation.is_abandoned:
             # A recorded cancel would override the outcome, which the next try of the step has to get.
             return
-        is_off_path = self._must_replay or bool(self.replay_check.differences)
+        is_off_path = self._must_replay or bool(self.calls.replay_check.differences)
         was_held_up = (operation.was_paused or is_off_path) and not operation.is_in_once
         # The engine may have used up the time of a ``wait_for``. A replay gives the function all of it again.
         needs_replay = self.why is None and (has_held_outcome or was_held_up)
@@ -1133,18 +1087,29 @@ class Attempt:
     async def _record_cancel(self, operation: Operation, order: CallOrder, error: asyncio.CancelledError) -> None:
         branch = asyncio.current_task()
         if self.why is not None and operation.parent is None and not operation.name.startswith(TIMER):
-            self.cut_short = operation.name
-        self.errors.add(operation, error, "cancel")
+            self.end.cut_short = operation.name
+        self.calls.errors.add(operation, error, "cancel")
         if operation.name not in self.status.operations.cancelled:
             # The cancel need not wait for this write, since ``safe_point`` does before any work follows from it.
-            self._cancel_write = self.own.write(order.cancel(operation, self.own.wall_ms()))
+            self.calls.cancel_write = self.own.write(order.cancel(operation, self.own.wall_ms()))
             # The entry may put a signal back, for which another branch waits.
-            self._cancel_write.add_done_callback(lambda _: self.own.notify())
-            self.errors.unused_cancels.add(operation.name)
+            self.calls.cancel_write.add_done_callback(lambda _: self.own.notify())
+            self.calls.errors.unused_cancels.add(operation.name)
         self._extend_replay()
         try:
             await self.resume(operation)
         finally:
             # The outcomes that waited for this cancel must not overtake the function's reaction to it.
-            self._turnstile_of(operation).react(branch)
+            self.calls.turnstile_of(operation).react(branch)
             order.pass_cancel(operation.name)
+
+
+def _unblocked(operations: list[Operation]) -> list[Operation]:
+    """Return the operations that do not wait for other branches, nor enclose one that does."""
+    blocked = set()
+    for operation in operations:
+        step = operation if operation.awaits_branches else None
+        while step is not None:
+            blocked.add(step)
+            step = step.parent
+    return [operation for operation in operations if operation not in blocked]

@@ -370,7 +370,7 @@ class Children:
         for lost in sorted(self._lost):
             if not self.started(lost).is_lost:
                 await attempt.write(operation, replace(self.started(lost), is_lost=True))
-        attempt.replay_check.hold_for_decision(
+        attempt.calls.replay_check.hold_for_decision(
             f"a restored backup lacks {len(self._lost)} of its children, such as {name!r:.80} "
             f"({self.started(name).id}), which may have run. Check their effects. Then cancel the task, or create them "
             f"again with `gossamer task resolve {self._status.id} --accept`, which can repeat a `once`"
@@ -424,14 +424,14 @@ class Children:
             await self._renew_if_stale(attempt, operation, name, submission)
             if recorded_end() is None:
                 self._show_questions(name)
-                attempt.add(Awaited(operation.name))
+                attempt.own.add(Awaited(operation.name))
                 await attempt.wait(operation, lambda: recorded_end() or name in self._lost)
                 if recorded_end() is None:
                     await self._hold_for_lost(attempt, operation, name)
             end = recorded_end()
             if end is not None and end.state != "completed":
                 # Another branch may fail the task before this error is raised. A retry must still include this child.
-                attempt.errors.unseen[operation.name] = None
+                attempt.calls.errors.unseen[operation.name] = None
             await attempt.write(operation, Joined(operation.name, name))
             return await outcome_of(attempt, operation)
 
@@ -445,13 +445,13 @@ class Children:
             except (UnexpectedResult, values.ValueUnfit) as unfit:
                 # If this were raised, the function could take another branch than it did with the earlier code.
                 cause = unfit.__cause__ or unfit
-                attempt.unfit = f"the result of the child {name!r} does not fit the code here: {cause}"
+                attempt.end.unfit = f"the result of the child {name!r} does not fit the code here: {cause}"
                 await attempt.stop_here("moved")
         await attempt.deliver(operation, outcome)
         if end.state == "completed":
             return value
         error = _error_of(self._status.child_records[name], end)
-        attempt.errors.add(operation, error, "step", name)
+        attempt.calls.errors.add(operation, error, "step", name)
         raise error
 
     # -- the end of the parent ---------------------------------------------------------------------------------------

@@ -19,7 +19,7 @@ from mesh.core.blocking import Blocking
 from mesh.extensions.agents.task_function import BaseTaskContext
 from mesh.extensions.tasks.api.handle import TaskHandle
 from mesh.extensions.tasks.execution import operations
-from mesh.extensions.tasks.execution.attempt import STEP, Attempt
+from mesh.extensions.tasks.execution.attempt import STEP, Attempt, AttemptLeases
 from mesh.extensions.tasks.execution.call_digests import child_call, once_call, question_call
 from mesh.extensions.tasks.execution.child_handle import ChildHandle
 from mesh.extensions.tasks.execution.children import Children
@@ -104,8 +104,9 @@ class TaskContext(BaseTaskContext, Steps):
     @property
     def restored(self) -> Any:
         """The last checkpoint as plain values, or None."""
-        if not self._is_restored_read:
-            self._attempt.names.signals.restore(self._attempt.status.inbox.saved_counts)
+        # Without calls there are no signals to skip, and a thread must not be the one that creates ``calls``.
+        if not self._is_restored_read and self._attempt.has_calls:
+            self._attempt.calls.names.signals.restore(self._attempt.status.inbox.saved_counts)
         self._is_restored_read = True
         return self._restored
 
@@ -264,20 +265,20 @@ class TaskContext(BaseTaskContext, Steps):
         def work(operation: Operation) -> Pending:
             return self._children().join(self._attempt, operation, child, prepared, returns)
 
-        return self._operate_on_child(partial(self._attempt.names.join, child), work)
+        return self._operate_on_child(partial(self._attempt.calls.names.join, child), work)
 
     def _command(self, child: str, command: str, send: Callable[[], Awaitable[None]]) -> Pending:
         def work(operation: Operation) -> Pending:
             return operations.command(self._attempt, operation, send)
 
-        return self._operate_on_child(partial(self._attempt.names.join, f"{child}/{TIMER}{command}"), work)
+        return self._operate_on_child(partial(self._attempt.calls.names.join, f"{child}/{TIMER}{command}"), work)
 
     def _signal(self, child: str, name: str, send: Callable[[str], Awaitable[None]]) -> Pending:
         def work(operation: Operation) -> Pending:
             # With this key the child ignores the repeat of an owner that follows a crash.
             return operations.command(self._attempt, operation, partial(send, self.id + operation.name))
 
-        return self._operate_on_child(partial(self._attempt.names.signal, name, child=child), work)
+        return self._operate_on_child(partial(self._attempt.calls.names.signal, name, child=child), work)
 
     def _operate_on_child(
         self, name_in: Callable[[Operation | None], str], work: Callable[[Operation], Pending]
@@ -321,8 +322,8 @@ class TaskContext(BaseTaskContext, Steps):
 
         def make_name() -> str:
             if name is not None:
-                return attempt.names.use(f"{kind}({name})", STEP.get(), is_timer=True)
-            return attempt.names.sample(kind, STEP.get(), site, attempt.status, is_lasting=is_lasting)
+                return attempt.calls.names.use(f"{kind}({name})", STEP.get(), is_timer=True)
+            return attempt.calls.names.sample(kind, STEP.get(), site, attempt.status, is_lasting=is_lasting)
 
         async def work(operation: Operation) -> Any:
             return parse(await operations.sample(attempt, operation, make, site.lines))
@@ -341,9 +342,9 @@ class TaskContext(BaseTaskContext, Steps):
 
         async def decide(operation: Operation) -> bool:
             if name not in self._patches:
-                is_patched = not attempt.position.is_behind
+                is_patched = not attempt.calls.position.is_behind
                 # Entries keep their order, so nothing that follows from the result is recorded without it.
-                attempt.add(Patched(name, is_patched))
+                attempt.own.add(Patched(name, is_patched))
                 self._patches[name] = is_patched
             return self._patches[name]
 
@@ -396,8 +397,10 @@ class TaskContext(BaseTaskContext, Steps):
 
         def make_name() -> str:
             if name is not None:
-                return attempt.names.use(name, STEP.get(), is_timer=True)
-            return attempt.names.sleep(round(duration * 1000), STEP.get(), place, attempt.status, attempt.position.seen)
+                return attempt.calls.names.use(name, STEP.get(), is_timer=True)
+            return attempt.calls.names.sleep(
+                round(duration * 1000), STEP.get(), place, attempt.status, attempt.calls.position.seen
+            )
 
         return self._operate(make_name, lambda operation: operations.sleep(attempt, operation, duration, place))
 
@@ -488,7 +491,7 @@ class TaskContext(BaseTaskContext, Steps):
         def work(operation: Operation) -> Pending:
             return Receive(attempt, operation, name, seconds, returns).result()
 
-        value = self._operate(lambda: attempt.names.signal(name, STEP.get()), work)
+        value = self._operate(lambda: attempt.calls.names.signal(name, STEP.get()), work)
         return value if attempt.is_plain else Answer(value, "receive")
 
     # -- for watchers ------------------------------------------------------------------------------------------------
@@ -508,7 +511,7 @@ class TaskContext(BaseTaskContext, Steps):
             is_repeated = fraction == status.progress and text in (None, status.text)
             is_old = is_repeated or fraction < status.progress
             # A replay passes its earlier reports again. Watchers would see the progress jump back.
-            if not (self._attempt.is_replaying and is_old):
+            if not (self._attempt.calls.is_replaying and is_old):
                 reports.progress(float(fraction), text)
 
         self._report(report)
@@ -603,7 +606,7 @@ class TaskContext(BaseTaskContext, Steps):
             if loop is None and step is not None:
                 step.to_await.append(pending)
             elif loop is self._loop and name is not _unnamed:
-                attempt.forgotten.add(pending)
+                attempt.calls.forgotten.add(pending)
             return pending
         if loop is self._loop:
             # The caller is an async step of a plain function. To block here would stop the event loop.
@@ -636,10 +639,12 @@ class TaskContext(BaseTaskContext, Steps):
         if callable(name):
             key = name()
         elif digest is not None and STEP.get() is None:
-            key = attempt.reuse.use(name, digest, attempt.status, is_child=call is not None and call.kind == "child")
+            key = attempt.calls.reuse.use(
+                name, digest, attempt.status, is_child=call is not None and call.kind == "child"
+            )
         else:
-            key = attempt.names.use(name, STEP.get())
-        if len(attempt.names) == STEPS_WARNED:
+            key = attempt.calls.names.use(name, STEP.get())
+        if len(attempt.calls.names) == STEPS_WARNED:
             log.warning("the task %s has %d steps: a checkpoint now and then costs less", self.id, STEPS_WARNED)
         with attempt.operation(key, is_cleanup=is_cleanup, handles_error=handles_error) as operation:
             operation.call = call
@@ -648,10 +653,17 @@ class TaskContext(BaseTaskContext, Steps):
             except BaseException:
                 # The name of a failed call may be used again, except that of a ``once``, which would then run twice.
                 if key not in attempt.status.onces.begun:
-                    attempt.names.fail(key)
+                    attempt.calls.names.fail(key)
                 raise
             finally:
-                attempt.names.wake(key)
+                attempt.calls.names.wake(key)
+
+
+def new_leases(attempt: Attempt) -> AttemptLeases:
+    """Return what holds the locks of an attempt. Only a task that asks for a lock imports consensus."""
+    from mesh.extensions.tasks.execution.leases import Leases
+
+    return Leases(attempt)
 
 
 def status_of(context: TaskContext) -> Status:

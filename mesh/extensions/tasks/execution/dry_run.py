@@ -24,7 +24,7 @@ from mesh.extensions.consensus.base.errors import LockTimeout
 from mesh.extensions.tasks.execution.arguments import read_arguments
 from mesh.extensions.tasks.execution.attempt import Attempt
 from mesh.extensions.tasks.execution.children import Children
-from mesh.extensions.tasks.execution.context import TaskContext
+from mesh.extensions.tasks.execution.context import TaskContext, new_leases
 from mesh.extensions.tasks.execution.operations import outcome_of, require_kind
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.replay import Operation
@@ -92,7 +92,7 @@ async def dry_run(functions: Sequence[TaskFunction], status: Status, load: Load,
     status.call_records.start(*function.code)
     own = DryOwnership(DryJournal(status, load))
     attempt = await _replay(function, arguments, own, node_class)
-    if attempt.replay_check.differences and not attempt.replay_check.is_certain:
+    if attempt.calls.replay_check.differences and not attempt.calls.replay_check.is_certain:
         await asyncio.sleep(SECOND_REPLAY_S)
         attempt = await _replay(function, arguments, own, node_class)
     return attempt.verdict()
@@ -115,7 +115,7 @@ async def _replay(function: TaskFunction, arguments: bytes, own: DryOwnership, n
         watcher.cancel()
     if attempt.why is not None:
         # A ``once`` may follow, also behind a question that is still open.
-        attempt.replay_check.judge_answers(with_open=True)
+        attempt.calls.replay_check.judge_answers(with_open=True)
     return attempt
 
 
@@ -123,7 +123,7 @@ class _DryAttempt(Attempt):
     """An attempt that performs no operation."""
 
     def __init__(self, own: DryOwnership, function: TaskFunction, node: DryNode) -> None:
-        super().__init__(own, None, None, retries=0, code=function.code)
+        super().__init__(own, None, None, retries=0, code=function.code, new_leases=new_leases)
         self._node = node
         self._standing: dict[Operation, None] = {}  # the operations that would be new work
         self._is_too_slow = False
@@ -142,15 +142,15 @@ class _DryAttempt(Attempt):
 
     async def safe_point(self, operation: Operation) -> None:
         # A loop with checkpoints may do its work outside of steps, so it must not get beyond what is recorded.
-        if operation.name or not self.unreached:
+        if operation.name or not self.cleanup_replay.unreached:
             await self._stand(operation)
 
     async def _stand(self, operation: Operation) -> NoReturn:
         self._standing[operation] = None
-        is_enclosing = any(operation.name in call.steps for call in self.replay_check.missing())
+        is_enclosing = any(operation.name in call.steps for call in self.calls.replay_check.missing())
         if is_enclosing or operation.name in self.status.operations.failed_tries:
             operation.passable_as = None
-        self.replay_check.pass_step(operation.name)
+        self.calls.replay_check.pass_step(operation.name)
         while self.why is None and not self.is_closed and operation not in self._passed:
             with suppress(asyncio.CancelledError):
                 await self.wait(operation, lambda: self.why is not None or operation in self._passed)
@@ -160,7 +160,7 @@ class _DryAttempt(Attempt):
 
     def _pass_added_step(self) -> bool:
         """Let the function continue behind a new step, if only that can lead to the recorded calls."""
-        check = self.replay_check
+        check = self.calls.replay_check
         steps = [operation for operation in self._standing if operation.passable_as == "step"]
         is_decided = check.differences or any(map(check.is_new, self._standing))
         if not steps or not check.missing() or is_decided or len(self._passed) >= ADDED_MAX:
@@ -185,13 +185,13 @@ class _DryAttempt(Attempt):
     def _is_idle(self) -> bool:
         if any(operation not in self._standing for operation in self.branches):
             return False
-        if self.unreached or self.replay_check.missing():
-            return bool(self._standing) and not (self.has_own_work and self.replay_check.missing())
+        if self.cleanup_replay.unreached or self.calls.replay_check.missing():
+            return bool(self._standing) and not (self.has_own_work and self.calls.replay_check.missing())
         return True
 
     def verdict(self) -> Verdict:
         """Return what this replay has shown."""
-        check = self.replay_check
+        check = self.calls.replay_check
         if self._node.used:
             return Verdict("unknown", f"it uses `agent.node.{self._node.used}` outside of steps, which needs a node")
         for operation in filter(check.is_new, self._standing):
@@ -202,14 +202,14 @@ class _DryAttempt(Attempt):
             return Verdict(
                 "unknown", "; ".join([reason, check.summary or f"it has yet to call {title_of(check.missing()[0])}"])
             )
-        if check.differences or self.unfit:
-            return Verdict("held", check.summary or self.unfit)
+        if check.differences or self.end.unfit:
+            return Verdict("held", check.summary or self.end.unfit)
         if self._is_too_slow:
             return Verdict("unknown", f"its replay did not end within {REPLAY_S:g} s")
         if self.why is None:
             # The function has ended, so it begins nothing that could repeat a recorded call.
-            error = "" if self.error is None else failures.describe(self.error).text
-            is_new_error = error and all(attempt.error != error for attempt in self.status.attempts)
+            error = "" if self.end.error is None else failures.describe(self.end.error).text
+            is_new_error = error and all(failed.error != error for failed in self.status.attempts)
             if is_new_error and unknown is None:
                 return Verdict("unknown", f"its replay raises {error}")
             skipped = check.describe_skipped()
@@ -225,7 +225,7 @@ class _DryAttempt(Attempt):
         )
 
     def _fits(self) -> Verdict:
-        behind = [step for step in self._standing if step.passable_as == "step" and self.position.is_behind]
+        behind = [step for step in self._standing if step.passable_as == "step" and self.calls.position.is_behind]
         names = ", ".join(f"{step.name!r:.80}" for step in (*self._passed, *behind))
         return Verdict("fits", names and f"it would run the step {names}, although it has passed that place")
 

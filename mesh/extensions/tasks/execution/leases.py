@@ -183,11 +183,11 @@ class Leases:
         await _start(asyncio.wait([task], timeout=WITH_SLOT_S))
         if not task.done():
             # This records that the task does not compute, so that a crash of its node is not held against it.
-            self._attempt.backoffs += 1
+            self._attempt.state.backoffs += 1
             try:
                 await self._attempt.without_slot(asyncio.wait([task]))
             finally:
-                self._attempt.backoffs -= 1
+                self._attempt.state.backoffs -= 1
         return task.result()
 
     async def _replay(self, hold: Hold, record: LeaseRecord) -> None:
@@ -218,9 +218,9 @@ class Leases:
         # To stop inside a ``once`` would make it uncertain, so that gets ``LeaseLost``.
         if not hold.stale_tokens or (hold.step is not None and hold.step.is_in_once):
             return
-        attempt.add(LeaseEnded(hold.claim.token, True))
+        attempt.own.add(LeaseEnded(hold.claim.token, True))
         choices = rewind.choices(attempt.status, [record.token for record in attempt.status.leases.retried])
-        attempt.replay_check.hold_for_decision(
+        attempt.calls.replay_check.hold_for_decision(
             f"another caller may have had the lock {hold.lock.name!r:.200} since its block was left. {choices}"
         )
         with attempt.operation("", is_cleanup=False) as operation:
@@ -293,14 +293,18 @@ class Leases:
         # After a failure, the error may have ended the block before this call.
         has_failed = attempt.status.attempts or attempt.status.retry.count
         if not has_failed and record.step == "":
-            attempt.unfit = f"{name!r} is new in a block of {record.lock} that has ended: give it a block of its own"
+            attempt.end.unfit = (
+                f"{name!r} is new in a block of {record.lock} that has ended: give it a block of its own"
+            )
             await attempt.stop_here("moved")
 
     def _record(self, hold: Hold, operation: Operation) -> None:
         claim = hold.claim
         step = hold.step.name if hold.step else ""
         is_direct = operation.parent is hold.step and not claim.lost.is_set()
-        self._attempt.add(Leased(hold.lock._id, step, hold.number, claim.key, claim.token, operation.name, is_direct))
+        self._attempt.own.add(
+            Leased(hold.lock._id, step, hold.number, claim.key, claim.token, operation.name, is_direct)
+        )
         hold.is_recorded = True
 
     def on_outcome(self, operation: Operation) -> None:
@@ -359,7 +363,7 @@ class Leases:
             # A function that catches the error repeats the block, with the same names.
             for name in hold.operations:
                 if not name.startswith(TIMER) and attempt.status.is_repeatable(name):
-                    attempt.names.fail(name)
+                    attempt.calls.names.fail(name)
         elif self._lost and isinstance(sys.exception(), asyncio.CancelledError):
             self._cut_short.append(hold)
         is_new_loss = is_lost and hold.record is not None and hold.record.state != "lost"
@@ -423,7 +427,7 @@ class Leases:
     def _pass_on(self, hold: Hold) -> None:
         self._remove(hold)
         # A held task is replayed now and then. If each replay renewed its lease, other callers could wait for days.
-        stays_held = self._attempt.status.call_records.hold and self._attempt.replay_check.differences
+        stays_held = self._attempt.status.call_records.hold and self._attempt.calls.replay_check.differences
         if hold.is_recorded and not stays_held:
             hold.claim.leave_to_successor()
 
@@ -434,7 +438,7 @@ class Leases:
                 self._pass_on(hold)
             for hold in self._kept:
                 hold.claim.leave_to_successor()
-        elif self._attempt.error is None and self._attempt.why != "timeout":
+        elif self._attempt.end.error is None and self._attempt.why != "timeout":
             for hold in self._kept:
                 hold.decided.set()
 
@@ -542,7 +546,7 @@ class LockMisses:
             step = step.parent
         for call, miss in list(self._unrecorded.items()):
             if miss.step in callers:
-                self._attempt.add(self._unrecorded.pop(call))
+                self._attempt.own.add(self._unrecorded.pop(call))
             elif miss.step in self._attempt.status.outcomes:
                 del self._unrecorded[call]
 
@@ -553,7 +557,7 @@ class LockMisses:
         for call, miss in list(records.misses.items()):
             is_unused = miss.name in causes or miss.effects == self._effects()
             if is_unused and call not in records.by_call:
-                self._attempt.add(replace(miss, count=0))
+                self._attempt.own.add(replace(miss, count=0))
 
     def _tries(self, step: str) -> int:
         failed = self._attempt.status.operations.failed_tries.get(step)

@@ -126,7 +126,7 @@ class Step:
         outcome = await attempt.outcome(operation, self._run_once if is_once else self._run)
         entry = outcome.entry
         if isinstance(entry, StepCompleted | StepFailed) and not operation.names:
-            attempt.names.replayed(operation, entry.inner, attempt.status)
+            attempt.calls.names.replayed(operation, entry.inner, attempt.status)
         if isinstance(entry, StepCompleted):
             try:
                 value = await self._read(entry)
@@ -137,7 +137,9 @@ class Step:
                     await attempt.write(operation, Cleared(self._name, "answer", self._note))
                     return await self.result(is_once=True)
                 # An error would send the function down another path than before. So the task waits for other code.
-                attempt.unfit = f"the recorded result of the step {self._name!r} does not fit the code here: {wrong}"
+                attempt.end.unfit = (
+                    f"the recorded result of the step {self._name!r} does not fit the code here: {wrong}"
+                )
                 await attempt.stop_here("moved")
             await attempt.deliver(operation, outcome)
             return value
@@ -146,7 +148,7 @@ class Step:
             await attempt.deliver(operation, outcome)
         finally:
             # A retry has to find this failure also if the branch is cancelled before it sees it.
-            attempt.errors.add(operation, error, "step")
+            attempt.calls.errors.add(operation, error, "step")
         raise error
 
     async def _read(self, entry: StepCompleted) -> Any:
@@ -201,8 +203,8 @@ class Step:
             failed += 1
             await self._record_failed_try(error, pause_s)
             await attempt.end_calls(operation, error)
-            attempt.replay_check.expect_again(operation.names)
-            attempt.names.release(operation)
+            attempt.calls.replay_check.expect_again(operation.names)
+            attempt.calls.names.release(operation)
             await self._pause(pause_s)
 
     async def _record_failed_try(self, error: Exception, pause_s: float) -> None:
@@ -255,7 +257,7 @@ class Step:
             raise
         operation.is_once = True
         operation.has_run_once = True
-        attempt.unsure.add(self._name)
+        attempt.end.unsure.add(self._name)
         await self._try()
         return await self._record()
 
@@ -437,7 +439,7 @@ class Step:
         operation = self._operation
         # From here on a cancel does no harm: the write is queued before the next wait, and then continues by itself.
         operation.is_once = False
-        attempt.unsure.discard(self._name)
+        attempt.end.unsure.discard(self._name)
         inner = bounded_names(operation.names)
         if operation.parent is not None:
             # The timeout or the next try of an enclosing step may be waiting for this ``once``.
@@ -459,12 +461,12 @@ class Step:
         attempt = self._attempt
         operation = self._operation
         # Another branch may end the task during the write. A retry then has to clear this failure too.
-        attempt.errors.unseen[self._name] = None
+        attempt.calls.errors.unseen[self._name] = None
         self._log(error, "")
         entry = StepFailed(
             name=self._name,
             failure=failures.describe(error),
-            causes=attempt.errors.causes(error, operation.names) if operation.names else (),
+            causes=attempt.calls.errors.causes(error, operation.names) if operation.names else (),
             inner=inner,
             at_ms=self._began_ms,
             duration_ms=self._duration_ms,
@@ -497,7 +499,9 @@ async def require_kind(attempt: Attempt, name: str, kind: str) -> None:
     else:
         return
     if recorded != kind:
-        attempt.unfit = f"{name!r} is recorded as a {recorded}, and is a {kind} in the code here: give it a new name"
+        attempt.end.unfit = (
+            f"{name!r} is recorded as a {recorded}, and is a {kind} in the code here: give it a new name"
+        )
         await attempt.stop_here("moved")
 
 
@@ -564,7 +568,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
         if not isinstance(outcome.entry, Answered):
             await attempt.deliver(operation, outcome)
             error = TimeoutError(f"no answer to {name!r} in time")
-            attempt.errors.add(operation, error, "question")
+            attempt.calls.errors.add(operation, error, "question")
             raise error
         try:
             value = await _read_answer(attempt, operation, outcome.entry, returns, schema)
@@ -572,7 +576,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
             asked = attempt.status.question_records.own.get(name)
             if asked is None or asked.returns != schema:
                 # Other code has asked, and may have acted on this answer. So the answer has to stay.
-                attempt.unfit = f"the answer to {name!r} does not fit the code here: {wrong}"
+                attempt.end.unfit = f"the answer to {name!r} does not fit the code here: {wrong}"
                 await attempt.stop_here("moved")
             # The answer fails a check that the schema cannot express, so the question is asked again.
             reason = f"the answer was refused: {wrong}"[:REFUSAL_CHARS_MAX]
@@ -628,7 +632,7 @@ async def _wait_for_answer(attempt: Attempt, operation: Operation, question: Ask
     # An answer may still have reached the journal before the timeout, and the first of the two counts.
     outcome = await outcome_of(attempt, operation)
     if isinstance(outcome.entry, Answered):
-        attempt.add(AnswerSeen(name, attempt.own.wall_ms()))
+        attempt.own.add(AnswerSeen(name, attempt.own.wall_ms()))
     return outcome
 
 
@@ -638,7 +642,7 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
     loop = asyncio.get_running_loop()
     assert operation.order is not None
     # The outcomes of other calls come at once, so a sleep that began anew would now lose against them.
-    is_repeated = operation.name in attempt.names.repeated and not operation.order.has_won_race(operation.name)
+    is_repeated = operation.name in attempt.calls.names.repeated and not operation.order.has_won_race(operation.name)
     operation.passable_as = "sleep"
 
     async def perform() -> Outcome:
@@ -662,7 +666,7 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
         is_alone = operation.order is not None and operation.order.has_one_call
         is_paused = attempt.status.request.do == "pause"
         if timer is None and is_alone and not attempt.journal.is_exclusive and not is_paused:
-            attempt.add(TimerFired(name))
+            attempt.own.add(TimerFired(name))
         else:
             await attempt.write(operation, TimerFired(name, attempt.own.wall_ms()))
         # An entry that was only queued is not in the status yet, and will follow all that are.
@@ -735,29 +739,29 @@ async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
     """Record a checkpoint, and return its number of copies."""
     if attempt.is_catching_up:
         # A safe point would end the replay for the clean-up before the function is back where it stood.
-        attempt.names.checkpoint()
+        attempt.calls.names.checkpoint()
         # A loop of checkpoints must let the timer fire that limits this replay.
         await asyncio.sleep(0)
         return 0
     # The counts belong to the value, so they are taken before another branch can receive a signal.
-    signals = attempt.names.signals.changes_from(attempt.status.inbox.saved_counts)
+    signals = attempt.calls.names.signals.changes_from(attempt.status.inbox.saved_counts)
     await attempt.safe_point(operation)
     last = attempt.status.checkpoint.stored
-    is_replay = last is not None and not attempt.names.slept and not signals and bytes(last) == raw
-    attempt.names.checkpoint()
+    is_replay = last is not None and not attempt.calls.names.slept and not signals and bytes(last) == raw
+    attempt.calls.names.checkpoint()
     if is_replay:
         # A second entry would drop the sleeps that are recorded behind the first, and they would begin anew.
         entry = None
     else:
         if attempt.leases is not None:
             await attempt.leases.guard(operation)
-        attempt.unreached = ""
-        attempt.is_replaying = False
-        entry = Checkpoint(Raw(raw), attempt.reuse.take(), signals=signals)
+        attempt.cleanup_replay.unreached = ""
+        attempt.calls.is_replaying = False
+        entry = Checkpoint(Raw(raw), attempt.calls.reuse.take(), signals=signals)
     copies = await attempt.write(operation, entry, with_grace=True)
     await attempt.resume(operation)
     if is_replay:
-        attempt.position.on_outcome(attempt.status.checkpoint.position)
+        attempt.calls.position.on_outcome(attempt.status.checkpoint.position)
     else:
         attempt.on_checkpoint()
     return copies

@@ -67,7 +67,7 @@ class Operation:
     passable_as: Passable | None = None  # see ``position``
     result_type: Any = Any  # of a step
     is_detour: bool = False  # it is performed although the task is canceled
-    awaits_branches: bool = False  # see ``admit_call``
+    awaits_branches: bool = False  # it waits for other branches to repeat their recorded calls
     scope: Scope | None = None  # of its current try
     try_began: float = 0.0
     try_position: int = 0  # see ``StepTry``

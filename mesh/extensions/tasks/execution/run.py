@@ -27,9 +27,10 @@ from mesh.extensions.agents.task_function import TaskFunction, choose
 from mesh.extensions.audit.extension import AuditExtension
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.extensions.tasks.execution.arguments import read_arguments
-from mesh.extensions.tasks.execution.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
+from mesh.extensions.tasks.execution.attempt import CLEANUP_S, SLOW_WRITE_S, Attempt
 from mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
-from mesh.extensions.tasks.execution.context import TaskContext
+from mesh.extensions.tasks.execution.cleanup_replay import CATCH_UP_S
+from mesh.extensions.tasks.execution.context import TaskContext, new_leases
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.parking import Parking
 from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, bounded_names
@@ -403,10 +404,15 @@ class Run:
         # A canceled task is replayed only for its ``finally`` blocks. Its end must not wait for other tasks.
         own.request_slot(force=True)
         attempt = Attempt(
-            own, function.timeout, function.stalled, retries=function.retries, code=function.code, first=first
+            own,
+            function.timeout,
+            function.stalled,
+            retries=function.retries,
+            code=function.code,
+            new_leases=new_leases,
+            listener=self,
+            first=first,
         )
-        attempt.on_suspended = self._parking.consider
-        attempt.on_canceled = lambda: self._journal.run_beside(self._show_end, "end of a canceled task")
         self.attempt = attempt
         context = TaskContext(attempt, self.children, restored)
         began = self._context.clock()
@@ -422,20 +428,21 @@ class Run:
         if attempt.why == "fenced" or self._journal.is_lost:
             # This node may write no more, and a write to a lost journal would never return.
             raise asyncio.CancelledError
-        if attempt.replay_check.differences and attempt.why != "canceled":
+        if attempt.has_calls and attempt.calls.replay_check.differences and attempt.why != "canceled":
             return await self._release_for_differences(attempt)
-        if attempt.needs_second:
+        if attempt.cleanup_replay.needs_second(attempt.why, self.status):
             return await self._attempt(function, arguments, attempt)
         if first is not None and attempt.why != "moved":
-            attempt.cleanups += first.cleanups
+            attempt.end.cleanups += first.end.cleanups
             return self._canceled(attempt, _note_of_both(first, attempt))
-        if attempt.why is None and (skipped := attempt.replay_check.describe_skipped()):
+        skipped = attempt.calls.replay_check.describe_skipped() if attempt.why is None and attempt.has_calls else ""
+        if skipped:
             log.warning("in the task %s (%s), %s. Check its effect", self.status.id, function.name, skipped)
         return self._judge(function, attempt, main)
 
     async def _release_for_differences(self, attempt: Attempt) -> Released:
         """Hold a task whose replay differs from its recorded calls, or have it replayed a second time."""
-        check = attempt.replay_check
+        check = attempt.calls.replay_check
         if check.decision_reason:
             return replace(self._release_until("a decision", f"it is held: {check.decision_reason}"), is_held=True)
         if not check.is_certain:
@@ -475,8 +482,8 @@ class Run:
         # Interruptions come first: a function may catch the cancel, and what it returns then is no result.
         if attempt.why == "canceled":
             return self._canceled(attempt, _cleanup_note(attempt))
-        if attempt.unfit:
-            return self._release_for_other_code(attempt.unfit)
+        if attempt.end.unfit:
+            return self._release_for_other_code(attempt.end.unfit)
         if attempt.why == "moved":
             if self._is_cut_off:
                 return Released(MAJORITY_LOST)
@@ -494,7 +501,7 @@ class Run:
         # next attempt, or the clean-up would never run.
         self._needs_cleanup = attempt.why == "timeout" and self.status.tries < function.retries
         if self._is_cancel_requested and not self._needs_cleanup:
-            return self._canceled(attempt, _cleanup_note(attempt) if attempt.unreached else "")
+            return self._canceled(attempt, _cleanup_note(attempt) if attempt.cleanup_replay.unreached else "")
         return self._judge_failure(function, attempt, error, now_ms)
 
     def _judge_failure(
@@ -502,13 +509,13 @@ class Run:
     ) -> AttemptFailed | Ended:
         """Decide whether ``error`` ends the task or only this attempt, and log it."""
         trace = traceback_of(error)
-        verdict = attempt.errors.judge(
+        verdict = attempt.calls.errors.judge(
             error, self.status, retries=function.retries, now_ms=now_ms, rng=self._context.rng("tasks"), trace=trace
         )
         if attempt.leases is not None:
             verdict = attempt.leases.judge(error, verdict)
-        if not verdict.step and attempt.too_long is not None:
-            verdict = replace(verdict, step=attempt.running_step[:STEP_CHARS_MAX])
+        if not verdict.step and attempt.end.too_long is not None:
+            verdict = replace(verdict, step=attempt.end.running_step[:STEP_CHARS_MAX])
         if isinstance(verdict, Ended) and attempt.why == "timeout":
             note = _cleanup_note(attempt)
             if note:
@@ -529,7 +536,7 @@ class Run:
     def _canceled(self, attempt: Attempt, cleanup_note: str = "") -> Ended:
         """Return the end of a canceled task. It names each uncertain ``once``, whose effect a person has to check."""
         status = self.status
-        uncertain = set(attempt.unsure)
+        uncertain = set(attempt.end.unsure)
         for name in status.onces.begun & status.outcomes.keys():
             entry = status.outcomes[name].entry
             if isinstance(entry, StepFailed) and entry.failure.text.startswith("Uncertain:"):
@@ -538,7 +545,7 @@ class Run:
         notes += [f"the `once` {name!r:.200} may have had its effect" for name in sorted(uncertain)]
         text = "; ".join(note for note in notes[:NAMES_SHOWN] if note)
         end = canceled(status.request.by, self._context.now_ms(), text)
-        return replace(end, clears=bounded_names(attempt.cleanups)) if status.request.is_resumable else end
+        return replace(end, clears=bounded_names(attempt.end.cleanups)) if status.request.is_resumable else end
 
     def _refuse(self, refusal: Exception, function: TaskFunction) -> Ended | Released:
         """Return the entry for a task whose arguments the function does not take."""
@@ -572,7 +579,13 @@ class Run:
     def _failed(self, error: Exception) -> Ended:
         return Ended("failed", self._context.now_ms(), error=failures.describe(error).text)
 
-    # -- events from the worker and the journal ----------------------------------------------------------------------
+    # -- events from the attempt, the worker and the journal ---------------------------------------------------------
+
+    def on_suspended(self, attempt: Attempt) -> None:
+        self._parking.consider(attempt)
+
+    def on_canceled(self) -> None:
+        self._journal.run_beside(self._show_end, "end of a canceled task")
 
     def update(self) -> None:
         """React to a new command, or to a change of the members."""
@@ -653,52 +666,52 @@ def _check_result(function: TaskFunction, result: Any) -> None:
 def _error_of(attempt: Attempt, main: asyncio.Task[Any]) -> BaseException | None:
     """Return why an attempt has failed, or None if ``main`` has its result."""
     # A timeout counts even if the function has caught its cancel, and has returned or raised something else.
-    if attempt.too_long is not None:
-        return attempt.too_long
-    if attempt.error is not None:
-        return attempt.error
+    if attempt.end.too_long is not None:
+        return attempt.end.too_long
+    if attempt.end.error is not None:
+        return attempt.end.error
     if main.cancelled():
         return asyncio.CancelledError("it cancelled itself")
     error = main.exception()
     if error is not None:
         return error
     # A step without ``await`` has never run. The task must not complete as if it had.
-    return attempt.forgotten.error()
+    return attempt.calls.forgotten.error() if attempt.has_calls else None
 
 
 def _cleanup_note(attempt: Attempt) -> str:
     """Describe what went wrong with the clean-up of an attempt. Returns "" if nothing did."""
     if attempt.status.request.is_forced:
         return SKIPPED
-    if attempt.left_out:
-        names = ", ".join(repr(name) for name in attempt.left_out[:NAMES_SHOWN])
+    if attempt.end.left_out:
+        names = ", ".join(repr(name) for name in attempt.end.left_out[:NAMES_SHOWN])
         return f"left out: {names:.1000}"
-    if isinstance(attempt.error, Uncertain):
+    if isinstance(attempt.end.error, Uncertain):
         # The text of this error recommends ``resolve``, which a canceled task refuses.
-        return f"its clean-up failed in {attempt.error.step!r:.200}"
-    if attempt.error is not None:
-        return f"its clean-up failed: {failures.describe(attempt.error).text}"
-    if attempt.unreached and attempt.is_standing:
+        return f"its clean-up failed in {attempt.end.error.step!r:.200}"
+    if attempt.end.error is not None:
+        return f"its clean-up failed: {failures.describe(attempt.end.error).text}"
+    if attempt.cleanup_replay.unreached and attempt.cleanup_replay.is_standing:
         return "a part of its clean-up may not have run: a replay enters no unfinished step, and stopped before one"
-    if attempt.unreached:
+    if attempt.cleanup_replay.unreached:
         return f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
-    if attempt.is_out_of_time:
+    if attempt.end.is_out_of_time:
         return f"its clean-up did not end within {CLEANUP_S:g} s outside of its steps, or within an hour"
-    if attempt.cut_short:
-        return f"its clean-up was cut short in {attempt.cut_short!r:.200}"
-    if skipped := attempt.replay_check.describe_skipped():
+    if attempt.end.cut_short:
+        return f"its clean-up was cut short in {attempt.end.cut_short!r:.200}"
+    if skipped := attempt.calls.replay_check.describe_skipped():
         return f"its clean-up may not have run: {skipped}"
-    if attempt.cleanups and attempt.replay_check.tolerated:
-        return f"check its clean-up, since {attempt.replay_check.tolerated}"
+    if attempt.end.cleanups and attempt.calls.replay_check.tolerated:
+        return f"check its clean-up, since {attempt.calls.replay_check.tolerated}"
     return ""
 
 
 def _note_of_both(first: Attempt, second: Attempt) -> str:
-    if second.error or second.is_out_of_time:
+    if second.end.error or second.end.is_out_of_time:
         return _cleanup_note(second)
     if first.why is None:
-        return f"the `once` {first.spared!r:.200} has had its effect"
-    if first.has_cut_handler and second.awaited_calls:
+        return f"the `once` {first.cleanup_replay.spared!r:.200} has had its effect"
+    if first.cleanup_replay.has_cut_handler and second.cleanup_replay.awaited_calls:
         return _cleanup_note(first) or "it was handling an error, and that was cut short"
     return _cleanup_note(first)
 

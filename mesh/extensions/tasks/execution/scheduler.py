@@ -195,14 +195,14 @@ class Timer:
 class Scope:
     """Observes one run of the function of ``step``, or of the task if that is "".
 
-    It gets a ``listener`` with its first call of the context. Until then nothing depends on its order.
+    That of a step gets a ``listener`` with its first call of the context. Until then nothing depends on its order.
     """
 
-    def __init__(self, scheduler: Scheduler, step: str) -> None:
+    def __init__(self, scheduler: Scheduler, step: str, listener: TimerListener | None = None) -> None:
         self.scheduler = scheduler
         self.step = step
         self.clock = FunctionClock(scheduler.loop.time())
-        self.listener: TimerListener | None = None
+        self.listener = listener
         self.branches: dict[asyncio.Task[Any], int] = {}  # its running asyncio tasks, numbered as they were created
         self.handlers: set[asyncio.Task[Any]] = set()  # those that were begun to handle an error, as by ``gather``
         self._timers: list[Timer] = []  # by their ``order``, with some that were cancelled

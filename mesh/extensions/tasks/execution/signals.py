@@ -39,11 +39,11 @@ class Receive:
     async def result(self) -> Any:
         """Return the value of the signal. Raises ``TimeoutError``."""
         attempt = self._attempt
-        attempt.receivers[self._operation.name] = self._name
+        attempt.calls.receivers[self._operation.name] = self._name
         try:
             return await self._value()
         finally:
-            del attempt.receivers[self._operation.name]
+            del attempt.calls.receivers[self._operation.name]
             attempt.own.notify()
 
     async def _value(self) -> Any:
@@ -53,14 +53,14 @@ class Receive:
         if not isinstance(outcome.entry, Received):
             await attempt.deliver(operation, outcome)
             error = TimeoutError(f"no signal {self._name!r} in time")
-            attempt.errors.add(operation, error, "question", self._name)
+            attempt.calls.errors.add(operation, error, "question", self._name)
             raise error
         signal = attempt.status.inbox.taken[operation.name].entry
         try:
             value = await filled_in(attempt, operation, operation.name, await self._reading_of(signal), self._build)
         except values.ValueUnfit as wrong:
             # Other code has received it, and may have acted on it.
-            attempt.unfit = f"the received signal {self._name!r} does not fit the code here: {wrong}"
+            attempt.end.unfit = f"the received signal {self._name!r} does not fit the code here: {wrong}"
             await attempt.stop_here("moved")
         await attempt.deliver(operation, outcome)
         return value
@@ -79,7 +79,7 @@ class Receive:
         status = self._attempt.status
         waiting = (
             operation
-            for operation, name in self._attempt.receivers.items()
+            for operation, name in self._attempt.calls.receivers.items()
             if name == self._name and operation not in status.outcomes and operation not in status.operations.cancelled
         )
         pairs = zip(status.inbox.named(self._name), waiting, strict=False)
@@ -107,7 +107,7 @@ class Receive:
         await attempt.scheduler.idle()
         unserved = {
             call: signal
-            for call, signal in attempt.receivers.items()
+            for call, signal in attempt.calls.receivers.items()
             if call not in attempt.status.operations.cancelled
         }
         signals = attempt.status.inbox.share_out(unserved, attempt.status.outcomes)
@@ -123,7 +123,9 @@ class Receive:
 
         def has_returned() -> bool:
             inbox = attempt.status.inbox
-            return last not in attempt.receivers or not (last in inbox.taken or signals[last].entry.id in inbox.queued)
+            return last not in attempt.calls.receivers or not (
+                last in inbox.taken or signals[last].entry.id in inbox.queued
+            )
 
         await attempt.wait(self._operation, has_returned)
 
