@@ -10,16 +10,16 @@ from mesh.transport.base import MILLISECOND, Env
 
 def uptime_ms(env: Env) -> int:
     """Return that time. Only on a real machine does it differ from ``env.mono``."""
-    system = _system()
-    if isinstance(env, system.SystemEnv):
+    system, system_env = _system()
+    if isinstance(env, system_env):
         seconds: float = system.uptime_s()
         return round(seconds * 1000)
     return env.mono() // MILLISECOND
 
 
 @cache
-def _system() -> ModuleType:
-    """Import it at first use, and only once: the statement takes longer than reading the clock."""
+def _system() -> tuple[ModuleType, type[Env]]:
+    """Import these at first use, and only once: each import takes longer than reading the clock."""
     from mesh.transport import system
 
-    return system
+    return system, system.SystemEnv
