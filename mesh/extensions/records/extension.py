@@ -11,15 +11,13 @@ from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY
 from mesh.core.restore_extension import RestoreExtension, Wait
 from mesh.extensions.records import bystander
+from mesh.extensions.records.task_names import ASK, NOTICES, STORE
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
 
 if TYPE_CHECKING:
     from mesh.extensions.records.keeper import Keeper
     from mesh.extensions.records.records import Records
-
-ASK, LIST, STORE = "mesh/records/3", "mesh/records/3/list", "mesh.records.3"  # 3: the format that introduced them
-NOTICES = "mesh/records/notices"
 
 
 class RecordsExtension(Extension):

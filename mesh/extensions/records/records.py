@@ -21,7 +21,6 @@ from mesh.extensions.records.clock import SharedClock
 from mesh.extensions.records.duplicates import DuplicateCheck
 from mesh.extensions.records.electorate import awaited
 from mesh.extensions.records.errors import NoQuorum, NotWritten
-from mesh.extensions.records.extension import ASK, NOTICES, STORE
 from mesh.extensions.records.keeper import Keeper
 from mesh.extensions.records.listing import Listing
 from mesh.extensions.records.log import (
@@ -44,6 +43,7 @@ from mesh.extensions.records.reader import Reader
 from mesh.extensions.records.repair import Repair
 from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.survivor import Survivor
+from mesh.extensions.records.task_names import ASK, NOTICES, STORE
 from mesh.extensions.records.unique import create_in_turn
 from mesh.extensions.records.watches import Watches
 from mesh.extensions.records.wire import (

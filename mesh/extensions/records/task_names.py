@@ -2,6 +2,12 @@
 
 from hashlib import blake2b
 
+# The 3 in these names is the format that introduced them.
+ASK = "mesh/records/3"
+LIST = "mesh/records/3/list"
+STORE = "mesh.records.3"
+
+NOTICES = "mesh/records/notices"
 SCHEDULES = "mesh.schedules"
 RESTORED_AT = "restored"  # in that space: when a member last started from a backup, in milliseconds
 FORWARD = "mesh/tasks/forward"  # see ``mesh/extensions/tasks/store/forwarding.py``

@@ -20,15 +20,17 @@ from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
 from math import inf
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.tasks.execution.pace import TICKS_MAX, Pace, is_same_delay
-from mesh.extensions.tasks.execution.replay import POLL_S, Operation, ReplayDeadline
 from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
 from mesh.extensions.tasks.journal.entries import CANCEL, Called, Cancelled, Cleared, JournalEntry, Paced, TimersPassed
 from mesh.extensions.tasks.journal.interface import Journal
 
+POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
+POLL_MAX_S = 60.0  # the same in a long wait
+IDLE_POLLS = 5  # it gives up after this many in a row have found nothing to wait for
 AT_ONCE_MAX = 200  # outcomes in a row without a turn of the loop, so that a long replay does not block it
 BRANCHES_MAX = 1000  # whose last timer is remembered
 CLEANUP_TIMERS_MAX = 8  # of each of them
@@ -53,6 +55,42 @@ class HeldOutcome(NamedTuple):
     released: asyncio.Future[None]
 
 
+class OpenCall(Protocol):
+    """What the order needs of an ``Operation``."""
+
+    name: str
+    is_held_back: bool
+
+
+class ReplayDeadline:
+    """Decides how long a replay waits, from the time ``began``, for the function to repeat a call or a cancel.
+
+    In the recorded run that came ``after_s`` after an outcome, and ``age_s`` after the function's start.
+    """
+
+    def __init__(self, began: float, after_s: float, age_s: float) -> None:
+        self.began = began
+        # No timer that led to the call can be longer than the function had run by then.
+        self.ends = began + max(after_s, age_s) + IDLE_POLLS * POLL_S
+        self.is_logged = False
+        self._after_s = after_s
+        # It counts polls and not seconds, since time also passes while the process is frozen.
+        self._idle_polls = 0
+
+    def poll(self, now: float, last_outcome_at: float, next_event: float) -> float | None:
+        """Return the seconds until the next poll, or None to give up. The function continues at ``next_event``."""
+        is_past_all_timers = now >= self.ends - IDLE_POLLS * POLL_S
+        is_due = now >= last_outcome_at + self._after_s
+        continues_in_time = next_event <= self.ends
+        # Always waiting until ``ends`` would stall an old task for days after a deploy that removed the call.
+        if is_past_all_timers or (is_due and not continues_in_time):
+            self._idle_polls += 1
+            return POLL_S if self._idle_polls < IDLE_POLLS else None
+        self._idle_polls = 0
+        waited_s = now - self.began
+        return max(POLL_S, min(waited_s / 10, POLL_MAX_S, self.ends - now))
+
+
 class CallOrder:
     """Records and replays the order of the calls and timers of ``scope``. ``add`` writes an entry."""
 
@@ -70,7 +108,7 @@ class CallOrder:
         # Timers.
         self._is_advancing = False
         self._just_fired: dict[int, None] = {}  # the times of the recorded timers to which the function still reacts
-        self._cancelled_by: dict[Operation, tuple[int, ...]] = {}  # the same for calls that are slow to end
+        self._cancelled_by: dict[OpenCall, tuple[int, ...]] = {}  # the same for calls that are slow to end
         self._last_timers: dict[asyncio.Task[Any], list[int]] = {}  # the times of those that may end each branch
         # The delays of timers outside of calls, as in ``TimersPassed``. The next try of a step waits for them again.
         self._new_passed: list[int] = []
@@ -79,7 +117,7 @@ class CallOrder:
         # This run.
         self._last_outcome = ""  # the operation whose outcome the function saw last
         self._last_outcome_at = self._loop.time() - self._age_ms() / 1000
-        self._open: dict[Operation, asyncio.Task[Any] | None] = {}  # each call with its branch
+        self._open: dict[OpenCall, asyncio.Task[Any] | None] = {}  # each call with its branch
         self._alone: Called | None = None  # the only open call, while it is not recorded
 
         # The recorded calls that this run has not repeated yet.
@@ -114,7 +152,7 @@ class CallOrder:
     def _age_ms(self) -> int:
         return self.scope.clock.read(self._loop.time())
 
-    def begin(self, operation: Operation, *, is_recorded: bool) -> None:
+    def begin(self, operation: OpenCall, *, is_recorded: bool) -> None:
         """Note that the function calls ``operation``. Without ``is_recorded`` nothing is written."""
         name = operation.name
         after_ms = self.since_outcome_ms()
@@ -152,14 +190,14 @@ class CallOrder:
         for entry in self.pace.entries():
             self._add(entry)
 
-    def end(self, operation: Operation) -> None:
+    def end(self, operation: OpenCall) -> None:
         """Note that the call is over, with or without an outcome."""
         self._open.pop(operation, None)
         self._cancelled_by.pop(operation, None)
         self.pace.end(operation.name, self._loop.time())
         self.advance()
 
-    def cancel(self, operation: Operation, at_ms: int) -> Cancelled:
+    def cancel(self, operation: OpenCall, at_ms: int) -> Cancelled:
         """Record the pace so far, and return the entry for a call that the function cancels now."""
         # With no other call open, no outcome can overtake the cancel on replay.
         after = None if self.has_one_call else self._last_outcome
@@ -168,7 +206,7 @@ class CallOrder:
         self._record_pace()
         return entry
 
-    def saw(self, operation: Operation) -> None:
+    def saw(self, operation: OpenCall) -> None:
         """Note that the function gets the outcome of ``operation``."""
         self._last_outcome = operation.name
         self._last_outcome_at = self._loop.time()

@@ -34,9 +34,6 @@ NAME_OVERHEAD_BYTES = 5  # the longest header of a string in MessagePack
 RETRY_S = 1.0  # the pause before the second attempt, doubled for each further one
 RETRY_MAX_S = 300.0
 FATAL = (Fatal, CallDropped)  # errors after which no further try follows
-POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
-POLL_MAX_S = 60.0  # the same in a long wait
-IDLE_POLLS = 5  # it gives up after this many in a row have found nothing to wait for
 
 Interruption: TypeAlias = Literal["canceled", "timeout", "moved", "fenced"]
 """Why the engine ends an attempt. After the first two, steps in ``finally`` blocks may still run."""
@@ -135,35 +132,6 @@ class Activity:
                 parent.children += 1 if is_open else -1
         self._count(parent, 1)
         self._count(operation, 1)
-
-
-class ReplayDeadline:
-    """Decides how long a replay waits, from the time ``began``, for the function to repeat a call or a cancel.
-
-    In the recorded run that came ``after_s`` after an outcome, and ``age_s`` after the function's start.
-    """
-
-    def __init__(self, began: float, after_s: float, age_s: float) -> None:
-        self.began = began
-        # No timer that led to the call can be longer than the function had run by then.
-        self.ends = began + max(after_s, age_s) + IDLE_POLLS * POLL_S
-        self.is_logged = False
-        self._after_s = after_s
-        # It counts polls and not seconds, since time also passes while the process is frozen.
-        self._idle_polls = 0
-
-    def poll(self, now: float, last_outcome_at: float, next_event: float) -> float | None:
-        """Return the seconds until the next poll, or None to give up. The function continues at ``next_event``."""
-        is_past_all_timers = now >= self.ends - IDLE_POLLS * POLL_S
-        is_due = now >= last_outcome_at + self._after_s
-        continues_in_time = next_event <= self.ends
-        # Always waiting until ``ends`` would stall an old task for days after a deploy that removed the call.
-        if is_past_all_timers or (is_due and not continues_in_time):
-            self._idle_polls += 1
-            return POLL_S if self._idle_polls < IDLE_POLLS else None
-        self._idle_polls = 0
-        waited_s = now - self.began
-        return max(POLL_S, min(waited_s / 10, POLL_MAX_S, self.ends - now))
 
 
 class Raised(NamedTuple):

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Protocol
 from mesh.core.metrics import EMPTY, Fill, Histogram, Labels, Metrics, Series
 
 if TYPE_CHECKING:
-    from mesh.extensions.tasks.scheduling.assigner import Assigner
     from mesh.extensions.tasks.scheduling.pending_count import PendingCount
+    from mesh.extensions.tasks.scheduling.queue import Queue
 
 TASK = ("namespace", "task")
 ENDS = ("completed", "failed", "canceled", "rejected")
@@ -20,12 +20,21 @@ PROCESSING_S = (0.001, 0.005, 0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60,
 class MeasuredEngine(Protocol):
     """What the gauges read of an ``Engine``."""
 
-    assigner: Assigner
     pending: PendingCount
     delayed: PendingCount
 
     @property
     def worker(self) -> MeasuredWorker: ...
+    @property
+    def assigner(self) -> MeasuredAssigner: ...
+
+
+class MeasuredAssigner(Protocol):
+    queue: Queue
+
+    def oldest_pending_s(self) -> float: ...
+    def held(self) -> int: ...
+    def delayed(self) -> Counter[str]: ...
 
 
 class MeasuredWorker(Protocol):
