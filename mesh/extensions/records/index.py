@@ -1,6 +1,6 @@
 """The index of the sealed records on this node's disk. Memory has only their totals, however many they are.
 
-t/AGE/KEY         an ``Entry``. AGE falls with the time at which the task ended, so the newest record is first
+t/AGE/KEY         an ``IndexEntry``. AGE falls with the time at which the task ended, so the newest record is first
 u/UNTIL/AGE/KEY   nothing; the record that may be forgotten next is first
 
 The first of these is the *name* of a record in the index. AGE and UNTIL have 12 hexadecimal digits.
@@ -31,7 +31,7 @@ END = "t0"  # sorts after all names
 _TIME = slice(2, 14)  # where AGE is in a name, and UNTIL in a key of the second kind
 
 
-class Entry(Struct, array_like=True, frozen=True, gc=False):
+class IndexEntry(Struct, array_like=True, frozen=True, gc=False):
     """One sealed record: its keepers, its bytes on disk, when it may be forgotten, and its label."""
 
     keepers: tuple[bytes, ...]
@@ -46,18 +46,20 @@ class Entry(Struct, array_like=True, frozen=True, gc=False):
 class Page(NamedTuple):
     """Entries with their names, the newest first. The next page begins after ``last``, unless that is ``END``."""
 
-    entries: list[tuple[str, Entry]]
+    entries: list[tuple[str, IndexEntry]]
     last: str
 
 
-_decode = msgspec.msgpack.Decoder(Entry).decode
+_decode = msgspec.msgpack.Decoder(IndexEntry).decode
 
 
-def entry_of(header: Header) -> tuple[str, Entry]:
+def entry_of(header: Header) -> tuple[str, IndexEntry]:
     """Return the name and the entry of a sealed record. The name is the same on all its keepers."""
     label = label_of(header.head)
     size = RECORD_OVERHEAD_BYTES + size_of(header)
-    entry = Entry(header.config.keepers, size, header.until_ms, label.name, label.namespace, label.state, label.at_ms)
+    entry = IndexEntry(
+        header.config.keepers, size, header.until_ms, label.name, label.namespace, label.state, label.at_ms
+    )
     # Lists stop early because no task ends before its submission. That must hold even if the clocks disagreed.
     ended_ms = max(label.at_ms, label.ended_ms or 0)
     return f"{_prefix_at(ended_ms)}/{header.key}", entry
@@ -100,7 +102,7 @@ class SealedIndex:
     def __init__(self, store: Store, buffer: WriteBuffer) -> None:
         self._store = store
         self._buffer = buffer
-        self.on_added: Callable[[str, Entry], object] = lambda name, entry: None
+        self.on_added: Callable[[str, IndexEntry], object] = lambda name, entry: None
         self.reset()
 
     def reset(self) -> None:
@@ -127,7 +129,7 @@ class SealedIndex:
 
     # -- changing ----------------------------------------------------------------------------------------------------
 
-    def add(self, name: str, entry: Entry) -> None:
+    def add(self, name: str, entry: IndexEntry) -> None:
         self._buffer.set(name, encode(entry))
         self._buffer.set(_expiry_key(name, entry.until_ms), b"")
         # A later name is still ahead of ``count``, and would be counted twice.
@@ -135,12 +137,12 @@ class SealedIndex:
             self._add_to_totals(name, entry)
         self.on_added(name, entry)
 
-    def _add_to_totals(self, name: str, entry: Entry) -> None:
+    def _add_to_totals(self, name: str, entry: IndexEntry) -> None:
         self.by_keepers[entry.keepers] += 1
         self.size += entry.size
         self._ids.add(id_of(key_of(name)))
 
-    def remove(self, name: str, entry: Entry | None, until_ms: int) -> None:
+    def remove(self, name: str, entry: IndexEntry | None, until_ms: int) -> None:
         """Remove a name. ``entry`` is None if it is missing or damaged, and so was not counted."""
         self._buffer.set(name, REMOVED)
         self._buffer.set(_expiry_key(name, until_ms), REMOVED)
@@ -153,7 +155,7 @@ class SealedIndex:
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
-    async def get(self, name: str) -> Entry | None:
+    async def get(self, name: str) -> IndexEntry | None:
         """Return the entry under that name, if there is one that can be read."""
         with suppress(StorageFault):
             raw = await self._buffer.get(name)
@@ -183,7 +185,7 @@ class SealedIndex:
             expired.append((name, until_ms))
         return expired
 
-    def oldest(self) -> list[tuple[str, Entry]]:
+    def oldest(self) -> list[tuple[str, IndexEntry]]:
         """Return up to four pages of the oldest entries, the oldest first."""
         # These are the last entries, and a store reads forwards only. So the range is widened from the end.
         limit = 4 * PAGE

@@ -26,7 +26,7 @@ from mesh.transport.identity import NodeId
 _NO_ANSWER = Answer(Code.REFUSED)
 
 
-class Entry(NamedTuple):
+class EntryLine(NamedTuple):
     """A line of the kind ``ENTRY``. Its number and term identify it for good."""
 
     seq: int
@@ -34,7 +34,7 @@ class Entry(NamedTuple):
     body: bytes
 
 
-class Reader:
+class RecordReader:
     """A position in a record: ``seq`` and ``term`` are those of the last line read. ``header`` is the best copy seen.
 
     Lines above ``header.committed`` may still be replaced. The reader then starts again from the first line. Methods
@@ -72,7 +72,7 @@ class Reader:
         self.term = term
         self._page = None
 
-    def follow(self, other: Reader) -> None:
+    def follow(self, other: RecordReader) -> None:
         """Take the header that another reader of the record has seen, unless this one's is newer."""
         if other.header.key == self.header.key and progress(other.header) >= progress(self.header):
             self.header = other.header
@@ -134,7 +134,7 @@ class Reader:
         self._sources = sorted(same_log(best, copies), key=lambda member: member != self._members.me)
         self._page = None
 
-    async def page(self) -> list[Entry] | None:
+    async def page(self) -> list[EntryLine] | None:
         """Return the next entries. Call it while ``is_behind``.
 
         None means that lines were replaced: discard all that was read, since the reader starts again.
@@ -148,7 +148,7 @@ class Reader:
             self.move_to(0, CREATED)
             return None
         lines = enumerate(answer.lines, self.seq + 1)
-        entries = [Entry(seq, line.term, line.body) for seq, line in lines if line.kind is Kind.ENTRY]
+        entries = [EntryLine(seq, line.term, line.body) for seq, line in lines if line.kind is Kind.ENTRY]
         if answer.lines:
             self.move_to(self.seq + len(answer.lines), answer.lines[-1].term)
         if self.seq >= self.header.seq and self.is_behind:

@@ -39,7 +39,7 @@ from mesh.extensions.records.log import (
     stamp_of,
 )
 from mesh.extensions.records.members import COPIES, Members
-from mesh.extensions.records.reader import Reader
+from mesh.extensions.records.reader import RecordReader
 from mesh.extensions.records.repair import Repair
 from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.survivor import Survivor
@@ -73,7 +73,7 @@ from mesh.extensions.records.wire import (
     encode,
     needs_answers,
 )
-from mesh.extensions.records.writer import Writer
+from mesh.extensions.records.writer import RecordWriter
 from mesh.extensions.storage.batcher import Batcher, encode_reply
 from mesh.extensions.storage.errors import KeepersUnreachable
 from mesh.messaging.content.received import Request
@@ -89,7 +89,7 @@ SUCCESSORS_AGAIN_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class RecordSearch:
     """The result of a search for an id.
 
     ``silent`` are the members that may have the record, and gave no usable answer. ``sole_holders`` are those of them
@@ -210,13 +210,13 @@ class Records:
                 for notice in decode_notices(body):
                     self._client.send(self.members.me, notice)
 
-    def reader(self, header: Header) -> Reader:
+    def reader(self, header: Header) -> RecordReader:
         """Return a reader at the beginning of that record."""
-        return Reader(self._client, self.keeper, self._watches, header)
+        return RecordReader(self._client, self.keeper, self._watches, header)
 
-    def writer(self, header: Header) -> Writer:
+    def writer(self, header: Header) -> RecordWriter:
         """Return a writer at the beginning of that record, without a ballot."""
-        return Writer(self._client, self.keeper, self._watches, header, self._rng)
+        return RecordWriter(self._client, self.keeper, self._watches, header, self._rng)
 
     def no_quorum(self, id: str, missing: Collection[bytes], what: str, *, may_take_effect: bool) -> NoQuorum:
         """Return the error for a write that has found no majority without these keepers."""
@@ -228,7 +228,7 @@ class Records:
 
     # -- finding -----------------------------------------------------------------------------------------------------
 
-    async def find(self, id: str, *, everywhere: bool = False) -> Found:
+    async def find(self, id: str, *, everywhere: bool = False) -> RecordSearch:
         """Search for a record where a new one would be placed, then on all members. ``everywhere`` asks all at once."""
         await self._context.wait_for("first member")
         members = self.members
@@ -249,7 +249,7 @@ class Records:
             # This is a kept copy. It may be outdated, but it shows that the id is in use, and where the record went.
             successors = list(header.config.voters)
             header = None
-        return Found(
+        return RecordSearch(
             header=header,
             has_old=any(answer.has_old for answer in answers.values()),
             silent=list(dict.fromkeys(unanswered + members.away() + successors)),

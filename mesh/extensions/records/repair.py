@@ -33,7 +33,7 @@ from mesh.extensions.records.retention import Retention
 from mesh.extensions.records.sealed import SealedRecords
 from mesh.extensions.records.watches import Watches
 from mesh.extensions.records.wire import Config, Header, Kind, Line, Row, Term, encode, regular_term
-from mesh.extensions.records.writer import Writer
+from mesh.extensions.records.writer import RecordWriter
 from mesh.extensions.storage.batcher import ANSWERED_S
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep, next_of
@@ -56,7 +56,12 @@ class Repair:
     """Schedules the upkeep of one node's copies. ``writer`` makes a writer for a record."""
 
     def __init__(
-        self, context: Context, client: Client, keeper: Keeper, watches: Watches, writer: Callable[[Header], Writer]
+        self,
+        context: Context,
+        client: Client,
+        keeper: Keeper,
+        watches: Watches,
+        writer: Callable[[Header], RecordWriter],
     ) -> None:
         self._context = context
         self._client = client

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from mesh.base.errors import MeshError, StorageFault
 from mesh.core.extension import Context
 from mesh.extensions.records.client import Client
-from mesh.extensions.records.index import END, FIRST, PAGE, Entry, key_of
+from mesh.extensions.records.index import END, FIRST, PAGE, IndexEntry, key_of
 from mesh.extensions.records.keeper import Keeper
 from mesh.extensions.records.log import code_of, members_with
 from mesh.extensions.records.wire import Code, Config, Lacks, Offer, Row, Stays
@@ -57,7 +57,7 @@ class SealedRecords:
 
         self._stays: dict[bytes, bool] = {}  # what the other keepers have answered to ``Stays``
         self._handed_over: set[tuple[bytes, ...]] = set()  # the records of these keepers are safe, except ``_added``
-        self._added: list[tuple[str, Entry]] = []
+        self._added: list[tuple[str, IndexEntry]] = []
         self._spread_position = FIRST
         self._has_spread_failed = False
         self.left = 0  # records that are not known to be on a member that stays, also if ``hand_over`` is cancelled
@@ -153,7 +153,7 @@ class SealedRecords:
             if page.last == END:
                 self._refilling.clear()
 
-    async def _give_lacking(self, member: bytes, entries: list[tuple[str, Entry]]) -> bool:
+    async def _give_lacking(self, member: bytes, entries: list[tuple[str, IndexEntry]]) -> bool:
         """Copy those of these records that ``member`` should have and lacks. Return False if it cannot take them."""
         now_ms = self._context.now_ms()
         names = [name for name, entry in entries if member in entry.keepers and entry.until_ms > now_ms]
@@ -271,7 +271,7 @@ class SealedRecords:
             self._handed_over -= {entry.keepers for entry in at_risk.values()}
         return failed + len(self._added)
 
-    def _on_added(self, name: str, entry: Entry) -> None:
+    def _on_added(self, name: str, entry: IndexEntry) -> None:
         if entry.keepers in self._handed_over:
             self._added.append((name, entry))
 
@@ -284,7 +284,7 @@ class SealedRecords:
         staying = sum(map(self._is_staying, keepers))
         return 2 * staying < len(keepers)
 
-    async def _make_safe(self, entries: list[tuple[str, Entry]]) -> int:
+    async def _make_safe(self, entries: list[tuple[str, IndexEntry]]) -> int:
         """Copy the records that no staying keeper has. Return how many of all are then on a member that stays."""
         names_max = 4 * PAGE  # what a ``Lacks`` can carry
         lacking = [name for name, _ in entries]

@@ -25,7 +25,7 @@ from mesh.extensions.records.log import (
     pages,
     provisional_term,
 )
-from mesh.extensions.records.reader import Reader
+from mesh.extensions.records.reader import RecordReader
 from mesh.extensions.records.watches import Watches
 from mesh.extensions.records.wire import (
     Append,
@@ -46,7 +46,7 @@ from mesh.extensions.records.wire import (
 CATCH_UP_S = (0.002, 0.01, 0.03, 0.1, 0.3, 0.6)  # pauses while a keeper that is needed fetches what it lacks
 
 
-class Writer(Reader):
+class RecordWriter(RecordReader):
     """The proposer of Paxos. Call ``poll``, then ``claim`` or ``fork``, read all pages, and then ``append``.
 
     After ``NotWritten`` begin again. The lines may or may not be in the record: look for their numbers and term.

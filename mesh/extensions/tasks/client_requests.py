@@ -49,7 +49,7 @@ class View(msgspec.Struct, array_like=True):
     is_restored: bool = False
 
 
-class Reader:
+class ClientReader:
     """Reads one journal for one handle of a client."""
 
     def __init__(self, engine: Engine, id: str, source: Source) -> None:
@@ -66,11 +66,11 @@ class Reader:
             del engine.readers[least_recently_used]
 
     @classmethod
-    async def of(cls, node: CoreNode, id: str, name: str) -> Reader:
+    async def of(cls, node: CoreNode, id: str, name: str) -> ClientReader:
         """Return the reader of that name, or a new one."""
         engine = TasksExtension.of(node).engine
         # Inserting it again below keeps the readers in the order of their last use.
-        found: Reader | None = engine.readers.pop(name, None)
+        found: ClientReader | None = engine.readers.pop(name, None)
         # The rights of the client were checked for ``id``, so it must not get the reader of another task.
         if found is None or found._id != id:
             return cls(engine, id, await engine.store.find(id))
@@ -82,7 +82,7 @@ class Reader:
         if after != self.pages or self._is_paging:
             # An answer was lost, or an earlier read has not finished. A source cannot go back, so continuing with
             # this one could skip a page.
-            return Reader(self._engine, self._id, self.source.again()).view()
+            return ClientReader(self._engine, self._id, self.source.again()).view()
         # There is no ``finally``: after an error or a cancel, the position of the source is unknown.
         self._is_paging = True
         entries = await self.source.page() if self.source.is_behind else []
@@ -168,7 +168,7 @@ class Submit(ControlRequest, frozen=True, tag="client-submit"):
         # The first page comes from the unread handle. A read from the keepers could fail after they have stored the
         # task, and the client would get an error for a task that runs.
         task = await engine.create(self.submission, is_first=self.is_first, unread=self.is_first)
-        reader = Reader(engine, task.id, new_source(task))
+        reader = ClientReader(engine, task.id, new_source(task))
         view = await reader.page(0)
         return task.id, task.copies, astuple(view)
 
@@ -180,7 +180,7 @@ class Read(TaskRequest, frozen=True, tag="client-read"):
     pages: int = 0
 
     async def answer(self, node: CoreNode) -> Any:
-        reader = await Reader.of(node, self.id, self.reader)
+        reader = await ClientReader.of(node, self.id, self.reader)
         if reader.name != self.reader:
             # The client must first learn that it starts again, or it would apply the first entries twice.
             return astuple(reader.view())
@@ -200,7 +200,7 @@ class Load(TaskRequest, ControlStream, frozen=True, tag="client-load"):
     stored: bytes
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        reader = await Reader.of(node, self.id, self.reader)
+        reader = await ClientReader.of(node, self.id, self.reader)
         value = await reader.source.load(Raw(self.stored))
         for start in range(0, len(value), PART_BYTES):
             yield value[start : start + PART_BYTES]
@@ -213,7 +213,7 @@ class Note(TaskRequest, frozen=True, tag="client-note"):
     value: bytes
 
     async def answer(self, node: CoreNode) -> Any:
-        reader = await Reader.of(node, self.id, self.reader)
+        reader = await ClientReader.of(node, self.id, self.reader)
         stored = await reader.source.note(self.name, values.decode(self.value))
         return values.encode(stored)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from mesh.extensions.tasks.engine import Engine
 from mesh.extensions.tasks.journal import entries
-from mesh.extensions.tasks.journal.interface import Journal, Write
+from mesh.extensions.tasks.journal.interface import TaskJournal, Write
 from sim.tools.taps.timeline import Timeline, brief
 
 ID_CHARS = 6
@@ -17,11 +17,11 @@ def tap(timeline: Timeline) -> None:
         if text := _describe(entry):
             timeline.add("task", f"{name} …{id[-ID_CHARS:]}: {text}")
 
-    def on_write(journal: Journal, write: Write) -> None:
+    def on_write(journal: TaskJournal, write: Write) -> None:
         add(journal.status.task.name, journal.status.id, write.entry)
 
     timeline.before(Engine, "_report_submitted", lambda _, id, entry: add(entry.name, id, entry))
-    timeline.before(Journal, "_queue", on_write)
+    timeline.before(TaskJournal, "_queue", on_write)
 
 
 def _describe(entry: entries.JournalEntry | None) -> str:

@@ -23,7 +23,7 @@ from mesh.extensions.records.records import Records
 from mesh.extensions.records.repair import Repair
 from mesh.extensions.records.store import RecordStore
 from mesh.extensions.tasks.engine import Engine
-from mesh.extensions.tasks.execution.attempt import Attempt
+from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.journal import reducer, values
 from mesh.extensions.tasks.journal.entries import StepFailed, TimedOut
 from mesh.extensions.tasks.journal.status import Status
@@ -79,7 +79,7 @@ def old_copy_revives_a_task() -> Iterator[None]:
 @mutant("a branch stays", 43, 55, 186)
 def failed_steps_are_not_recorded() -> Iterator[None]:
     """A replay runs a step again that has failed."""
-    apply, init = reducer._apply, Attempt.__init__
+    apply, init = reducer._apply, RunningAttempt.__init__
 
     def forget(status: Status, name: str) -> None:
         outcome = status.outcomes.get(name)
@@ -90,12 +90,12 @@ def failed_steps_are_not_recorded() -> Iterator[None]:
         forget(self, getattr(entry, "name", ""))
         apply(self, entry)
 
-    def begin(self: Attempt, own: Any, *limits: Any, **named: Any) -> None:
+    def begin(self: RunningAttempt, own: Any, *limits: Any, **named: Any) -> None:
         for name in [*own.journal.status.outcomes]:
             forget(own.journal.status, name)
         init(self, own, *limits, **named)
 
-    with patch.object(reducer, "_apply", overwrite), patch.object(Attempt, "__init__", begin):
+    with patch.object(reducer, "_apply", overwrite), patch.object(RunningAttempt, "__init__", begin):
         yield
 
 

@@ -1,7 +1,7 @@
 """An attempt: one call of a task's function. Its operations begin in it, and end with it.
 
 An *operation* is one call of the context, such as a step or a sleep. A *branch* is an asyncio task that makes such a
-call. An operation with a name passes through these methods of ``Attempt``:
+call. An operation with a name passes through these methods of ``RunningAttempt``:
 
 1. ``admit`` and ``check`` refuse it if the attempt is ending, and ``operation`` opens it.
 2. ``outcome`` finds its outcome in the journal, or waits for a ``safe_point`` and performs it.
@@ -73,7 +73,7 @@ T = TypeVar("T")
 STEP: ContextVar[Operation | None] = ContextVar("gossamer.step", default=None)
 """The step whose function is running."""
 
-BEGAN_AFTER: ContextVar[Attempt | None] = ContextVar("gossamer.cleanup", default=None)
+BEGAN_AFTER: ContextVar[RunningAttempt | None] = ContextVar("gossamer.cleanup", default=None)
 """Set in branches that the function began after this attempt was interrupted."""
 
 
@@ -108,14 +108,14 @@ class AttemptLeases(Protocol):
 class AttemptListener(Protocol):
     """The run that makes an attempt."""
 
-    def on_suspended(self, attempt: Attempt) -> None:
+    def on_suspended(self, attempt: RunningAttempt) -> None:
         """React to an attempt in which some operations wait, and none computes."""
 
     def on_canceled(self) -> None:
         """React to the cancel of the task, which has reached the attempt."""
 
 
-class Attempt:
+class RunningAttempt:
     """Runs a task's function once. ``retries`` are those of the task, and the default for its steps.
 
     ``code`` is the fingerprint of the function. ``first`` is the attempt after which the clean-up needs a second one.
@@ -129,9 +129,9 @@ class Attempt:
         *,
         retries: int,
         code: Fingerprint,
-        new_leases: Callable[[Attempt], AttemptLeases],
+        new_leases: Callable[[RunningAttempt], AttemptLeases],
         listener: AttemptListener | None = None,
-        first: Attempt | None = None,
+        first: RunningAttempt | None = None,
     ) -> None:
         status = own.journal.status
         self.own = own
@@ -865,7 +865,7 @@ class Attempt:
     async def write(
         self, operation: Operation, entry: JournalEntry | None, *, decision: bool = False, with_grace: bool = False
     ) -> int:
-        """Write an entry, and return its number of copies. See ``Journal.write``."""
+        """Write an entry, and return its number of copies. See ``TaskJournal.write``."""
         write = self.own.write(entry, decision=decision, with_grace=with_grace)
         self.state.decisions += decision
         try:

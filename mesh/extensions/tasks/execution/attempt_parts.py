@@ -11,7 +11,7 @@ from mesh.extensions.agents.fingerprints import Fingerprint
 from mesh.extensions.tasks.execution.call_order import CallOrder, Ticket, Turnstile
 from mesh.extensions.tasks.execution.forgotten import ForgottenCalls
 from mesh.extensions.tasks.execution.name_reuse import NameReuse
-from mesh.extensions.tasks.execution.names import Names
+from mesh.extensions.tasks.execution.names import OperationNames
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.position import ReplayPosition
 from mesh.extensions.tasks.execution.replay import Errors, Operation
@@ -36,7 +36,7 @@ class AttemptCalls:
         status = own.journal.status
         self._journal = own.journal
         self._scheduler = scope.scheduler
-        self.names = Names()
+        self.names = OperationNames()
         self.reuse = NameReuse(self.names)
         self.errors = Errors(status)
         self.forgotten = ForgottenCalls()

@@ -26,7 +26,7 @@ from mesh.base.loggers import escaping_logger
 from mesh.extensions.tasks.execution.pace import TICKS_MAX, Pace, is_same_delay
 from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
 from mesh.extensions.tasks.journal.entries import CANCEL, Called, Cancelled, Cleared, JournalEntry, Paced, TimersPassed
-from mesh.extensions.tasks.journal.interface import Journal
+from mesh.extensions.tasks.journal.interface import TaskJournal
 
 POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
 POLL_MAX_S = 60.0  # the same in a long wait
@@ -94,7 +94,7 @@ class ReplayDeadline:
 class CallOrder:
     """Records and replays the order of the calls and timers of ``scope``. ``add`` writes an entry."""
 
-    def __init__(self, journal: Journal, add: Callable[[JournalEntry], object], scope: Scope) -> None:
+    def __init__(self, journal: TaskJournal, add: Callable[[JournalEntry], object], scope: Scope) -> None:
         status = journal.status
         step = scope.step
         scope.listener = self
@@ -419,7 +419,7 @@ class CallOrder:
         return deadline.poll(now, self._last_outcome_at, self._next_event)
 
 
-def _has_ended(journal: Journal, operation: str) -> bool:
+def _has_ended(journal: TaskJournal, operation: str) -> bool:
     return operation in journal.status.outcomes or operation in journal.status.operations.cancelled
 
 

@@ -32,7 +32,7 @@ from mesh.extensions.records.log import is_majority
 from mesh.extensions.records.wire import Config
 from mesh.extensions.storage.errors import KeepersUnreachable
 from mesh.extensions.tasks.api.handle import TaskAccess, TaskHandle, cancel_for_parent
-from mesh.extensions.tasks.execution.attempt import Attempt
+from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.execution.child_retry import canceler_name, obstacle_to, renewal_of
 from mesh.extensions.tasks.execution.operations import filled_in, outcome_of, require_kind
 from mesh.extensions.tasks.execution.ownership import Ownership
@@ -129,7 +129,9 @@ class Children:
 
     # -- creating ----------------------------------------------------------------------------------------------------
 
-    async def submit(self, attempt: Attempt, operation: Operation, submission: Submission, *, detached: bool) -> None:
+    async def submit(
+        self, attempt: RunningAttempt, operation: Operation, submission: Submission, *, detached: bool
+    ) -> None:
         """Create the child, or replay that."""
         name = operation.name
         if not self.engine.serves(submission.namespace):
@@ -159,7 +161,7 @@ class Children:
         await attempt.deliver(operation, outcome)
 
     async def _create(
-        self, attempt: Attempt, operation: Operation, name: str, submission: Submission, detached: bool
+        self, attempt: RunningAttempt, operation: Operation, name: str, submission: Submission, detached: bool
     ) -> None:
         """Begin or finish the creation of the child ``name``. One that exists is replaced."""
         # Two parents with one key would each have a child of their own, and both children would run their ``once``.
@@ -265,13 +267,15 @@ class Children:
             return None
         return handle.known
 
-    async def _adopt(self, attempt: Attempt, operation: Operation, name: str) -> None:
+    async def _adopt(self, attempt: RunningAttempt, operation: Operation, name: str) -> None:
         """Record that a child is no longer stale, so that its end counts again."""
         started = self.started(name)
         self._watch(name, self.engine.task(started.id))
         await attempt.write(operation, replace(started, retries=self._status.retry.count))
 
-    async def _renew_if_stale(self, attempt: Attempt, operation: Operation, name: str, submission: Submission) -> None:
+    async def _renew_if_stale(
+        self, attempt: RunningAttempt, operation: Operation, name: str, submission: Submission
+    ) -> None:
         """Make sure that the child for which the function waits will have an end that counts."""
         # Several branches may wait for one child. Each of them would otherwise create a replacement.
         while name in self._renewing:
@@ -286,7 +290,7 @@ class Children:
             self._renewing.remove(name)
             self._own.notify()
 
-    async def _renew(self, attempt: Attempt, operation: Operation, name: str, submission: Submission) -> None:
+    async def _renew(self, attempt: RunningAttempt, operation: Operation, name: str, submission: Submission) -> None:
         """Let a stale child continue, begin anew, or keep its end: see ``child_retry``."""
         child = self._status.child_records[name]
         if child.is_created:
@@ -361,7 +365,7 @@ class Children:
         has_survived = child.former_end is not None and child.former_end.at_ms > restored_ms
         return is_wanted and child.started.at_ms < restored_ms and not has_survived
 
-    async def _hold_for_lost(self, attempt: Attempt, operation: Operation, name: str) -> None:
+    async def _hold_for_lost(self, attempt: RunningAttempt, operation: Operation, name: str) -> None:
         """End the attempt, and hold the task until a person decides about all children that are known to be lost."""
         # The search for others may still be under way, and each would need a decision of its own.
         for child in [*self._status.child_records.values()]:
@@ -378,7 +382,7 @@ class Children:
         await attempt.safe_point(operation)  # which lets a ``once`` of another branch finish
         await attempt.stop_here("moved")
 
-    async def _wait_if_missing(self, attempt: Attempt, operation: Operation, id: str) -> None:
+    async def _wait_if_missing(self, attempt: RunningAttempt, operation: Operation, id: str) -> None:
         """If no member has this child, wait until its watcher has found out why."""
         try:
             with attempt.waiting(operation), suppress(KeepersUnreachable):
@@ -413,7 +417,7 @@ class Children:
             return ChildEnded(name, id, "failed", 0, error=f"its end cannot be read: {bug!r:.1000}")
 
     async def join(
-        self, attempt: Attempt, operation: Operation, name: str, submission: Submission, returns: Any
+        self, attempt: RunningAttempt, operation: Operation, name: str, submission: Submission, returns: Any
     ) -> Any:
         """Wait for the child ``name``, or replay that. Returns its result as ``returns``, or raises its failure."""
 
@@ -543,7 +547,7 @@ async def _until_reachable(work: Callable[[], Coroutine[Any, Any, T]], rng: Rand
             await asyncio.sleep(backoff.next_s())
 
 
-async def _result(attempt: Attempt, operation: Operation, end: ChildEnded, returns: Any) -> Any:
+async def _result(attempt: RunningAttempt, operation: Operation, end: ChildEnded, returns: Any) -> Any:
     """Return the result of a completed child as the type ``returns``."""
 
     def build(raw: bytes) -> Any:

@@ -19,7 +19,7 @@ from mesh.core.blocking import Blocking
 from mesh.extensions.agents.task_function import BaseTaskContext
 from mesh.extensions.tasks.api.handle import TaskHandle
 from mesh.extensions.tasks.execution import operations
-from mesh.extensions.tasks.execution.attempt import STEP, Attempt, AttemptLeases
+from mesh.extensions.tasks.execution.attempt import STEP, AttemptLeases, RunningAttempt
 from mesh.extensions.tasks.execution.call_digests import child_call, once_call, question_call
 from mesh.extensions.tasks.execution.child_handle import ChildHandle
 from mesh.extensions.tasks.execution.children import Children
@@ -87,7 +87,7 @@ class TaskContext(BaseTaskContext, Steps):
     ``caller`` has the name and the role of its submitter in a mesh by invitation, and is None otherwise.
     """
 
-    def __init__(self, attempt: Attempt, children: Callable[[], Children], restored: Any = None) -> None:
+    def __init__(self, attempt: RunningAttempt, children: Callable[[], Children], restored: Any = None) -> None:
         self._children = children
         self._attempt = attempt
         self._loop = asyncio.get_running_loop()
@@ -659,7 +659,7 @@ class TaskContext(BaseTaskContext, Steps):
                 attempt.calls.names.wake(key)
 
 
-def new_leases(attempt: Attempt) -> AttemptLeases:
+def new_leases(attempt: RunningAttempt) -> AttemptLeases:
     """Return what holds the locks of an attempt. Only a task that asks for a lock imports consensus."""
     from mesh.extensions.tasks.execution.leases import Leases
 

@@ -1,7 +1,7 @@
 """Replays an open task against code that is not deployed yet. It runs no step, and writes nothing.
 
-The function gets the recorded outcomes from a real ``Attempt``, and each of its branches stops at its first new work.
-If a recorded ``once``, question or child lies behind a new step, it continues as if that step had run.
+The function gets the recorded outcomes from a real ``RunningAttempt``, and each of its branches stops at its first new
+work. If a recorded ``once``, question or child lies behind a new step, it continues as if that step had run.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from mesh.extensions.agents.parameters import ArgumentsRefused
 from mesh.extensions.agents.task_function import TaskFunction, choose
 from mesh.extensions.consensus.base.errors import LockTimeout
 from mesh.extensions.tasks.execution.arguments import read_arguments
-from mesh.extensions.tasks.execution.attempt import Attempt
+from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.execution.children import Children
 from mesh.extensions.tasks.execution.context import TaskContext, new_leases
 from mesh.extensions.tasks.execution.operations import outcome_of, require_kind
@@ -33,7 +33,7 @@ from mesh.extensions.tasks.execution.run import SECOND_REPLAY_S
 from mesh.extensions.tasks.journal import failures, values
 from mesh.extensions.tasks.journal.entries import TIMER, CallDiffered, Cleared
 from mesh.extensions.tasks.journal.errors import Fatal, UnknownTask
-from mesh.extensions.tasks.journal.interface import Journal, Write
+from mesh.extensions.tasks.journal.interface import TaskJournal, Write
 from mesh.extensions.tasks.journal.lease_records import LockCall
 from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import NO_REQUEST, Outcome, Status
@@ -119,7 +119,7 @@ async def _replay(function: TaskFunction, arguments: bytes, own: DryOwnership, n
     return attempt
 
 
-class _DryAttempt(Attempt):
+class _DryAttempt(RunningAttempt):
     """An attempt that performs no operation."""
 
     def __init__(self, own: DryOwnership, function: TaskFunction, node: DryNode) -> None:
@@ -233,7 +233,7 @@ class _DryAttempt(Attempt):
 # -- what a task has in place of its record, its children and its node; none of them reaches the mesh ----------------
 
 
-class DryJournal(Journal):
+class DryJournal(TaskJournal):
     """Drops what is written. The status gets only the entries that a replay reads back."""
 
     def __init__(self, status: Status, load: Load) -> None:
@@ -265,7 +265,7 @@ class DryJournal(Journal):
 class DryOwnership(Ownership):
     """Always has a slot. It lacks what only new work needs."""
 
-    def __init__(self, journal: Journal) -> None:
+    def __init__(self, journal: TaskJournal) -> None:
         absent: Any = None
         super().__init__(journal, key=absent, slots=absent, clock=absent, wall_ms=lambda: 0, entropy=absent)
         self.epoch, _ = journal.status.epoch
@@ -281,7 +281,9 @@ class DryChildren(Children):
         self.engine = cast(Any, _NoTasks())
         self._own = own
 
-    async def submit(self, attempt: Attempt, operation: Operation, submission: Submission, *, detached: bool) -> None:
+    async def submit(
+        self, attempt: RunningAttempt, operation: Operation, submission: Submission, *, detached: bool
+    ) -> None:
         await require_kind(attempt, operation.name, "child")
         outcome = await attempt.outcome(operation, lambda: outcome_of(attempt, operation))
         await attempt.deliver(operation, outcome)

@@ -32,7 +32,7 @@ from mesh.base.blocks import open_blocks
 from mesh.extensions.consensus.base.backend import Outcome
 from mesh.extensions.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
 from mesh.extensions.consensus.recipes.lease import GAP, Claim, Write
-from mesh.extensions.tasks.execution.attempt import STEP, Attempt
+from mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.execution.scheduler import Scope
 from mesh.extensions.tasks.journal import failures, rewind
@@ -98,7 +98,7 @@ class Hold:
 class Leases:
     """Acquires the locks that the function of ``attempt`` asks for."""
 
-    def __init__(self, attempt: Attempt) -> None:
+    def __init__(self, attempt: RunningAttempt) -> None:
         self._attempt = attempt
         self._requests: list[Request] = []  # without a number yet
         self._open: list[Hold] = []
@@ -514,7 +514,7 @@ class LockMisses:
     ``step`` and ``number`` are as in ``Leased``.
     """
 
-    def __init__(self, attempt: Attempt) -> None:
+    def __init__(self, attempt: RunningAttempt) -> None:
         self._attempt = attempt
         self._counts = Counter[tuple[LockCall, int]]()  # by call and try of its step
         self._unrecorded: dict[LockCall, LockMissed] = {}

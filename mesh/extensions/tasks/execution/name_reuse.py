@@ -10,7 +10,7 @@ from typing import Any
 from zlib import crc32
 
 from mesh.base.loggers import escaping_logger
-from mesh.extensions.tasks.execution.names import Names
+from mesh.extensions.tasks.execution.names import OperationNames
 from mesh.extensions.tasks.execution.replay import bounded_names
 from mesh.extensions.tasks.journal.errors import NameInUse
 from mesh.extensions.tasks.journal.status import Status
@@ -27,12 +27,12 @@ log = escaping_logger("gossamer.tasks")
 class NameReuse:
     """The digests of the arguments of one attempt's calls, until a checkpoint records them."""
 
-    def __init__(self, names: Names) -> None:
+    def __init__(self, names: OperationNames) -> None:
         self._names = names
         self._digests: dict[str, int] = {}
 
     def use(self, name: str, digest: int, status: Status, *, is_child: bool) -> str:
-        """Do what ``Names.use`` does, for a call outside of steps whose arguments have ``digest``."""
+        """Do what ``OperationNames.use`` does, for a call outside of steps whose arguments have ``digest``."""
         operation = self._names.use(name, None)
         while status.checkpoint.digests.get(operation, digest) != digest and operation in status.outcomes:
             may_be_called_again = status.has_failed(operation) and operation not in status.onces.begun

@@ -39,7 +39,7 @@ class SleepSite(NamedTuple):
     place: str
 
 
-class Names:
+class OperationNames:
     """The names that one attempt has used. Operations are found by name, so each is used once.
 
     A *wait* is a sleep without a name, or a wait for a child. It is named by a prefix and a count.

@@ -17,7 +17,7 @@ from crdt.typed.hints import Unresolved
 from mesh.base.loggers import escaping_logger
 from mesh.core.function_threads import call_as_simulated_process
 from mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
-from mesh.extensions.tasks.execution.attempt import STEP, Attempt
+from mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
 from mesh.extensions.tasks.execution.forgotten import is_unstarted
 from mesh.extensions.tasks.execution.replay import Operation, bounded_names
 from mesh.extensions.tasks.execution.scheduler import Scope
@@ -86,7 +86,7 @@ class Step:
 
     def __init__(
         self,
-        attempt: Attempt,
+        attempt: RunningAttempt,
         operation: Operation,
         function: Callable[..., Any],
         arguments: Sequence[Any],
@@ -484,7 +484,7 @@ class Step:
         return None
 
 
-async def require_kind(attempt: Attempt, name: str, kind: str) -> None:
+async def require_kind(attempt: RunningAttempt, name: str, kind: str) -> None:
     """Release the task to wait for other code if ``name`` is recorded as another kind of operation.
 
     Otherwise a deploy could give a step the answer to a question, or run a ``once`` again as a child.
@@ -505,7 +505,7 @@ async def require_kind(attempt: Attempt, name: str, kind: str) -> None:
         await attempt.stop_here("moved")
 
 
-async def outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
+async def outcome_of(attempt: RunningAttempt, operation: Operation) -> Outcome:
     """Return the outcome that was just written, or end the attempt if the journal has dropped it."""
     outcome = attempt.status.outcomes.get(operation.name)
     if outcome is None:
@@ -515,13 +515,15 @@ async def outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
     return outcome
 
 
-async def _read_value(attempt: Attempt, operation: Operation, stored: Raw, wanted: Any, reading: Reading) -> Any:
+async def _read_value(attempt: RunningAttempt, operation: Operation, stored: Raw, wanted: Any, reading: Reading) -> Any:
     """Decode an answer or a recorded result, with the same defaults in each run. Raises ``ValueUnfit``."""
     build = partial(values.decode_result, wanted=wanted, reading=reading)
     return await filled_in(attempt, operation, operation.name, stored, build)
 
 
-async def _read_answer(attempt: Attempt, operation: Operation, answer: Answered, returns: Any, schema: Any) -> Any:
+async def _read_answer(
+    attempt: RunningAttempt, operation: Operation, answer: Answered, returns: Any, schema: Any
+) -> Any:
     """Decode ``answer`` as the type ``returns``, which has ``schema``. Raises ``ValueUnfit``."""
     # Only answers of format 2 lack `is_parts`, and no more than their outermost type was checked.
     reading: Reading = "unchecked" if answer.is_parts is None else "strict"
@@ -538,7 +540,7 @@ async def _read_answer(attempt: Attempt, operation: Operation, answer: Answered,
 
 
 async def filled_in(
-    attempt: Attempt, operation: Operation, name: str, stored: Raw, build: Callable[[bytes], Any]
+    attempt: RunningAttempt, operation: Operation, name: str, stored: Raw, build: Callable[[bytes], Any]
 ) -> Any:
     """Return what ``build`` makes of a stored value, and record the defaults that it adds under ``name``."""
     raw = await attempt.load(operation, attempt.status.operations.filled.get(name, stored))
@@ -549,7 +551,9 @@ async def filled_in(
     return build(filled)
 
 
-async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, returns: Any, timeout: float | None) -> Any:
+async def ask(
+    attempt: RunningAttempt, operation: Operation, text: str, data: Any, returns: Any, timeout: float | None
+) -> Any:
     """Ask a question, or replay it. Raises ``TimeoutError``."""
     name = operation.name
     stored = Raw(encoded(data, f"the data of the question {name!r}"))
@@ -589,7 +593,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
 class Deadline:
     """The timeout of a wait for an answer or a signal, which a restart does not extend."""
 
-    def __init__(self, attempt: Attempt, operation: Operation) -> None:
+    def __init__(self, attempt: RunningAttempt, operation: Operation) -> None:
         self._attempt = attempt
         self._operation = operation
         self._loop = asyncio.get_running_loop()
@@ -614,7 +618,9 @@ class Deadline:
             await self._attempt.wait(self._operation, holds, left_s)
 
 
-async def _wait_for_answer(attempt: Attempt, operation: Operation, question: Asked, timeout: float | None) -> Outcome:
+async def _wait_for_answer(
+    attempt: RunningAttempt, operation: Operation, question: Asked, timeout: float | None
+) -> Outcome:
     """Record ``question`` with its times, and return its answer or its timeout."""
     name = operation.name
     deadline = Deadline(attempt, operation)
@@ -636,7 +642,7 @@ async def _wait_for_answer(attempt: Attempt, operation: Operation, question: Ask
     return outcome
 
 
-async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: str) -> None:
+async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, place: str) -> None:
     """Sleep, for the rest of the time if it has begun before. In another try of its step it begins anew."""
     name = operation.name.removeprefix(TIMER)
     loop = asyncio.get_running_loop()
@@ -676,7 +682,7 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
 
 
 async def sample(
-    attempt: Attempt, operation: Operation, make: Callable[[], Awaitable[str]], site: tuple[bytes, ...]
+    attempt: RunningAttempt, operation: Operation, make: Callable[[], Awaitable[str]], site: tuple[bytes, ...]
 ) -> str:
     """Record the time or the id that ``make`` returns, or replay it."""
     operation.passable_as = "sample"
@@ -691,7 +697,7 @@ async def sample(
     return outcome.entry.value
 
 
-async def command(attempt: Attempt, operation: Operation, give: Callable[[], Awaitable[object]]) -> None:
+async def command(attempt: RunningAttempt, operation: Operation, give: Callable[[], Awaitable[object]]) -> None:
     """Give a child a command, unless an earlier run has. It is recorded like a short sleep."""
 
     async def perform() -> Outcome:
@@ -703,7 +709,7 @@ async def command(attempt: Attempt, operation: Operation, give: Callable[[], Awa
 
 
 async def _resume_wait(
-    attempt: Attempt, operation: Operation, holds: Callable[[], bool], until_ms: int, duration_ms: int
+    attempt: RunningAttempt, operation: Operation, holds: Callable[[], bool], until_ms: int, duration_ms: int
 ) -> None:
     """Wait for the rest of a recorded time, or until ``holds``. ``duration_ms`` is 0 if it was not recorded."""
     loop = asyncio.get_running_loop()
@@ -735,7 +741,7 @@ async def _resume_wait(
             recheck_s *= 2
 
 
-async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
+async def checkpoint(attempt: RunningAttempt, operation: Operation, raw: bytes) -> int:
     """Record a checkpoint, and return its number of copies."""
     if attempt.is_catching_up:
         # A safe point would end the replay for the clean-up before the function is back where it stood.

@@ -13,7 +13,7 @@ from mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob
 from mesh.extensions.tasks.execution.progress import ProgressReports
 from mesh.extensions.tasks.journal.entries import JournalEntry, Queued, StepCompleted, large_of
 from mesh.extensions.tasks.journal.errors import Fatal
-from mesh.extensions.tasks.journal.interface import Journal
+from mesh.extensions.tasks.journal.interface import TaskJournal
 from mesh.extensions.tasks.scheduling.slots import Slots
 from mesh.extensions.tasks.store.key_settlement import KeySettlement
 from mesh.transport.upkeep import Upkeep
@@ -31,7 +31,7 @@ class Ownership:
 
     def __init__(
         self,
-        journal: Journal,
+        journal: TaskJournal,
         key: KeySettlement,
         slots: Slots,
         clock: SharedClock,
@@ -75,7 +75,7 @@ class Ownership:
         self.journal.add(entry)
 
     def write(self, entry: JournalEntry | None, **options: bool) -> asyncio.Future[int]:
-        """Write an entry now. See ``Journal.write``."""
+        """Write an entry now. See ``TaskJournal.write``."""
         self.flush_reports()
         return self.journal.write(entry, **options)
 

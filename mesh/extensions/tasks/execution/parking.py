@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-from mesh.extensions.tasks.execution.attempt import Attempt
+from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.journal.entries import Parked
 
@@ -23,7 +23,7 @@ class Parking:
         self._own = own
         self._timer: asyncio.TimerHandle | None = None
 
-    def consider(self, attempt: Attempt) -> None:
+    def consider(self, attempt: RunningAttempt) -> None:
         """Park the task if it still waits in a moment."""
         status = attempt.status
         if self._timer is None and status.owner.waits and status.owner.parked is None:
@@ -34,7 +34,7 @@ class Parking:
             self._timer.cancel()
             self._timer = None
 
-    def _park(self, attempt: Attempt, count: int) -> None:
+    def _park(self, attempt: RunningAttempt, count: int) -> None:
         self._timer = None
         journal = self._own.journal
         if journal.lacks_majority() or self._own.is_leaving:
@@ -44,7 +44,7 @@ class Parking:
         elif entry := self.entry_for(attempt):
             journal.write(entry)
 
-    def entry_for(self, attempt: Attempt) -> Parked | None:
+    def entry_for(self, attempt: RunningAttempt) -> Parked | None:
         """Return the entry that parks the task, unless it needs a node."""
         status = attempt.status
         # The owner renews leases, and copies the ends and questions of children.

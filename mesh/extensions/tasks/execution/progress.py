@@ -7,7 +7,7 @@ import asyncio
 from msgspec import Raw
 
 from mesh.extensions.tasks.journal.entries import INLINE_BYTES_MAX, Progress, StepTry, encode
-from mesh.extensions.tasks.journal.interface import Journal
+from mesh.extensions.tasks.journal.interface import TaskJournal
 
 JOINED_S = 0.05  # parts of a text that come within this time are one event
 PROGRESS_S = 0.1  # progress is written at most this often,
@@ -18,7 +18,7 @@ TEXT_CHARS_MAX = INLINE_BYTES_MAX // 4 - 8  # of one event; a character has up t
 class ProgressReports:
     """Buffers the reports of one run. The timer is set whenever the buffer holds any."""
 
-    def __init__(self, journal: Journal) -> None:
+    def __init__(self, journal: TaskJournal) -> None:
         self._journal = journal
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()

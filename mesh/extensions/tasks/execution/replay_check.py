@@ -27,7 +27,7 @@ from mesh.extensions.tasks.execution.call_digests import identity_of
 from mesh.extensions.tasks.execution.replay import Operation, bounded_names
 from mesh.extensions.tasks.journal.call_records import differing
 from mesh.extensions.tasks.journal.entries import Answered, CallDiffered, CallDigested, CallKind
-from mesh.extensions.tasks.journal.interface import Journal
+from mesh.extensions.tasks.journal.interface import TaskJournal
 
 SHOWN_MAX = 3  # calls in a reason, and paths for each
 DATA_PATHS = ("data", "the items of data")  # the beginnings of the paths in the data of a question
@@ -48,7 +48,7 @@ def _difference(call: CallDigested, paths: set[str]) -> str:
 class ReplayCheck:
     """Checks one attempt, whose code has the fingerprint ``code``."""
 
-    def __init__(self, journal: Journal, code: bytes) -> None:
+    def __init__(self, journal: TaskJournal, code: bytes) -> None:
         self._journal = journal
         self._code = code
         self.differences: list[str] = []  # with one of these, no new work may begin

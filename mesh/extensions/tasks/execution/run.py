@@ -27,7 +27,7 @@ from mesh.extensions.agents.task_function import TaskFunction, choose
 from mesh.extensions.audit.extension import AuditExtension
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.extensions.tasks.execution.arguments import read_arguments
-from mesh.extensions.tasks.execution.attempt import CLEANUP_S, SLOW_WRITE_S, Attempt
+from mesh.extensions.tasks.execution.attempt import CLEANUP_S, SLOW_WRITE_S, RunningAttempt
 from mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
 from mesh.extensions.tasks.execution.cleanup_replay import CATCH_UP_S
 from mesh.extensions.tasks.execution.context import TaskContext, new_leases
@@ -87,7 +87,7 @@ def _warn_of_result(task: str, reason: str) -> None:
     log.warning("the result of the task %r is changed or refused if it is read as its return type: %s", task, reason)
 
 
-class Run:
+class TaskRun:
     """One period in which this node owns a task.
 
     ``functions`` are the versions that the agent has of the task. ``me`` is this node's id as text.
@@ -112,7 +112,7 @@ class Run:
         self.own = own
         self.offer = offer
         self.metrics = engine.metrics.functions.of(offer.namespace, offer.name)
-        self.attempt: Attempt | None = None  # while the function runs
+        self.attempt: RunningAttempt | None = None  # while the function runs
         self.bug: Exception | None = None  # an internal error that has ended the run
         self._children: Children | None = None
         self._task: asyncio.Task[Any] | None = None  # the one that runs ``execute``
@@ -386,9 +386,9 @@ class Run:
             self._journal.add(StateChanged("processing"))
 
     async def _attempt(
-        self, function: TaskFunction, arguments: bytes, first: Attempt | None = None
+        self, function: TaskFunction, arguments: bytes, first: RunningAttempt | None = None
     ) -> AttemptFailed | Ended | Released:
-        """Call the function once, and return what that means for the task. ``first`` is as for ``Attempt``."""
+        """Call the function once, and return what that means for the task. ``first`` is as for ``RunningAttempt``."""
         own = self.own
         checkpoint = None if self.status.is_bare else self.status.checkpoint.stored
         try:
@@ -403,7 +403,7 @@ class Run:
             return canceled(self.status.request.by, self._context.now_ms(), SKIPPED)
         # A canceled task is replayed only for its ``finally`` blocks. Its end must not wait for other tasks.
         own.request_slot(force=True)
-        attempt = Attempt(
+        attempt = RunningAttempt(
             own,
             function.timeout,
             function.stalled,
@@ -440,7 +440,7 @@ class Run:
             log.warning("in the task %s (%s), %s. Check its effect", self.status.id, function.name, skipped)
         return self._judge(function, attempt, main)
 
-    async def _release_for_differences(self, attempt: Attempt) -> Released:
+    async def _release_for_differences(self, attempt: RunningAttempt) -> Released:
         """Hold a task whose replay differs from its recorded calls, or have it replayed a second time."""
         check = attempt.calls.replay_check
         if check.decision_reason:
@@ -475,7 +475,7 @@ class Run:
     # -- verdicts ----------------------------------------------------------------------------------------------------
 
     def _judge(
-        self, function: TaskFunction, attempt: Attempt, main: asyncio.Task[Any]
+        self, function: TaskFunction, attempt: RunningAttempt, main: asyncio.Task[Any]
     ) -> AttemptFailed | Ended | Released:
         """Return the entry that follows from an attempt. ``main`` has called its function."""
         now_ms = self._context.now_ms()
@@ -505,7 +505,7 @@ class Run:
         return self._judge_failure(function, attempt, error, now_ms)
 
     def _judge_failure(
-        self, function: TaskFunction, attempt: Attempt, error: BaseException, now_ms: int
+        self, function: TaskFunction, attempt: RunningAttempt, error: BaseException, now_ms: int
     ) -> AttemptFailed | Ended:
         """Decide whether ``error`` ends the task or only this attempt, and log it."""
         trace = traceback_of(error)
@@ -533,7 +533,7 @@ class Run:
         )
         return verdict
 
-    def _canceled(self, attempt: Attempt, cleanup_note: str = "") -> Ended:
+    def _canceled(self, attempt: RunningAttempt, cleanup_note: str = "") -> Ended:
         """Return the end of a canceled task. It names each uncertain ``once``, whose effect a person has to check."""
         status = self.status
         uncertain = set(attempt.end.unsure)
@@ -581,7 +581,7 @@ class Run:
 
     # -- events from the attempt, the worker and the journal ---------------------------------------------------------
 
-    def on_suspended(self, attempt: Attempt) -> None:
+    def on_suspended(self, attempt: RunningAttempt) -> None:
         self._parking.consider(attempt)
 
     def on_canceled(self) -> None:
@@ -663,7 +663,7 @@ def _check_result(function: TaskFunction, result: Any) -> None:
         _warn_of_result(function.name, str(unfit))
 
 
-def _error_of(attempt: Attempt, main: asyncio.Task[Any]) -> BaseException | None:
+def _error_of(attempt: RunningAttempt, main: asyncio.Task[Any]) -> BaseException | None:
     """Return why an attempt has failed, or None if ``main`` has its result."""
     # A timeout counts even if the function has caught its cancel, and has returned or raised something else.
     if attempt.end.too_long is not None:
@@ -679,7 +679,7 @@ def _error_of(attempt: Attempt, main: asyncio.Task[Any]) -> BaseException | None
     return attempt.calls.forgotten.error() if attempt.has_calls else None
 
 
-def _cleanup_note(attempt: Attempt) -> str:
+def _cleanup_note(attempt: RunningAttempt) -> str:
     """Describe what went wrong with the clean-up of an attempt. Returns "" if nothing did."""
     if attempt.status.request.is_forced:
         return SKIPPED
@@ -706,7 +706,7 @@ def _cleanup_note(attempt: Attempt) -> str:
     return ""
 
 
-def _note_of_both(first: Attempt, second: Attempt) -> str:
+def _note_of_both(first: RunningAttempt, second: RunningAttempt) -> str:
     if second.end.error or second.end.is_out_of_time:
         return _cleanup_note(second)
     if first.why is None:

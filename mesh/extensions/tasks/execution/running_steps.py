@@ -9,13 +9,13 @@ from types import FrameType
 from typing import Any
 
 from mesh.core.function_threads import thread_frames
-from mesh.extensions.tasks.execution.attempt import STEP, Attempt
+from mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
 from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Operation
 from mesh.extensions.tasks.execution.tracebacks import stack_of
 from mesh.extensions.tasks.journal.wire import RUNNING_MAX, RunningStep
 
 
-def running_steps(attempt: Attempt) -> list[RunningStep]:
+def running_steps(attempt: RunningAttempt) -> list[RunningStep]:
     """Return the steps whose functions run, the oldest first. If no call is open, return the task's own function."""
     now = asyncio.get_running_loop().time()
     now_ms = attempt.own.wall_ms()

@@ -10,7 +10,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from mesh.base.loggers import escaping_logger
-from mesh.extensions.tasks.execution.attempt import Attempt
+from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, Deadline, filled_in, outcome_of
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.journal import values
@@ -24,7 +24,9 @@ log = escaping_logger("gossamer.tasks")
 class Receive:
     """One call of ``receive``, for a signal named ``name``."""
 
-    def __init__(self, attempt: Attempt, operation: Operation, name: str, timeout: float | None, returns: Any) -> None:
+    def __init__(
+        self, attempt: RunningAttempt, operation: Operation, name: str, timeout: float | None, returns: Any
+    ) -> None:
         self._attempt = attempt
         self._operation = operation
         self._name = name

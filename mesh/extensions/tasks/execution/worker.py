@@ -19,12 +19,12 @@ from mesh.extensions.records.wire import Header, decode_row
 from mesh.extensions.tasks.execution.blocked_loop import log_plain_steps
 from mesh.extensions.tasks.execution.children import EngineAccess
 from mesh.extensions.tasks.execution.ownership import Ownership
-from mesh.extensions.tasks.execution.run import Run
+from mesh.extensions.tasks.execution.run import TaskRun
 from mesh.extensions.tasks.execution.running_steps import running_steps
 from mesh.extensions.tasks.execution.takeover import Quarantine
 from mesh.extensions.tasks.journal import failures
 from mesh.extensions.tasks.journal.entries import Ended, LateResult, StepCompleted
-from mesh.extensions.tasks.journal.interface import Journal
+from mesh.extensions.tasks.journal.interface import TaskJournal
 from mesh.extensions.tasks.journal.wire import FREE, HELD, OFFER, RUNNING, Free, Offer, Offers, Taken, Waiting
 from mesh.extensions.tasks.scheduling.slots import Slots
 from mesh.extensions.tasks.store.key_settlement import KeySettlement
@@ -58,7 +58,7 @@ class _Version(NamedTuple):
 
 
 class Worker:
-    """Accepts the offers of coordinators, and holds a ``Run`` for each task that this node owns."""
+    """Accepts the offers of coordinators, and holds a ``TaskRun`` for each task that this node owns."""
 
     def __init__(self, node: CoreNode, context: Context, engine: EngineAccess) -> None:
         self._node = node
@@ -68,7 +68,7 @@ class Worker:
         self._me = str(node.id)
         self._is_simulated = context.is_simulated
         self._functions: dict[_TaskName, dict[str | None, _Version]] = {}
-        self.runs: dict[str, Run] = {}  # by the key of the record
+        self.runs: dict[str, TaskRun] = {}  # by the key of the record
         self._spawned: dict[str, Any] = {}  # the background work of each run, by the same key
         self._waiting: dict[NodeId, list[Waiting]] = {}  # tasks that found no slot, by their coordinator
         self._quarantine = Quarantine(context)
@@ -154,13 +154,13 @@ class Worker:
         own = Ownership(journal, key, slots, self._store.records.clock, self._context.now_ms, self._context.entropy)
         own.is_simulated = self._is_simulated
         own.grace_s = self._context.config.grace_s
-        run = Run(self._node, self._context, self._engine, own, functions, offer, self._me)
+        run = TaskRun(self._node, self._context, self._engine, own, functions, offer, self._me)
         self.runs[offer.id] = run
         work = self._run(run, row.header, is_granted=is_granted, is_own=is_own)
         self._spawned[offer.id] = self._context.spawn(work, f"task {offer.name}")
         return True
 
-    async def _run(self, run: Run, header: Header, *, is_granted: bool, is_own: bool) -> None:
+    async def _run(self, run: TaskRun, header: Header, *, is_granted: bool, is_own: bool) -> None:
         try:
             await run.execute(self._quarantine, is_granted=is_granted, is_own_offer=is_own)
             if run.bug is not None:
@@ -177,7 +177,7 @@ class Worker:
         for result in own.once_results:
             await _save_late_result(self._store.journal(header, is_owner=False), result, own.epoch)
 
-    async def _fail(self, journal: Journal, run: Run, bug: Exception) -> None:
+    async def _fail(self, journal: TaskJournal, run: TaskRun, bug: Exception) -> None:
         """End a task with an internal error. Left to its coordinator, it would look like the death of this node."""
         log.error("the task %s failed through an internal error", journal.status.id, exc_info=bug)
         error = f"internal error: {failures.describe(bug).text}"
@@ -338,7 +338,7 @@ class Worker:
             work.cancel()
 
 
-async def _save_late_result(journal: Journal, result: StepCompleted, epoch: int) -> None:
+async def _save_late_result(journal: TaskJournal, result: StepCompleted, epoch: int) -> None:
     """Save the result of a ``once`` that has returned after the owner of ``epoch`` had lost its task."""
     entry = LateResult(
         result.name, result.stored, epoch, result.inner, result.at_ms, result.duration_ms, result.reading

@@ -108,7 +108,7 @@ def prepare(entry: JournalEntry) -> Write:
     return Write(entry, size=size + rest)
 
 
-class Journal(ABC):
+class TaskJournal(ABC):
     """Writes the entries of one task in order, several at once, for as long as it takes.
 
     ``status`` has the entries that were read or sent. There are three callbacks:

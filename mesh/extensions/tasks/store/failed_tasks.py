@@ -18,7 +18,7 @@ from mesh.extensions.records.retention import REPORT_EVERY_S
 from mesh.extensions.records.wire import Header
 from mesh.extensions.tasks.journal.entries import Ended
 from mesh.extensions.tasks.journal.head import decode_head
-from mesh.extensions.tasks.journal.interface import Journal
+from mesh.extensions.tasks.journal.interface import TaskJournal
 from mesh.transport.upkeep import Upkeep
 
 CHECK_EVERY_S = 5.0
@@ -32,7 +32,7 @@ log = escaping_logger("gossamer.tasks")
 class FailedTasks:
     """Seals the oldest ones beyond the limits. They can still be read for the rest of their time, but not retried."""
 
-    def __init__(self, context: Context, records: Records, journal: Callable[[Header], Journal]) -> None:
+    def __init__(self, context: Context, records: Records, journal: Callable[[Header], TaskJournal]) -> None:
         self._context = context
         self._records = records
         self._journal = journal

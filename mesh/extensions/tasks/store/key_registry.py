@@ -16,7 +16,7 @@ from mesh.core.extension import Context
 from mesh.extensions.consensus.base.backend import TIMEOUT_S, Backend, Compare, Delete, Entry, Put, Range, Transaction
 from mesh.extensions.consensus.base.errors import OutcomeUnknown, needed_for, no_quorum
 from mesh.extensions.records.log import is_majority
-from mesh.extensions.records.records import Found, Records
+from mesh.extensions.records.records import Records, RecordSearch
 from mesh.extensions.records.wire import Config
 
 PREFIX = b"tasks/"
@@ -33,7 +33,7 @@ class Registration(msgspec.Struct, frozen=True, array_like=True):
     at_ms: int  # when a submitter last began to create the task on them, by the shared clock
 
 
-def may_be_hidden(keepers: tuple[bytes, ...], found: Found) -> bool:
+def may_be_hidden(keepers: tuple[bytes, ...], found: RecordSearch) -> bool:
     """Whether a record that was created on ``keepers`` may exist, although the search has not found it.
 
     It may have moved to any others. It is then on at least two, so one silent member cannot hide it.
@@ -56,7 +56,7 @@ class KeyRegistry:
         self._is_sweeping = False
         self._prefix = PREFIX if context.namespace is None else f"tasks@{context.namespace}/".encode()
 
-    async def register(self, id: str, found: Found) -> tuple[bytes, ...]:
+    async def register(self, id: str, found: RecordSearch) -> tuple[bytes, ...]:
         """Return the keepers on which to create ``id``, which the search ``found`` has not found.
 
         There are none if the caller has to search again. Raises ``NoQuorum``, ``ConsensusFull`` and
@@ -65,7 +65,7 @@ class KeyRegistry:
         with needed_for(WHAT):
             return await self._register(id, found)
 
-    async def _register(self, id: str, found: Found) -> tuple[bytes, ...]:
+    async def _register(self, id: str, found: RecordSearch) -> tuple[bytes, ...]:
         key = self._prefix + id.encode()
         now_ms = await self._now_ms()
         page = await self._backend.read(Range.of_key(key), timeout=TIMEOUT_S)

@@ -17,7 +17,7 @@ from msgspec import Raw
 
 from mesh.extensions.records.errors import NotWritten
 from mesh.extensions.records.log import rank
-from mesh.extensions.records.reader import Entry
+from mesh.extensions.records.reader import EntryLine
 from mesh.extensions.records.records import Records
 from mesh.extensions.records.wire import CREATED, LINE_BYTES_MAX, Config, Header, Kind, Row, Term, Watch
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
@@ -43,7 +43,7 @@ from mesh.extensions.tasks.journal.entries import (
     with_stored,
 )
 from mesh.extensions.tasks.journal.head import decode_head
-from mesh.extensions.tasks.journal.interface import Journal, Write
+from mesh.extensions.tasks.journal.interface import TaskJournal, Write
 from mesh.extensions.tasks.journal.reducer import apply_entry
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.store.record_source import GetBlob, RecordSource
@@ -91,8 +91,8 @@ def add_lines(bodies: Bodies, write: Write, after: int, term: Term) -> JournalEn
     return entry
 
 
-class RecordJournal(Journal):
-    """Implements ``Journal``. With ``is_owner`` it writes for the owner or in its place, and otherwise commands."""
+class RecordJournal(TaskJournal):
+    """Implements ``TaskJournal``. With ``is_owner`` it writes for the owner or in its place, and otherwise commands."""
 
     def __init__(self, records: Records, header: Header, rng: Random, get_blob: GetBlob, *, is_owner: bool) -> None:
         super().__init__(header.id)
@@ -307,7 +307,7 @@ class RecordJournal(Journal):
     async def _catch_up(self) -> None:
         """Read what follows the last committed line. Apply what others wrote, and queue again what is missing."""
         writer = self._writer
-        entries: list[Entry] = []
+        entries: list[EntryLine] = []
         writer.move_to(self._base.seq, self._base.term)
         while writer.is_behind:
             page = await writer.page()

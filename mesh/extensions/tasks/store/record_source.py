@@ -8,7 +8,7 @@ from typing import Any
 from msgspec import Raw
 
 from mesh.core.extension import Context
-from mesh.extensions.records.reader import Reader
+from mesh.extensions.records.reader import RecordReader
 from mesh.extensions.records.records import Records
 from mesh.extensions.records.wire import Kind, Watch
 from mesh.extensions.storage.errors import UnknownRecord
@@ -24,7 +24,9 @@ GetBlob = Callable[[str], Awaitable[bytes]]
 class RecordSource:
     """Implements ``Source``. ``get_blob`` loads the large values of an imported task."""
 
-    def __init__(self, records: Records, reader: Reader, get_blob: GetBlob, context: Context | None = None) -> None:
+    def __init__(
+        self, records: Records, reader: RecordReader, get_blob: GetBlob, context: Context | None = None
+    ) -> None:
         self._records = records
         self.reader = reader
         self._get_blob = get_blob

@@ -17,7 +17,7 @@ from mesh.extensions.audit.extension import AuditExtension
 from mesh.extensions.blobs.extension import BlobsExtension
 from mesh.extensions.records.electorate import electors
 from mesh.extensions.records.labels import Query
-from mesh.extensions.records.records import CREATE_S, Created, Found, Records
+from mesh.extensions.records.records import CREATE_S, Created, Records, RecordSearch
 from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.wire import CREATED, Header, Place
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
@@ -200,7 +200,7 @@ class TaskStore:
         context = self._context
         return context.rights.may_see(head.namespace) and context.rights.may_see(head.namespace, context.id)
 
-    async def _search(self, id: str, *, everywhere: bool = False) -> Found:
+    async def _search(self, id: str, *, everywhere: bool = False) -> RecordSearch:
         """Search as ``Records.find`` does, but do not take a task that waits for its import for absent."""
         found = await self.records.find(id, everywhere=everywhere)
         if found.has_old and (found.header is None or not found.header.head):
@@ -356,7 +356,7 @@ class TaskStore:
         source.begin(bodies)
         return Stored(source, created.copies, is_new=True)
 
-    async def _search_before_creating(self, id: str) -> Found:
+    async def _search_before_creating(self, id: str) -> RecordSearch:
         """Search all members."""
         members = self.records.members
         found = await self._search(id, everywhere=True)
@@ -365,14 +365,14 @@ class TaskStore:
             found = await self._search(id, everywhere=True)
         return found
 
-    def _extent_of(self, found: Found, *, is_scheduled: bool) -> KeySearch:
+    def _extent_of(self, found: RecordSearch, *, is_scheduled: bool) -> KeySearch:
         if found.lacks_only_successors and not is_scheduled:
             return KeySearch.WITHOUT_SUCCESSORS
         may_be_hidden = found.sole_holders or self._context.joining.awaits("required member")
         is_complete = not may_be_hidden and set(found.heard).issuperset(electors(self._context))
         return KeySearch.COMPLETE if is_complete else KeySearch.PARTIAL
 
-    def _held_elsewhere(self, id: str, found: Found) -> KeepersUnreachable:
+    def _held_elsewhere(self, id: str, found: RecordSearch) -> KeepersUnreachable:
         members = self.records.members
         names = [members.name(member) for member in found.sole_holders]
         why = f"{KEYED_TASK} would be on {', '.join(names)}"

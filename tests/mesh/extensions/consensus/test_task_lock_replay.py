@@ -223,7 +223,7 @@ def test_the_lease_of_an_owner_of_0_3_is_no_rival(bank: Branch, monkeypatch: pyt
     bank.world.run_for(2)
     with monkeypatch.context() as older:
         older.setattr(run, "Started", lambda **fields: replace(Started(**fields), code=b""))
-        older.setattr(run.Attempt, "acquire_lock", lambda _, lock: inside.unrecorded_claim(lock))
+        older.setattr(run.RunningAttempt, "acquire_lock", lambda _, lock: inside.unrecorded_claim(lock))
         bank.replay()
         bank.world.run_for(TTL_S + 2)
     bank.replay()

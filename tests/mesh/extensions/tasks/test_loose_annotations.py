@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from gossamer import NotAsked, TaskContext, TaskFailed
 from gossamer.sim import World
 from mesh.extensions.tasks.api import handle
-from mesh.extensions.tasks.execution.attempt import Attempt
+from mesh.extensions.tasks.execution.attempt import RunningAttempt
 from mesh.extensions.tasks.journal import entries, values
 from tests.mesh.extensions.tasks.test_faithful_values import Cat, Cents, Dog, Excluded, Keys, Order
 from tests.mesh.extensions.tasks.test_same_path import OneNode
@@ -116,14 +116,14 @@ def test_no_plain_annotation_refuses_or_changes_a_plain_result(wanted: Any, valu
 
 
 def test_entries_with_only_the_fields_of_0_2_are_read_loosely(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    write = Attempt.write
+    write = RunningAttempt.write
 
-    def write_as_0_2(attempt: Attempt, operation: Any, entry: Any, **options: Any) -> Any:
+    def write_as_0_2(attempt: RunningAttempt, operation: Any, entry: Any, **options: Any) -> Any:
         if isinstance(entry, entries.StepCompleted):
             entry = entries.StepCompleted(entry.name, entry.stored)
         return write(attempt, operation, entry, **options)
 
-    monkeypatch.setattr(Attempt, "write", write_as_0_2)
+    monkeypatch.setattr(RunningAttempt, "write", write_as_0_2)
     monkeypatch.setattr(handle, "is_parts", lambda _: None)
     monkeypatch.setattr(values, "check_answer", lambda *_: None)
 
