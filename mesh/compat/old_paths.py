@@ -110,6 +110,7 @@ OLD_PATHS |= {
     "mesh.namespace": "mesh.extensions.namespaces.namespace",
     "mesh.observe.web.access": "mesh.extensions.http.access",
     "mesh.protocol.tellers": "mesh.protocol.frame_sources",
+    "mesh.protocol.watch": "mesh.protocol.prober",
     "mesh.remote": "mesh.control.client",
     "mesh.state.aside": "mesh.state.base.early_frames",
     "mesh.state.batch": "mesh.state.disk.other_records",

@@ -1,7 +1,8 @@
-"""The protocol of one node, as pure cores: who is there, whom to link to, who gets what, what is missing.
+"""The protocols of one node, as pure state machines: membership, the overlay of links, broadcast and repair.
 
-``Stack`` couples them: events in (``effects.Event``), effects out (``effects.Effect``), time and randomness given.
-No clock, no socket, no randomness of its own; the runtime and the simulator are two shells around the same cores.
+Start with ``stack``, which combines ``swim``, ``hyparview``, ``plumtree`` and ``antientropy``. Each receives an event
+and the time, and returns effects (see ``effects``). None has a clock, a socket or randomness of its own, so a real node
+and the simulator run the same code.
 """
 
 from mesh.protocol.members import MemberView

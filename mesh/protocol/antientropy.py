@@ -1,18 +1,19 @@
-"""Repair: compares logs with a neighbour, and requests what is missing.
+"""Repairs what the broadcast has missed, by comparing logs with a neighbour and requesting the missing frames.
 
-A 16-byte digest of the whole vector (sequences and chain heads) at every link-up and once a round with one random
-neighbour. Unequal: the vector, or only its entries that changed since the last exchange with that peer (request
-skipping, after ssb-ebt). Then the receiver asks for exactly what it lacks, each log from one neighbour at a time.
+The *vector* of a node has the head of each of its logs. A node sends a digest of it on each new link, and to one random
+neighbour in each round. If the digests differ, the two exchange the entries that have changed since their last exchange
+(request skipping, as in ssb-ebt). Each then requests what it lacks, from one neighbour for each log.
 
-Equal sequences under different chain heads are two histories of one log. The frame that ends there is asked for
-(``Want`` after the sequence before it), so that the state room sees both and can prove the equivocation. Where a
-neighbour is ahead on another branch, the frame that follows does not fit the chain, which the state room sees too.
+Equal sequence numbers with different hashes mean that an origin has signed two histories. The neighbour's last frame is
+then requested, so that ``mesh/state`` has both frames and can prove the fork. If the neighbour is ahead on the other
+branch, ``mesh/state`` notices that its next frame does not fit the hash chain.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import islice
 from random import Random
 from typing import TypeAlias, assert_never, cast, get_args
 
@@ -46,7 +47,7 @@ Event: TypeAlias = Started | LinkUp | LinkClosed | Received | Arriving | LoopLat
 
 ROUND = ("repair", "round")
 SWEEP = ("repair", "sweep")
-SCAN_MAX = 1024  # queued logs looked at in one go: bounds the work a hostile vector can cause
+SCAN_MAX = 1024  # queued logs that one event examines, which bounds the work that a hostile vector can cause
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,28 +82,27 @@ Message: TypeAlias = Digest | Vector
 
 
 class AntiEntropy:
-    """Compares vectors and fetches what is missing.
-
-    State, all gone with the link: how much of our vector each neighbour was told; and the queue of logs to ask for.
-    """
+    """Compares vectors and fetches what is missing. It also retries the grafts of the broadcast that time out."""
 
     handles = get_args(Message)
 
     def __init__(
         self, config: AntiEntropyConfig, logs: Logs, rng: Random, *, rtt_ns: Callable[[NodeId], int]
     ) -> None:  # fmt: skip
-        self._config, self._logs, self._rng, self._rtt_ns = config, logs, rng, rtt_ns
-        self._told: dict[NodeId, int] = {}  # version of our vector the neighbour was told
-        self._unequal: dict[NodeId, int] = {}  # rounds in a row that differed with nothing new to tell
-        self._progress: dict[
-            NodeId, int
-        ] = {}  # when a frame that it was asked for last came, or still waited to be applied
-        self.queue: dict[Slot, int] = {}  # lacking and not asked for yet; vain tries so far
-        self._forks: dict[tuple[NodeId, Slot], bytes] = {}
-        self._sweeping = self._started = False
+        self._config = config
+        self._logs = logs
+        self._rng = rng
+        self._rtt_ns = rtt_ns
+        self._sent_version: dict[NodeId, int] = {}  # the ``Logs.version`` that each neighbour has received
+        self._unequal: dict[NodeId, int] = {}  # how often its digest differed although there was nothing new to send
+        self._progress: dict[NodeId, int] = {}  # when frames that were requested from it last arrived
+        self.queue: dict[Slot, int] = {}  # the logs to request, each with its number of failed attempts
+        self._forks: dict[tuple[NodeId, Slot], bytes] = {}  # the conflicting hashes that were investigated
+        self._sweeping = False  # whether the timer ``SWEEP`` is set
+        self._started = False
 
     def explain(self) -> dict[str, object]:
-        """What is on its way, as plain values."""
+        """Return the numbers of held, missing and requested logs."""
         return {
             "logs": len(self._logs.heads),
             "lacking": len(self._logs.lacking),
@@ -117,25 +117,28 @@ class AntiEntropy:
                     del self.queue[event.slot]
                 return self._pump(now) if self.queue else []
             case Received():
-                return (
-                    self._on_message(event.peer, cast(Message, event.message), now) if event.peer in self._told else []
-                )
+                if event.peer not in self._sent_version:
+                    return []
+                return self._on_message(event.peer, cast(Message, event.message), now)
             case Started():
-                first, self._started = not self._started, True
-                return [SetTimer(ROUND, self._until_round())] if first else []
+                if self._started:
+                    return []
+                self._started = True
+                return [SetTimer(ROUND, self._until_round())]
             case LinkUp(peer):
-                self._told[peer] = self._unequal[peer] = 0
+                self._sent_version[peer] = self._unequal[peer] = 0
                 return [Send(peer, Digest(self._logs.digest(), ask=False))]
             case LinkClosed(peer):
-                for table in (self._told, self._unequal, self._progress):
+                for table in (self._sent_version, self._unequal, self._progress):
                     table.pop(peer, None)
                 return self._requeue(now)
             case Arriving(peer):
-                if peer in self._told:
+                if peer in self._sent_version:
                     self._progress[peer] = now
                 return []
             case LoopLate():
-                self._progress.update(dict.fromkeys(self._told, now))  # what they sent waits in our own queues
+                # The answers may be waiting in this node's own queues, so all timeouts begin again.
+                self._progress.update(dict.fromkeys(self._sent_version, now))
                 return []
             case Forked(origin):
                 self.queue = {slot: tries for slot, tries in self.queue.items() if slot.origin != origin}
@@ -162,15 +165,16 @@ class AntiEntropy:
         if self._logs.overflowed:
             out.append(Emit(Dropped(DropReason.CLAIMS_MAX, self._logs.overflowed)))
             self._logs.overflowed = 0
-        if self._told:
-            out.append(Send(self._rng.choice(list(self._told)), Digest(self._logs.digest(), ask=False)))
+        if self._sent_version:
+            out.append(Send(self._rng.choice(list(self._sent_version)), Digest(self._logs.digest(), ask=False)))
         return out
 
     def _on_message(self, peer: NodeId, message: Message, now: int) -> list[Effect]:
         match message:
             case Digest(digest, ask):
                 if digest == self._logs.digest():
-                    self._told[peer], self._unequal[peer] = self._logs.version, 0
+                    self._sent_version[peer] = self._logs.version
+                    self._unequal[peer] = 0
                     self._logs.agreed(peer)
                     return [Send(peer, Digest(digest, ask=False))] if ask else []
                 return self._answer(peer)
@@ -183,23 +187,26 @@ class AntiEntropy:
                 assert_never(message)
 
     def _answer(self, peer: NodeId) -> list[Effect]:
-        """Digests differ: tell what changed since the last time; nothing did, twice in a row: tell everything."""
-        if self._told[peer] == self._logs.version:
+        """Answer a digest that differs with the entries that have changed."""
+        if self._sent_version[peer] == self._logs.version:
             self._unequal[peer] += 1
             if self._unequal[peer] > 1:
-                self._told[peer] = self._unequal[peer] = 0
-        return self._tell(peer) or [Send(peer, Vector([], whole=False))]  # at least: now you
+                # The changes alone have not settled it, perhaps because the peer dropped some. Send the whole vector.
+                self._sent_version[peer] = self._unequal[peer] = 0
+        # Even an empty vector makes the peer reply with its own changes.
+        return self._send_changes(peer) or [Send(peer, Vector([], whole=False))]
 
-    def _tell(self, peer: NodeId) -> list[Effect]:
-        """The entries of our vector that ``peer`` was not told and is not known to hold."""
-        told, self._told[peer] = self._told[peer], self._logs.version
+    def _send_changes(self, peer: NodeId) -> list[Effect]:
+        """Send the entries that ``peer`` has not received and is not known to hold."""
+        sent_version = self._sent_version[peer]
+        self._sent_version[peer] = self._logs.version
         entries = [
             self._logs.have(slot)
-            for slot in self._logs.changed_since(told)
-            if told == 0 or self._logs.knows(peer, slot) < self._logs.heads[slot].seq
+            for slot in self._logs.changed_since(sent_version)
+            if sent_version == 0 or self._logs.knows(peer, slot) < self._logs.heads[slot].seq
         ]
         size = self._config.entries_max
-        whole = told == 0 and len(entries) <= size
+        whole = sent_version == 0 and len(entries) <= size
         return [Send(peer, Vector(entries[at : at + size], whole=whole)) for at in range(0, len(entries), size)]
 
     def _on_vector(self, peer: NodeId, entries: list[Have], now: int) -> list[Effect]:
@@ -207,16 +214,17 @@ class AntiEntropy:
         for entry in entries:
             slot = slot_of(entry.stream, entry.origin)
             if 0 < entry.seq <= self._logs.pruned_end(slot):
-                continue
+                continue  # this node holds that much, and has no hash left to compare
             head = self._logs.head(slot)
             if self._logs.claim(peer, slot, entry.seq):
                 if slot not in self._logs.asked:
                     self.queue.setdefault(slot, 0)
             elif entry.seq == head.seq > 0 and entry.head != head.hash and slot.origin not in self._logs.forked:
                 out += self._ask_fork(peer, slot, head.seq, entry.head)
-        return out + self._pump(now) + self._tell(peer)
+        return out + self._pump(now) + self._send_changes(peer)
 
     def _ask_fork(self, peer: NodeId, slot: Slot, seq: int, other: bytes) -> list[Effect]:
+        """Request the peer's version of the frame that ends at ``seq``, once for each conflicting hash."""
         if self._forks.get((peer, slot)) == other:
             return []
         if len(self._forks) >= self._config.forks_max:
@@ -227,50 +235,52 @@ class AntiEntropy:
     # -- fetching ----------------------------------------------------------------------------------------------------
 
     def _pump(self, now: int) -> list[Effect]:
-        """Ask for queued logs, each of the least loaded neighbour that has it, within each one's window."""
+        """Request the queued logs, each from the neighbour that holds it and has the fewest open requests."""
         out: list[Effect] = []
-        for slot in list(_first(self.queue, SCAN_MAX)):
+        for slot in list(islice(self.queue, SCAN_MAX)):
             tries = self.queue.pop(slot)
             if slot in self._logs.asked:
                 continue
-            holders = list(self._logs.holders(slot))
+            holders = dict(self._logs.holders(slot))
             if not holders:
                 continue
-            # Who was passed over is last in line, and stays there even if it is idle: else it is asked for ever.
-            peer, upto = holders[0] if tries else min(holders, key=lambda each: self._logs.loads.get(each[0], 0))
+            # A retry goes by this order, in which the peer that timed out is last. By load, that peer would look idle
+            # and be asked for ever.
+            peer = next(iter(holders))
+            if not tries:
+                peer = min(holders, key=lambda holder: self._logs.loads.get(holder, 0))
             if self._logs.loads.get(peer, 0) >= self._config.asks_max:
-                self.queue[slot] = tries  # at the end: others may be for a neighbour with room
+                self.queue[slot] = tries  # at the end, so that it does not block requests to other peers
                 continue
-            self._logs.ask(peer, slot, upto, now, tries)
+            self._logs.ask(peer, slot, holders[peer], now, tries)
             out.append(Send(peer, Want(slot.stream, slot.origin, self._logs.head(slot).seq)))
-        return out + self._look_after()
+        return out + self.schedule_sweep()
 
-    def _look_after(self) -> list[Effect]:
+    def schedule_sweep(self) -> list[Effect]:
+        """Set the timer that checks for timeouts, if any log is missing or requested."""
         if self._sweeping or not (self._logs.lacking or self._logs.asked):
             return []
         self._sweeping = True
-        crowd = 1 + len(self._logs.lacking) // SCAN_MAX  # a liar's claims are looked after, but at leisure
-        return [SetTimer(SWEEP, self._config.sweep_ms * crowd * MILLISECOND)]
+        # A sweep visits every missing log. A peer can invent thousands, so sweeps get rarer as their number grows.
+        slowdown = 1 + len(self._logs.lacking) // SCAN_MAX
+        return [SetTimer(SWEEP, self._config.sweep_ms * slowdown * MILLISECOND)]
 
-    def watch(self) -> list[Effect]:
-        """After broadcast claimed or asked for something: look after that too."""
-        return self._look_after()
-
-    def _patience(self, peer: NodeId, tries: int) -> int:
+    def _timeout_ns(self, peer: NodeId, tries: int) -> int:
         base = max(self._config.patience_floor_ms * MILLISECOND, self._config.patience_rtts * self._rtt_ns(peer))
         return base << min(tries, self._config.patience_doublings_max)
 
     def _sweep(self, now: int) -> list[Effect]:
-        """Pass over who did not deliver, and pick up what is lacking and not asked for."""
+        """Cancel the requests that have timed out, and request all missing logs that have no open request."""
         self._sweeping = False
         for slot, ask in [*self._logs.asked.items()]:
-            since = max(ask.asked_ns, self._progress.get(ask.peer, 0))  # serving others of our asks is progress
-            if now - since <= self._patience(ask.peer, ask.tries):
+            # A peer that is serving other requests of this node is busy, and has not failed.
+            since = max(ask.asked_ns, self._progress.get(ask.peer, 0))
+            if now - since <= self._timeout_ns(ask.peer, ask.tries):
                 continue
             self._logs.unask(slot)
             claims = self._logs.lacking.get(slot)
             if claims and ask.peer in claims:
-                claims[ask.peer] = claims.pop(ask.peer)  # last in line
+                claims[ask.peer] = claims.pop(ask.peer)  # the other holders are tried first
             self.queue[slot] = ask.tries + 1
         return self._requeue(now)
 
@@ -279,7 +289,3 @@ class AntiEntropy:
             if slot not in self._logs.asked:
                 self.queue.setdefault(slot, 0)
         return self._pump(now)
-
-
-def _first(queue: dict[Slot, int], count: int) -> list[Slot]:
-    return [slot for slot, _ in zip(queue, range(count), strict=False)]

@@ -1,9 +1,10 @@
 """The events that the protocols receive, and the effects that they return.
 
-One vocabulary for all cores of this room, so that ``stack.py`` can couple them and a transcript reads the same
-everywhere. Time is int nanoseconds of the monotonic clock. Structs, since thousands are made a second: a frozen data
-class takes four times as long to make. And thousands are matched: a pattern that does not fit costs as much as a call,
-one that takes fields out by place four times that. So each machine asks for the most frequent ones by type first.
+All protocols share these types, so that ``stack.py`` can combine them. Times are nanoseconds of the monotonic clock.
+
+A node handles thousands of them each second. So they are structs, which are created four times as fast as frozen
+dataclasses. For the same reason the protocols test for the most frequent ones first: each ``case`` that fails costs as
+much as a call.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from mesh.transport.identity import NodeId, Origin, origin_of
 
 
 class Slot(NamedTuple):
-    """One log of one stream."""
+    """Identifies a log: what one origin writes to one stream, such as a space."""
 
     stream: str
     origin: Origin
@@ -29,15 +30,16 @@ class Slot(NamedTuple):
 
 @lru_cache(4096)
 def slot_of(stream: str, origin: bytes) -> Slot:
-    """One object for equal slots: a tenth of the time to make, and a dict finds it without comparing its parts."""
+    """Return an interned slot. That is quicker than creating one, and a dict finds it by identity."""
     return Slot(stream, origin_of(bytes(origin)))
 
 
-TRANSIENT = "\0"  # streams whose names begin so are kept in memory for a moment: told and grafted, never compared
+# The prefix of streams that are kept in memory for a short time. They are broadcast, but anti-entropy ignores them.
+TRANSIENT = "\0"
 
 
 class Head(NamedTuple):
-    """How far a log is held, and the hash of the last frame: equal heads are equal histories."""
+    """The last sequence number of a log, and the hash of its last frame. Equal heads mean equal histories."""
 
     seq: int
     hash: bytes
@@ -47,7 +49,7 @@ class Head(NamedTuple):
 
 
 class Started(Struct, frozen=True):
-    """The node listens. ``addresses`` is where it can be reached; called again when they change."""
+    """The node listens at ``addresses``. The event is repeated when they change."""
 
     addresses: tuple[str, ...]
 
@@ -56,18 +58,18 @@ class LinkUp(Struct, frozen=True):
     """There is now exactly one authenticated link to ``peer``."""
 
     peer: NodeId
-    rtt_ns: int  # of the handshake: a first guess
+    rtt_ns: int  # measured in the handshake, as a first estimate
 
 
 class LinkClosed(Struct, frozen=True):
-    """It ended. ``cause``: "left", "evicted", "replaced", "closed", "timeout" or "banned"."""
+    """The link to ``peer`` has ended. ``cause``: "left", "evicted", "replaced", "closed", "timeout" or "banned"."""
 
     peer: NodeId
     cause: str
 
 
 class Wanted(Struct, frozen=True):
-    """There is a message for ``member``: a link to it is worth a dial."""
+    """This node has a message for ``member``, so a link to it would be useful."""
 
     member: NodeId
 
@@ -91,7 +93,7 @@ class Unreachable(Struct, frozen=True):
 
 
 class DialRefused(Struct, frozen=True):
-    """Every known address of ``member`` was dialled. ``refused``: all hosts answered that nobody listens there."""
+    """Dialling has failed at every known address of ``member``. ``refused``: each host refused the connection."""
 
     member: NodeId
     refused: bool
@@ -107,28 +109,30 @@ class Received(Struct, frozen=True):
 
 @final
 class Heard(Struct, frozen=True):
-    """Anything at all came from ``peer`` (frames too): it is alive. At most one a loop turn and peer."""
+    """Some data arrived from ``peer``, so it is alive. It is reported at most once for each turn of the loop."""
 
     peer: NodeId
 
 
 class Arriving(Struct, frozen=True):
-    """Frames that ``peer`` sent are here and wait to be verified and applied: what it was asked for is on its way,
-    however slow this node is. At most one a heartbeat and peer."""
+    """Frames from ``peer`` wait on this node to be verified and applied.
+
+    It keeps requests to that peer from timing out while this node is the slow one. It is reported at most once for each
+    heartbeat.
+    """
 
     peer: NodeId
 
 
 @final
 class Held(Struct, frozen=True):
-    """A log grew to ``head``: by the frame ``first``.. that came from ``source`` (``None``: this node wrote it),
-    or by a snapshot (``first`` 0, ``size`` 0: nothing to relay)."""
+    """This node now holds the log ``slot`` up to ``head``, after a new frame or a snapshot."""
 
     slot: Slot
-    first: int
+    first: int  # the first sequence number in the frame; 0 for a snapshot
     head: Head
-    source: NodeId | None
-    size: int
+    source: NodeId | None  # the peer that sent it; None if it comes from this node
+    size: int  # bytes of the frame; 0 for a snapshot, which is not relayed
 
 
 class PushRefused(Struct, frozen=True):
@@ -140,7 +144,7 @@ class PushRefused(Struct, frozen=True):
 
 
 class Served(Struct, frozen=True):
-    """What ``Serve`` asked for is sent: ``peer`` was given ``slot`` up to ``seq``, which is all that may leave now."""
+    """A ``Serve`` is complete: ``peer`` was sent ``slot`` up to ``seq``, which is all that may be sent now."""
 
     peer: NodeId
     slot: Slot
@@ -156,7 +160,7 @@ class Repeated(Struct, frozen=True):
 
 
 class Gap(Struct, frozen=True):
-    """``peer`` pushed a frame that begins after ``first - 1``, which is not held; it was put aside or dropped."""
+    """``peer`` pushed a frame that begins at ``first``, and this node lacks the frame before it."""
 
     peer: NodeId
     slot: Slot
@@ -164,7 +168,7 @@ class Gap(Struct, frozen=True):
 
 
 class Implied(Struct, frozen=True):
-    """``peer`` sent a frame that rests on ``slot`` up to ``seq``, which is not here: so it holds that."""
+    """``peer`` sent a frame that depends on ``slot`` up to ``seq``. So it holds that, while this node does not."""
 
     peer: NodeId
     slot: Slot
@@ -172,40 +176,40 @@ class Implied(Struct, frozen=True):
 
 
 class Spent(Struct, frozen=True):
-    """``peers`` no longer have what follows in ``slot``; another may."""
+    """``peers`` have discarded the frames of ``slot`` that this node needs next. Another peer may have them."""
 
     slot: Slot
     peers: tuple[NodeId, ...]
 
 
 class Forked(Struct, frozen=True):
-    """``origin`` is proven to equivocate; nothing more of it is accepted or asked for."""
+    """``origin`` has signed two histories of its log. No more of its frames are accepted or requested."""
 
     origin: Origin
 
 
 class Ended(Struct, frozen=True):
-    """The space ``name`` was dropped: of its streams before ``generation`` nothing is held, asked for or compared."""
+    """The space ``name`` was dropped. Its streams before ``generation`` are no longer held, requested or compared."""
 
     name: str
     generation: int
 
 
 class Pruned(Struct, frozen=True):
-    """Other logs of ``stream`` than before are pruned or finished, and so left out of comparisons."""
+    """The set of pruned or finished logs of ``stream`` has changed. Comparisons leave those logs out."""
 
     stream: str
 
 
 @final
 class TimerFired(Struct, frozen=True):
-    """A ``SetTimer`` of this key ran out. Stale ones are normal."""
+    """The ``SetTimer`` with this key has expired. Its reason may have passed, and the protocols allow for that."""
 
     key: Hashable
 
 
 class LoopLate(Struct, frozen=True):
-    """This node's own event loop ran ``by_ns`` late: it distrusts itself before others (Lifeguard)."""
+    """This node's event loop ran ``by_ns`` late, so the silence of peers in that time proves nothing (Lifeguard)."""
 
     by_ns: int
 
@@ -224,7 +228,7 @@ class Expel(Struct, frozen=True):
 
 
 class Leave(Struct, frozen=True):
-    """The application ends this node: tell the others before the links close."""
+    """The application stops this node. The peers are notified before the links close."""
 
 
 Event: TypeAlias = (
@@ -246,16 +250,20 @@ class Send(Struct, frozen=True):
 
 @final
 class Push(Struct, frozen=True):
-    """Send the frame that ``held`` is about, its very bytes, to these. A peer whose BROADCAST lane is full gets
-    nothing: the runtime feeds ``PushRefused`` and the peer is told by *ihave*."""
+    """Send the frame that caused ``held`` to ``peers``, unchanged.
+
+    If a peer's BROADCAST lane is full, the runtime reports ``PushRefused``, and that peer gets an *ihave* instead.
+    """
 
     held: Held
     peers: tuple[NodeId, ...]
 
 
 class Serve(Struct, frozen=True):
-    """Send ``peer`` the held frames of ``slot`` after ``after``, in order, as its SYNC lane takes them; where the log
-    was cut below that, the stream's snapshot first. ``Served`` says when that is done."""
+    """Send ``peer`` the frames of ``slot`` after ``after``, in order, as fast as its SYNC lane accepts them.
+
+    If some were compacted, the stream's snapshot is sent first. The runtime reports ``Served`` at the end.
+    """
 
     peer: NodeId
     slot: Slot
@@ -264,7 +272,7 @@ class Serve(Struct, frozen=True):
 
 @final
 class SetTimer(Struct, frozen=True):
-    """Feed ``TimerFired(key)`` after ``after_ns``. A second one of the same key replaces the first."""
+    """Report ``TimerFired(key)`` after ``after_ns``. It replaces an earlier timer with the same key."""
 
     key: Hashable
     after_ns: int
@@ -275,7 +283,7 @@ class CancelTimer(Struct, frozen=True):
 
 
 class Connect(Struct, frozen=True):
-    """Hold a link to ``member``: dial ``addresses`` now and, until ``Forget``, again and again, backing off."""
+    """Keep a link to ``member``: dial ``addresses`` now, and retry with back-off until ``Forget``."""
 
     member: NodeId
     addresses: tuple[str, ...]
@@ -295,7 +303,7 @@ class Forget(Struct, frozen=True):
 
 
 class CloseLink(Struct, frozen=True):
-    """End the link to ``peer`` for ``cause``, after what was sent."""
+    """Close the link to ``peer`` for ``cause``, after the messages that were sent before."""
 
     peer: NodeId
     cause: str
@@ -303,7 +311,7 @@ class CloseLink(Struct, frozen=True):
 
 @final
 class Emit(Struct, frozen=True):
-    """Tell observers."""
+    """Report ``fact`` to the node's observers."""
 
     fact: Fact
 

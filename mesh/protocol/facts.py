@@ -24,7 +24,7 @@ class Fact:
 
     def fields(self) -> dict[str, Any]:
         """Return the fields as a dict of plain values. Ids and reasons become text."""
-        plain = {each.name: getattr(self, each.name) for each in fields(self)}
+        plain = {field.name: getattr(self, field.name) for field in fields(self)}
         return {
             key: str(value) if isinstance(value, NodeId | Origin | DropReason) else value
             for key, value in plain.items()

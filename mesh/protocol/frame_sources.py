@@ -1,10 +1,12 @@
 """Chooses the neighbours that announce new frames to this node.
 
-In Plumtree every lazy link carries *ihave*, which in a full mesh of n would be n^2 / 2 for one write. Links are in
-order and lose frames only by ending, and an end is seen; what remains is a link that is cut in silence, or a pusher
-that died half way. For that one link is enough, the next one in the order of keys, and one more that tells of what that
-one writes: everybody is told by somebody, who was told in turn, and a write costs n - 1 payloads and n small messages.
-Whoever lacks a link in a full mesh listens to all of them.
+In Plumtree every lazy link carries *ihave*. In a full mesh of n nodes, that would be n^2 / 2 messages for one write.
+But a link loses frames only when it ends, which both ends notice. So ihaves are needed only if a link is cut silently,
+or if the origin crashes after pushing to some of its peers.
+
+For that, one announcer is enough: the next peer in the order of keys. A second one announces what the first one writes.
+The announcers form a ring, so each frame reaches all nodes, and a write costs n - 1 frames and n ihaves. A node that
+lacks a link of the full mesh listens to all its peers.
 """
 
 from __future__ import annotations
@@ -40,19 +42,22 @@ class TellersConfig:
 
 
 class FrameSources:
-    """The links listened to: chosen anew some time after links or members changed, told to begin and to end."""
+    """The peers that send ihaves to this node. They are chosen again shortly after links or members change."""
 
     __slots__ = ("_config", "_has_lost", "_is_due", "_logs", "_me", "_overlay", "_peers", "_turn")
 
     def __init__(self, me: NodeId, config: TellersConfig, logs: Logs, overlay: HyParView) -> None:
-        self._me, self._config, self._logs, self._overlay = me, config, logs, overlay
-        self._peers: dict[NodeId, bytes] = {}  # and of whose writes each tells; empty: of everybody's
-        self._turn = 0  # how often they were chosen in turn
-        self._is_due = False  # the timer is set
-        self._has_lost = False  # a link, since they were chosen
+        self._me = me
+        self._config = config
+        self._logs = logs
+        self._overlay = overlay
+        self._peers: dict[NodeId, bytes] = {}  # the author that each one announces; empty for all authors
+        self._turn = 0  # counts the rotations in a large mesh
+        self._is_due = False  # whether the timer is set because of a change
+        self._has_lost = False  # whether a link has closed since the last choice
 
     def changed(self) -> list[Effect]:
-        """Links or members did: choose anew, in a moment."""
+        """Schedule a new choice, because links or members have changed."""
         if self._is_due:
             return []
         self._is_due = True
@@ -64,16 +69,20 @@ class FrameSources:
         self._has_lost = True
 
     def choose(self) -> list[Effect]:
-        """The timer rang."""
-        has_lost, self._has_lost, self._is_due = self._has_lost, False, False
+        """Choose the announcers, and notify the peers whose role changes."""
+        has_lost = self._has_lost
+        self._has_lost = False
+        self._is_due = False
         again: list[Effect] = []
         links = self._overlay.links
-        if self._overlay.is_short or (has_lost and len(links) == 1):  # it may have what a third wrote before it went
+        # The last remaining peer may have frames that the lost one did not push to this node.
+        if self._overlay.is_short or (has_lost and len(links) == 1):
             chosen = dict.fromkeys(links, b"")
         elif self._overlay.is_full_mesh:
-            # Of two, one writes what the other hears: nobody is left to tell.
-            one, other = self._next_links(2) if len(links) > 1 else (None, None)
-            chosen = {one: b"", other: one} if one and other else {}
+            chosen = {}
+            if len(links) > 1:  # a single peer pushes all that it writes, and has nothing else to announce
+                first, second = self._next_links(2)
+                chosen = {first: b"", second: first}
         else:
             # The members of a site that listened only to each other would hear nothing from outside.
             hubs = filter(self._overlay.may_be_hub, links)
@@ -81,16 +90,17 @@ class FrameSources:
             self._turn += 1
             again = [SetTimer(LISTEN, int(self._config.turn_s * SECOND))]
         out: list[Effect] = [Send(peer, Listen(False)) for peer in self._peers if peer not in chosen]
-        for peer, of in chosen.items():
-            if self._peers.get(peer) != of:  # what was told to others before: compare
-                out += [Send(peer, Listen(True, of)), Send(peer, Digest(self._logs.digest(), ask=False))]
+        for peer, author in chosen.items():
+            if self._peers.get(peer) != author:
+                # The digest finds the frames that this peer received before it became an announcer.
+                out += [Send(peer, Listen(True, author)), Send(peer, Digest(self._logs.digest(), ask=False))]
         self._peers = chosen
         return out + again
 
     def _next_links(self, count: int) -> list[NodeId]:
-        """The next links after this node in the order of keys; above a full mesh each turn goes on from the last."""
+        """Return the peers that follow this node in the order of keys. In a large mesh they rotate with each turn."""
         ring = sorted(self._overlay.links)
-        after = [each for each in ring if each > self._me] + [each for each in ring if each < self._me]
+        after = [peer for peer in ring if peer > self._me] + [peer for peer in ring if peer < self._me]
         if len(after) <= count:
             return after
         first = 0 if self._overlay.is_full_mesh else self._turn * count % len(after)

@@ -1,9 +1,8 @@
-"""Dropped spaces: a space that is created again gets a new stream.
+"""Gives a space a new stream each time it is dropped, so that old writes cannot return.
 
-A space that is opened again after it was dropped is another one, on a stream of its own. Who has not heard of it yet
-goes on writing to the old one, which those who have no longer take; so nothing has to be sorted out between the two.
-Streams are numbered, so that members that drop one space apart from each other begin the same next one. The first has
-no number: its stream is the name.
+A node that has not heard of the drop keeps writing to the old stream, which the others reject. The streams of a space
+are numbered by *generation*, so members that drop it concurrently begin the same next stream. The stream of generation
+0 is the plain name of the space.
 """
 
 from __future__ import annotations
@@ -12,11 +11,11 @@ from collections.abc import Iterator
 
 MARK = "\0"  # between a name and the number of its stream
 GENERATION_MAX = 999_999
-MARK_BYTES_MAX = 7  # with the number
+MARK_BYTES_MAX = 7  # of the mark and the number together
 
 
 def read_stream(stream: str) -> tuple[str, int]:
-    """The name of a space, and how often it had been dropped when this stream of it began."""
+    """Split a stream into the name of its space and its generation."""
     name, mark, number = stream.rpartition(MARK)
     is_number = number.isascii() and number.isdigit() and number[0] != "0" and len(number) < MARK_BYTES_MAX
     if name and mark and is_number:
@@ -25,38 +24,41 @@ def read_stream(stream: str) -> tuple[str, int]:
 
 
 class Generations:
-    """How often each space was dropped. Law: a number only rises, so the order of the news does not matter. It is set
-    back only if the author of a drop turns out to have had no right to it."""
+    """How often each space was dropped.
 
-    __slots__ = ("_now",)
+    A generation only rises, so the order in which drops arrive does not matter. It is set back only if the author of a
+    drop turns out to have lacked the right.
+    """
+
+    __slots__ = ("_current",)
 
     def __init__(self) -> None:
-        self._now: dict[str, int] = {}
+        self._current: dict[str, int] = {}
 
     def __getitem__(self, name: str) -> int:
-        return self._now.get(name, 0)
+        return self._current.get(name, 0)
 
     def __setitem__(self, name: str, generation: int) -> None:
-        self._now[name] = generation
+        self._current[name] = generation
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._now)
+        return iter(self._current)
 
     def raise_to(self, name: str, generation: int) -> bool:
-        """Every stream of ``name`` before ``generation`` is over. Whether that is news."""
+        """End all streams of ``name`` before ``generation``. Return whether that changes anything."""
         if generation <= self[name]:
             return False
-        self._now[name] = generation
+        self._current[name] = generation
         return True
 
     def stream_of(self, name: str) -> str:
-        """The stream that ``name`` stands for."""
+        """Return the current stream of the space ``name``."""
         generation = self[name]
         return f"{name}{MARK}{generation}" if generation else name
 
     def is_over(self, stream: str) -> bool:
         """Whether the space on this stream was dropped."""
-        if not self._now:
+        if not self._current:
             return False
         name, generation = read_stream(stream)
         return generation < self[name]

@@ -1,16 +1,15 @@
 """Chooses the members to link to: HyParView (Leitão, Pereira, Rodrigues, DSN 2007).
 
-Active view: links held. Passive view: members to fall back on. While the mesh is small the active view's target is
-everybody; above that it is max(6, ceil(ln N) + 2), at most 12, and links are dropped only above 16, so that a mesh
-that grows past the border does not churn.
+The *active view* has the members with a link, and the *passive view* has replacements. In a small mesh all members
+are linked to each other (a *full mesh*). In a larger one a node aims for ln(N) + 2 links, by default between 6 and 12.
+It evicts peers only above 16 links, so that a mesh that grows past the limit keeps the links that it has.
 
-Beyond the paper: the members outside our own component are retried for ever (``_duty``), since HyParView's views can
-split for good (iroh-gossip #86, #152); and every lost neighbour has a cause. Differs from the paper: no random walks
-(JOIN, FORWARDJOIN), because membership news is flooded anyway; candidates are drawn from the member table, and
-shuffles add contacts whose record has not arrived yet.
+There are two differences from the paper. Members that are down are dialled again and again (``_maintain``), since
+HyParView's overlay can split for good (iroh-gossip #86, #152). And there are no random walks (JOIN, FORWARDJOIN), since
+membership is flooded anyway. Candidates come from the member table, and shuffles add those whose record is missing.
 
 The paper assumes that every member can dial every other. Behind NAT only a hub can be dialled, so a member that is
-evicted and finds no replacement returns, and says that it needs the link. The hub keeps such a dependant beside its
+evicted and finds no replacement returns, and marks the link as needed. The hub keeps such a dependant beside its
 active view, until the dependant has enough other links.
 
 A large site has enough links within itself, so their number does not show that it is cut off. Therefore an eviction
@@ -61,7 +60,7 @@ Event: TypeAlias = (
     | Reached | SeedFound
 )  # fmt: skip
 
-DUTY = ("overlay", "duty")
+DUTY = ("overlay", "duty")  # the timer of the periodic maintenance
 SHUFFLE = ("overlay", "shuffle")
 ABSENT_DIALS_MAX = 4  # at once: a dial to a silent host takes one of the dialer's 16 places for seconds
 DEPENDANTS_MAX = 400  # further ones are evicted like any neighbour: a process usually has 1,024 file descriptors
@@ -120,9 +119,9 @@ class _Peer(Struct, gc=False):
 
     state: State
     addresses: tuple[str, ...]
-    alone_since: int
-    retry_at: int
-    is_retried: bool = False  # since it went down
+    alone_since: int  # when it was first seen, lost its link to this node, or went down
+    retry_at: int  # the earliest time of the next dial
+    is_retried: bool = False  # whether it was dialled since it went down
 
 
 class _Witness(Struct, gc=False):
@@ -137,43 +136,49 @@ Message: TypeAlias = Disconnect | Shuffle
 
 
 class HyParView:
-    """The active view and the wishes for it. State: one ``_Peer`` a member, the links, a bounded passive view."""
+    """The overlay of one node: the links that it has, and those that it is trying to open."""
 
     __slots__ = (
         "_absent", "_config", "_dependants", "_evicted_by", "_goodbyes", "_has_outgrown", "_hub", "_passive",
-        "_peers", "_rng", "_seeds", "_short_since", "_started", "_wished", "_witnesses", "is_full_mesh", "links", "me",
+        "_peers", "_rng", "_seeds", "_short_since", "_started", "_wanted", "_witnesses", "is_full_mesh", "links", "me",
         "ring", "size",
     )  # fmt: skip
 
     handles = get_args(Message)
 
     def __init__(self, me: NodeId, config: HyParViewConfig, rng: Random) -> None:
-        self.me, self._config, self._rng = me, config, rng
-        self._peers: dict[NodeId, _Peer] = {}
-        self._passive: dict[NodeId, tuple[str, ...]] = {}  # heard of in shuffles, not yet members here
-        self._goodbyes: dict[NodeId, str] = {}  # why a peer said it would close
-        self.links: dict[NodeId, None] = {}
-        self._evicted_by: dict[NodeId, int] = {}  # when each evicted this node, for ``RETURN_NS``
-        self._witnesses: dict[NodeId, _Witness] = {}  # by the member that evicted this node
-        self._seeds: dict[NodeId, None] = {}  # the members at the addresses that this node was given
-        self._dependants: set[NodeId] = set()  # of ``links``: they have returned to this node
-        self._hub: NodeId | None = None  # of ``links``: this node has returned to it
-        self._short_since: int | None = None  # since when it has too few links
-        self._absent: dict[NodeId, None] = {}  # of ``_peers``
-        self.size = 1  # members that are present, this node among them
-        self.is_full_mesh = config.full_members_max >= 1  # whether everybody is meant to be linked to everybody
-        self._wished: dict[NodeId, None] = {}  # the dialer was told to hold a link
-        self.ring = RingCheck(me)
+        self.me = me
+        self._config = config
+        self._rng = rng
         self._started = False
-        self._has_outgrown = False  # the full mesh, when members changed last
+
+        self._peers: dict[NodeId, _Peer] = {}  # all other members, with or without a link
+        self._absent: dict[NodeId, None] = {}  # those that are down or have left, the latest last
+        self._passive: dict[NodeId, tuple[str, ...]] = {}  # the addresses of nodes that only shuffles have named
+        self.size = 1  # the number of present members, including this node
+        self.is_full_mesh = config.full_members_max >= 1  # whether all members should be linked to each other
+        self._has_outgrown = False  # whether the mesh was too large for that at the last ``settle``
+
+        self.links: dict[NodeId, None] = {}  # the active view, the newest link last
+        self._wanted: dict[NodeId, None] = {}  # the members that this node has chosen to dial
+        self._goodbyes: dict[NodeId, str] = {}  # the cause in a peer's ``Disconnect``, until its link closes
+        self.ring = RingCheck(me)
+
+        # The rest keeps sites behind NAT connected.
+        self._seeds: dict[NodeId, None] = {}  # the members at the addresses that this node was given
+        self._evicted_by: dict[NodeId, int] = {}  # when each peer evicted this node; kept for ``RETURN_NS``
+        self._witnesses: dict[NodeId, _Witness] = {}  # by the member that evicted this node
+        self._hub: NodeId | None = None  # the peer to which this node has returned after an eviction
+        self._dependants: set[NodeId] = set()  # the peers that have returned to this node
+        self._short_since: int | None = None  # since when this node has too few links
 
     # -- questions ---------------------------------------------------------------------------------------------------
 
     @property
     def is_short(self) -> bool:
-        """Whether everybody is meant to be linked, and somebody who is present is not."""
+        """Whether this is a full mesh in which this node lacks the link to a present member."""
         return self.is_full_mesh and any(
-            each.state.is_present and node not in self.links for node, each in self._peers.items()
+            known.state.is_present and node not in self.links for node, known in self._peers.items()
         )
 
     @property
@@ -185,12 +190,15 @@ class HyParView:
 
     @property
     def _missing(self) -> int:
-        """How many more links this node wants. It goes on looking for a replacement of its hub."""
+        """How many more links this node wants. The hub does not count, so the search for its replacement continues."""
         return self.target - len(self.links) + (self._hub is not None)
 
     def may_dial(self, member: NodeId) -> bool:
-        """Whether one more link, to ``member``, is worth it: this node has all it needs, and nobody is let go of for
-        it, here or, most likely, there."""
+        """Whether the overlay can take an extra link to ``member``.
+
+        This node must have reached its target and still have a free slot, so that an eviction at either end is
+        unlikely.
+        """
         has_free_slot = self.target <= len(self.links) < self._config.active_max
         return has_free_slot and self._is_present(member) and self._lacks(member)
 
@@ -206,19 +214,19 @@ class HyParView:
         return not self.is_full_mesh and (peer in self._seeds or self._needs(peer))
 
     def serves(self, member: NodeId) -> bool:
-        """Whether links to ``member`` are this view's to choose: above a full mesh those of everybody present are."""
-        each = self._peers.get(member)
-        return each is not None and each.state.is_present and not self.is_full_mesh
+        """Whether the overlay alone decides on a link to ``member``, as for any present member of a large mesh."""
+        known = self._peers.get(member)
+        return known is not None and known.state.is_present and not self.is_full_mesh
 
     def cause(self, peer: NodeId, cause: str) -> str:
-        """Why a link really ended: what ``peer`` said before it closed weighs more than that it closed."""
+        """Return why a link ended. The cause in the peer's ``Disconnect`` replaces a plain "closed"."""
         return self._goodbyes.get(peer, cause) if cause == "closed" else cause
 
     def explain(self) -> dict[str, object]:
         return {
             "active": [str(peer) for peer in self.links],
             "target": self.target,
-            "wished": [str(node) for node in sorted(self._wished)],
+            "wished": [str(node) for node in sorted(self._wanted)],
             "passive": len(self._passive),
         }
 
@@ -229,7 +237,7 @@ class HyParView:
             case MemberChanged():
                 return self._on_member(event.member, event.state, event.addresses, now)
             case TimerFired() if event.key == DUTY:
-                return self._duty(now)
+                return self._maintain(now)
             case Started():
                 return self._on_started(now)
             case LinkUp(peer):
@@ -244,7 +252,7 @@ class HyParView:
                 self._seeds[member] = None
                 return []
             case MemberForgotten(member):
-                for table in (self._peers, self._wished, self._absent, self._seeds):
+                for table in (self._peers, self._wanted, self._absent, self._seeds):
                     table.pop(member, None)
                 self._count()
                 return [Forget(member), CancelTimer(("overlay", "dial", member))]
@@ -270,12 +278,12 @@ class HyParView:
         if self._started:
             return []
         self._started = True
-        return [SetTimer(DUTY, self._between(self._config.retry_s)), SetTimer(SHUFFLE, self._around_shuffle())]
+        return [SetTimer(DUTY, self._random_ns(self._config.retry_s)), SetTimer(SHUFFLE, self._shuffle_delay_ns())]
 
-    def _between(self, range_s: tuple[float, float]) -> int:
+    def _random_ns(self, range_s: tuple[float, float]) -> int:
         return int(self._rng.uniform(*range_s) * SECOND)
 
-    def _around_shuffle(self) -> int:
+    def _shuffle_delay_ns(self) -> int:
         return int(self._config.shuffle_s * self._rng.uniform(0.8, 1.2) * SECOND)
 
     def _on_link_up(self, peer: NodeId, now: int) -> list[Effect]:
@@ -298,12 +306,12 @@ class HyParView:
         self._dependants.discard(peer)
         if peer == self._hub:
             self._hub = None
-        if each := self._peers.get(peer):
-            each.alone_since = now
+        if known := self._peers.get(peer):
+            known.alone_since = now
             if cause in ("closed", "timeout"):
-                self._wished[peer] = None  # failure detection dials it again
+                self._wanted[peer] = None  # failure detection dials it again
                 self.ring.on_link_lost(now)
-            each.retry_at = now + self._between(self._config.retry_s)
+            known.retry_at = now + self._random_ns(self._config.retry_s)
         out: list[Effect] = [Emit(LinkLost(peer, cause))]
         if goodbye == "evicted":
             out += self._on_evicted(peer, now)
@@ -312,7 +320,7 @@ class HyParView:
         return out + self._fill(now)
 
     def _on_neighbour_lost(self, peer: NodeId, now: int) -> list[Effect]:
-        """It may have held the only link out of this site. So act as if a seed had evicted this node."""
+        """Act as if a seed had evicted this node, since ``peer`` may have held the only link out of this site."""
         unlinked = [seed for seed in self._seeds if seed not in self.links and seed not in self._witnesses]
         seeds = [seed for seed in unlinked if seed != peer and self._is_present(seed)]
         if not seeds:
@@ -325,8 +333,8 @@ class HyParView:
         return self._check_witnesses(now)
 
     def _on_evicted(self, peer: NodeId, now: int) -> list[Effect]:
-        """Return at once if that was the only link, or if this node has already looked for others in vain. Not twice
-        in a row: a hub that is full evicts others for each one that returns."""
+        """Return to ``peer`` at once if it was the only link, or if the search for others has already failed."""
+        # A node does not return twice in a row, since a full hub evicts another peer for each one that returns.
         is_repeated = peer in self._evicted_by
         self._evicted_by[peer] = now
         out = self._check_witnesses(now)
@@ -336,25 +344,29 @@ class HyParView:
         return out
 
     def _on_member(self, member: NodeId, state: State, addresses: tuple[str, ...], now: int) -> list[Effect]:
-        each = self._peers.get(member)
-        if each is None:
-            each = self._peers[member] = _Peer(state, addresses, now, now)
+        known = self._peers.get(member)
+        if known is None:
+            known = _Peer(state, addresses, alone_since=now, retry_at=now)
+            self._peers[member] = known
         if state.is_present:
             self._absent.pop(member, None)
         else:
             self._absent[member] = None
         self._count()
-        if state is DOWN and each.state.is_present:
-            each.alone_since, each.is_retried = now, False
+        if state is DOWN and known.state.is_present:
+            known.alone_since = now
+            known.is_retried = False
             self.ring.on_down(self.size, now)
-        news = each.addresses != addresses or state.is_present > each.state.is_present
-        each.state, each.addresses = state, addresses
+        has_moved = known.addresses != addresses
+        has_returned = state.is_present and not known.state.is_present
+        known.state = state
+        known.addresses = addresses
         self._passive.pop(member, None)
         if state is LEFT:
-            self._wished.pop(member, None)
+            self._wanted.pop(member, None)
             return [Forget(member), CancelTimer(("overlay", "dial", member))]
-        if news:
-            self._wished.pop(member, None)  # it moved, or somebody reaches it again: dial afresh
+        if has_moved or has_returned:
+            self._wanted.pop(member, None)  # so that ``_fill`` may dial it without waiting for a retry
         return []
 
     def _count(self) -> None:
@@ -362,33 +374,38 @@ class HyParView:
         self.is_full_mesh = self.size <= self._config.full_members_max
 
     def settle(self, now: int) -> list[Effect]:
-        """Members changed. In a large mesh a node that has a link seeks more in its next turn of duty: meanwhile others
-        dial it, and all who start together would dial too many. So it also takes back the wishes of a full mesh."""
-        had_outgrown, self._has_outgrown = self._has_outgrown, not self.is_full_mesh
+        """Adjust the links after a batch of changes of members."""
+        had_outgrown = self._has_outgrown
+        self._has_outgrown = not self.is_full_mesh
         if self.is_full_mesh or not self.links:
             return self._fill(now)
+        # In a large mesh a node with a link waits for its next maintenance, while others dial it. If all nodes that
+        # start together dialled their whole target, each would get too many links.
         if had_outgrown:
             return []
-        vain = self._pending()
-        for node in vain:
-            del self._wished[node]
-        return [*map(Forget, vain), SetTimer(DUTY, self._between(FIRST_DUTY_S))]
+        # The mesh has just become too large for a full mesh, so the dials for that are cancelled.
+        pending = self._pending()
+        for node in pending:
+            del self._wanted[node]
+        return [*map(Forget, pending), SetTimer(DUTY, self._random_ns(FIRST_DUTY_S))]
 
     def _lacks(self, member: NodeId) -> bool:
-        each = self._peers.get(member)
-        return self._started and each is not None and each.state is not LEFT and member not in self.links
+        """Whether ``member`` has no link and may be dialled."""
+        known = self._peers.get(member)
+        return self._started and known is not None and known.state is not LEFT and member not in self.links
 
     def _fill(self, now: int) -> list[Effect]:
-        """Wish for as many links as the target says."""
+        """Dial random members until the links and the pending dials reach the target."""
         if not self._started or (not self.is_full_mesh and self._missing <= 0):
             return []
-        room = self.size if self.is_full_mesh else self._missing - len(self._pending())
-        if room <= 0:
+        free_slots = self.size if self.is_full_mesh else self._missing - len(self._pending())
+        if free_slots <= 0:
             return []
         out: list[Effect] = []
-        for node in self._draw(room, besides=self._wished):
-            self._wished[node] = None
-            self._peers[node].retry_at = now + self._between(self._config.retry_s)
+        for node in self._draw(free_slots, besides=self._wanted):
+            self._wanted[node] = None
+            self._peers[node].retry_at = now + self._random_ns(self._config.retry_s)
+            # Both ends may choose each other at the same moment. The larger key waits, which avoids a second link.
             if self.me < node:
                 out += self._dial(node)
             else:
@@ -396,48 +413,50 @@ class HyParView:
         return out
 
     def _draw(self, count: int, besides: Iterable[NodeId] = ()) -> list[NodeId]:
-        """At most ``count`` members that are present and not linked, at random."""
+        """Return at most ``count`` random members that are present and have no link."""
         left_out = {*self._absent, *self.links, *besides}
-        if len(self._peers) > 8 * (enough := count + len(left_out)):  # then it is cheaper not to look at each
+        enough = count + len(left_out)
+        if len(self._peers) > 8 * enough:  # then it is cheaper to filter a sample than all members
             return [*filterfalse(left_out.__contains__, self._rng.sample([*self._peers], enough))][:count]
         others = [*filterfalse(left_out.__contains__, self._peers)]
         return others if len(others) < count else self._rng.sample(others, count)
 
     def _on_dial_due(self, member: NodeId) -> list[Effect]:
-        """The smaller key had its time to dial. Meanwhile the mesh may have grown, and the active view be full."""
-        if not self._lacks(member) or member not in self._wished:
+        """Dial a member with a smaller key that has not dialled this node, if the link is still needed."""
+        if not self._lacks(member) or member not in self._wanted:
             return []
         if not self.is_full_mesh and self._missing <= 0:
-            self._wished.pop(member, None)
+            self._wanted.pop(member, None)
             return []
         return self._dial(member)
 
     def _pending(self) -> list[NodeId]:
-        """Who is present, and a link to it wished for and not there yet."""
-        return [node for node in self._wished if node not in self.links and self._peers[node].state.is_present]
+        """Return the present members that this node has chosen, and has no link to yet."""
+        return [node for node in self._wanted if node not in self.links and self._peers[node].state.is_present]
 
     def _dial(self, member: NodeId) -> list[Effect]:
-        self._wished[member] = None
+        self._wanted[member] = None
         return [Connect(member, self._peers[member].addresses)]
 
     def _evict(self, newcomer: NodeId) -> list[Effect]:
-        """Above the hard limit, let go of links at random, down to the active view's size; never of the newest, which
-        somebody wanted (the paper drops before it adds), and which may be lost before its goodbye is read."""
+        """Close random links down to ``active_max``, if there are more than ``links_max``."""
         active = len(self.links) - len(self._dependants)
         if self.is_full_mesh or active <= self._config.links_max:
             return []
+        # The newest link stays, as in the paper, which drops before it adds. Some node has just asked for it, and it
+        # might close before its peer has read the ``Disconnect``.
         others = [peer for peer in self.links if peer != newcomer and peer not in self._dependants]
         evicted = self._rng.sample(others, active - self._config.active_max)
         staying = [peer for peer in self.links if peer not in evicted and self._is_present(peer)]
         out: list[Effect] = []
         for peer in evicted:
             witness = self._rng.choice(staying) if staying else newcomer
-            self._wished.pop(peer, None)
+            self._wanted.pop(peer, None)
             out += [Send(peer, Disconnect("evicted", witness)), Forget(peer), CloseLink(peer, "evicted")]
         return out
 
     def _review_evictions(self, now: int) -> list[Effect]:
-        """Return to the members whose link found no replacement. With enough others, tell the hub so."""
+        """Return to the evicting peers that could not be replaced. Release the hub if there are enough other links."""
         self._evicted_by = {peer: at for peer, at in self._evicted_by.items() if now - at < RETURN_NS}
         out = self._check_witnesses(now)
         if self._hub is not None and self._missing <= 0:
@@ -451,7 +470,7 @@ class HyParView:
         seeks_hub = self._hub is None and self._missing > 0
         for peer, at in self._evicted_by.items():
             is_due = now - at >= REPLACE_NS and (seeks_hub or peer in self._witnesses)
-            if is_due and self._lacks(peer) and peer not in self._wished:
+            if is_due and self._lacks(peer) and peer not in self._wanted:
                 out += self._dial(peer)
         return out
 
@@ -462,8 +481,9 @@ class HyParView:
             is_present = self._is_present(witness.member)
             # A witness that has left proves nothing, and the next eviction names another. Before the return, it may
             # be only its record that is missing.
-            is_obsolete = not is_present if peer in self.links else peer not in self._evicted_by
-            if is_obsolete or witness.member in self.links:
+            has_returned = peer in self.links
+            is_useful = is_present if has_returned else peer in self._evicted_by
+            if not is_useful or witness.member in self.links:
                 out += self._drop_witness(peer)
             elif is_present and now >= witness.dial_at:
                 witness.dial_at = now + witness.pause_ns
@@ -485,56 +505,68 @@ class HyParView:
         del self._witnesses[peer]
         return [self._shuffle_to(peer, [], answer=True)] if peer in self.links else []
 
-    def _duty(self, now: int) -> list[Effect]:
-        """Who is outside our component, or wished for in vain, is dialled again, for ever: splits must heal."""
+    def _maintain(self, now: int) -> list[Effect]:
+        """Do the periodic work: retry failed dials, and bring the number of links within its limits.
+
+        Members that are down are retried too. They may be behind a partition, which heals only if one side dials.
+        """
         first_ns = int(self._config.retry_first_s * SECOND)
         give_up_ns = int(self._config.give_up_s * SECOND)
-        out: list[Effect] = [SetTimer(DUTY, self._between((self._config.retry_s[0] / 2, self._config.retry_s[0])))]
+        retry_min_s, _ = self._config.retry_s
+        out: list[Effect] = [SetTimer(DUTY, self._random_ns((retry_min_s / 2, retry_min_s)))]
         down = [node for node in self._absent if self._lacks(node)]
-        unlinked = {*self._wished, *down} - self.links.keys() - self.ring.dialled.keys()
+        unlinked = {*self._wanted, *down} - self.links.keys() - self.ring.dialled.keys()
         if down and self.size + len(down) > self._config.full_members_max:
             unlinked.difference_update(down)
-            out += self._ration(down, unlinked, now)
+            out += self._retry_some(down, unlinked, now)
         due = [node for node in sorted(unlinked) if self._lacks(node) and now >= self._peers[node].retry_at]
         if len(due) > self._config.retry_members_max:
             due = self._rng.sample(due, self._config.retry_members_max)
         for node in due:
-            each = self._peers[node]
-            early = now - each.alone_since < first_ns
-            each.retry_at = now + self._between(self._config.retry_s if early else self._config.retry_late_s)
-            if each.state.is_present and not self.is_full_mesh and now - each.alone_since > give_up_ns:
-                self._wished.pop(node, None)  # not to be reached from here: let somebody else fill its place
+            known = self._peers[node]
+            early = now - known.alone_since < first_ns
+            known.retry_at = now + self._random_ns(self._config.retry_s if early else self._config.retry_late_s)
+            if known.state.is_present and not self.is_full_mesh and now - known.alone_since > give_up_ns:
+                self._wanted.pop(node, None)  # this node cannot reach it, so ``_fill`` chooses another
                 out.append(Forget(node))
             else:
                 out += self._dial(node)
         newest = next(reversed(self.links), self.me)  # too many may have come while the mesh seemed small
-        return out + self._check_ring(now) + self._evict(newest) + self._review_evictions(now) + self._fill(now)
+        out += self._check_ring(now)
+        out += self._evict(newest)
+        out += self._review_evictions(now)
+        return out + self._fill(now)
 
-    def _ration(self, down: list[NodeId], chosen: set[NodeId], now: int) -> list[Effect]:
+    def _retry_some(self, down: list[NodeId], chosen: set[NodeId], now: int) -> list[Effect]:
         """End the last turn's dials of members that are down, and add a few others to ``chosen``.
 
         Each is tried once, the latest first. After that the members share the work, as in Serf: the whole mesh dials
         one that is down a few times a turn, whatever its size.
         """
-        over = [node for node in down if node in self._wished]
+        over = [node for node in down if node in self._wanted]
         for node in over:
-            del self._wished[node]
+            del self._wanted[node]
         due = [node for node in reversed(down) if now >= self._peers[node].retry_at]
-        some = [node for node in due if not self._peers[node].is_retried][: ABSENT_DIALS_MAX // 2]
+        retried = [node for node in due if not self._peers[node].is_retried][: ABSENT_DIALS_MAX // 2]
+        # Adding a random fraction rounds up or down in proportion, so the shares of all nodes add up.
         share = int(ABSENT_DIALS_MAX * len(down) / self.size + self._rng.random())
-        some += due[: share > 1]
-        some += self._rng.sample(due, min(len(due), share, ABSENT_DIALS_MAX - len(some)))
-        for node in some:
+        if share > 1:
+            retried += due[:1]
+        retried += self._rng.sample(due, min(len(due), share, ABSENT_DIALS_MAX - len(retried)))
+        for node in retried:
             self._peers[node].is_retried = True
-        chosen.update(some)
+        chosen.update(retried)
         return [*map(Forget, over)]
 
     def _check_ring(self, now: int) -> list[Effect]:
-        alive = (node for node, each in self._peers.items() if each.state is ALIVE and not self.is_full_mesh)
+        alive = (node for node, known in self._peers.items() if known.state is ALIVE and not self.is_full_mesh)
         failed, fresh = self.ring.turn(alive, self.links, now)
         for node in failed:
-            self._wished.pop(node, None)
-        return [*map(Forget, failed), *(each for node in fresh for each in self._dial(node))]
+            self._wanted.pop(node, None)
+        out: list[Effect] = [*map(Forget, failed)]
+        for node in fresh:
+            out += self._dial(node)
+        return out
 
     # -- shuffles ----------------------------------------------------------------------------------------------------
 
@@ -548,9 +580,9 @@ class HyParView:
         return [self._contact(node) for node in chosen]
 
     def _shuffle(self) -> list[Effect]:
-        out: list[Effect] = [SetTimer(SHUFFLE, self._around_shuffle())]
+        out: list[Effect] = [SetTimer(SHUFFLE, self._shuffle_delay_ns())]
         if self.is_full_mesh or not self.links:
-            return out  # everybody is in the active view: nothing to exchange
+            return out  # a full mesh needs no passive view
         peer = self._rng.choice(list(self.links))
         return [*out, self._shuffle_to(peer, self._sample(peer), answer=False)]
 
@@ -567,8 +599,9 @@ class HyParView:
                     return []
                 if witness is not None:
                     self._witnesses[peer] = _Witness(NodeId(witness), now)
-                self._wished.pop(peer, None)
-                return [Forget(peer), CloseLink(peer, "evicted")]  # a link that just ends is dialled again, for ever
+                self._wanted.pop(peer, None)
+                # Without ``Forget``, the dialer would open the link again at once.
+                return [Forget(peer), CloseLink(peer, "evicted")]
             case Shuffle(contacts, answer, is_needed):
                 if not is_needed:
                     self._dependants.discard(peer)
@@ -582,7 +615,7 @@ class HyParView:
                 assert_never(message)
 
     def _remember(self, node: NodeId, addresses: tuple[str, ...]) -> list[Effect]:
-        """A contact we have no record of: keep it, and meet it if the active view has room."""
+        """Add an unknown node to the passive view, and dial it if this node has too few links."""
         if node == self.me or node in self._peers or node in self.links:
             return []
         self._passive.pop(node, None)

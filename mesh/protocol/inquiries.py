@@ -1,7 +1,7 @@
 """Asks neighbours whether they reach a member that has no link to this node.
 
-A link that closed is evidence at once, since a dead process closes its connections: where nobody reaches the member and
-its host says that nobody listens, it is down within a round trip. What it comes to is for membership to draw.
+The system closes the connections of a process that dies, so a closed link is evidence at once. If no peer reaches the
+member and its host refuses a new connection, ``Swim`` declares it down within a round trip, without a suspicion.
 """
 
 from __future__ import annotations
@@ -15,38 +15,39 @@ from msgspec import Struct
 from mesh.base.messages import ProbeFor
 from mesh.protocol.effects import CancelTimer, Connect, Effect, Send, SetTimer
 from mesh.protocol.members import Member
-from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
 
 
 class Finding(enum.Enum):
-    """What an inquiry about a member came to."""
+    """The result of an inquiry about a member."""
 
     OPEN = 0  # answers are outstanding
-    ALIVE = 1  # somebody reaches it
-    DEAD = 2  # nobody has a link to it, and its host says that nobody listens
-    MUTE = 3  # everybody asked lost it just now, but its host does not answer: a crash caught in the act, or a cut
-    UNCLEAR = 4  # neither: suspicion, with its time to refute, decides
+    ALIVE = 1  # a peer reaches it
+    DEAD = 2  # no peer has a link to it, and its host refuses connections
+    MUTE = 3  # all peers have just lost their link to it, and its host does not answer: a crash or a partition
+    UNCLEAR = 4  # it is suspected, which gives it time to refute
 
 
 class Inquiry:
-    """A member we are not linked to: who was asked about it, and what became of the dial."""
+    """The evidence about one member without a link: the verdicts of the peers, and the result of dialling it."""
 
     __slots__ = ("asked", "dial", "due", "number", "target")
 
     def __init__(self, target: NodeId, number: int, asked: Iterable[NodeId], dial: str) -> None:
-        self.target, self.number = target, number
+        self.target = target
+        self.number = number  # the verdicts repeat it
         self.asked: dict[NodeId, str | None] = dict.fromkeys(asked)  # None: no answer yet
         self.due = 0  # when it is judged at the latest
-        self.dial = dial  # "" under way, "refused", "failed"
+        self.dial = dial  # "refused", "failed", or empty while it is running
 
     def finding(self, *, deadline: bool) -> Finding:
-        """What is known by now; past the ``deadline`` what is missing counts as silence."""
+        """Judge the evidence so far. After the ``deadline``, missing answers count as silence."""
         verdicts = self.asked.values()
         if "alive" in verdicts:
             return Finding.ALIVE
         if not deadline and (None in verdicts or not self.dial):
             return Finding.OPEN
+        # A refused dial alone is not enough, since a firewall or an old address causes one too.
         if self.dial == "refused" and all(verdict in ("closed", "unlinked") for verdict in verdicts):
             return Finding.DEAD
         if verdicts and all(verdict == "closed" for verdict in verdicts):
@@ -54,24 +55,26 @@ class Inquiry:
         return Finding.UNCLEAR
 
 
-class Found(Struct, frozen=True):
-    """Inside swim: the inquiry about ``member`` is over."""
+class InquiryEnded(Struct, frozen=True):
+    """A result for ``Swim``: the inquiry about ``member`` has ended."""
 
     member: NodeId
     finding: Finding
 
 
-InquiryEffect: TypeAlias = Effect | Found
+InquiryEffect: TypeAlias = Effect | InquiryEnded
 
 
 class Inquiries:
-    """One ``Inquiry`` a member, until it is judged; and which links closed lately, for when others ask."""
+    """The open inquiries, at most one for each member. It also remembers closed links, for those of other nodes."""
 
     __slots__ = ("_closed", "_inquiries", "_late_ns", "_memory_ns", "_number", "_wait_ns")
 
     def __init__(self, *, number: Callable[[], int], wait_ns: Callable[[], int], memory_ns: int, late_ns: int) -> None:
-        self._number, self._wait_ns = number, wait_ns
-        self._memory_ns, self._late_ns = memory_ns, late_ns
+        self._number = number  # returns a new number for an inquiry
+        self._wait_ns = wait_ns  # returns the timeout, which depends on this node's health
+        self._memory_ns = memory_ns  # how long a closed link is remembered
+        self._late_ns = late_ns  # a timer that is later than this shows that this node was paused
         self._inquiries: dict[NodeId, Inquiry] = {}
         self._closed: dict[NodeId, int] = {}  # when a link to it closed unexpectedly
 
@@ -81,17 +84,18 @@ class Inquiries:
     # -- links that closed -------------------------------------------------------------------------------------------
 
     def on_link_up(self, peer: NodeId) -> list[InquiryEffect]:
-        """There is a link again: nothing to ask about."""
+        """End the inquiry about ``peer``, which has a link again."""
         self._closed.pop(peer, None)
         return self.end(peer)
 
     def closed(self, peer: NodeId, now: int) -> None:
-        """The link to ``peer`` ended, and nobody here wanted that."""
+        """Record that the link to ``peer`` closed unexpectedly."""
         self._closed[peer] = now
 
     def has_closed(self, peer: NodeId, now: int) -> bool:
-        """Whether that was lately enough to be an answer."""
-        return now - self._closed.get(peer, -SECOND << 20) < self._memory_ns
+        """Whether the link to ``peer`` closed unexpectedly a short time ago."""
+        closed_at = self._closed.get(peer)
+        return closed_at is not None and now - closed_at < self._memory_ns
 
     def prune(self, now: int) -> None:
         """Forget the links that closed too long ago."""
@@ -100,7 +104,7 @@ class Inquiries:
     # -- asking ------------------------------------------------------------------------------------------------------
 
     def begin(self, member: Member, peers: Iterable[NodeId], now: int, *, redial: bool) -> list[InquiryEffect]:
-        """Nobody home? Ask every other neighbour, and dial again."""
+        """Ask all ``peers`` whether they reach ``member``. With ``redial``, also dial it."""
         target = member.record.node
         if target in self._inquiries:
             return []
@@ -118,16 +122,16 @@ class Inquiries:
         return SetTimer(("swim", "inquiry", inquiry.target), after_ns)
 
     def on_due(self, target: NodeId, now: int) -> list[InquiryEffect]:
-        """The timer of the inquiry about ``target`` rang."""
+        """Judge the inquiry about ``target`` at its deadline."""
         inquiry = self._inquiries.get(target)
         if inquiry is None:
             return []
         if now - inquiry.due > self._late_ns:
-            return [self._wait(inquiry, now)]  # we slept: the answers are waiting in our own queue
+            return [self._wait(inquiry, now)]  # this node was paused, so the answers may be in its own queue
         return self._judge(inquiry, deadline=True)
 
     def on_verdict(self, peer: NodeId, number: int, target: NodeId, verdict: str) -> list[InquiryEffect] | None:
-        """``peer`` says whether it reaches ``target``; ``None``: to no question asked here."""
+        """Record whether ``peer`` reaches ``target``. Return None if the verdict belongs to no open inquiry."""
         inquiry = self._inquiries.get(target)
         if inquiry and inquiry.number == number and peer in inquiry.asked:
             inquiry.asked[peer] = verdict
@@ -135,7 +139,7 @@ class Inquiries:
         return None
 
     def on_dialled(self, target: NodeId, refused: bool) -> list[InquiryEffect]:
-        """No dial reached ``target``. ``refused``: its host says that nobody listens."""
+        """Record that dialling ``target`` has failed. ``refused``: its host refused the connection."""
         inquiry = self._inquiries.get(target)
         if inquiry is None:
             return []
@@ -143,7 +147,7 @@ class Inquiries:
         return self._judge(inquiry)
 
     def without(self, peer: NodeId) -> list[InquiryEffect]:
-        """The link to ``peer`` ended: what it was asked it does not answer."""
+        """Remove ``peer`` from all inquiries. Its link has closed, so no answer will come."""
         out: list[InquiryEffect] = []
         for inquiry in [*self._inquiries.values()]:
             if peer in inquiry.asked and inquiry.asked.pop(peer) is None:
@@ -154,8 +158,8 @@ class Inquiries:
         finding = inquiry.finding(deadline=deadline)
         if finding is Finding.OPEN:
             return []
-        return [*self.end(inquiry.target), Found(inquiry.target, finding)]
+        return [*self.end(inquiry.target), InquiryEnded(inquiry.target, finding)]
 
     def end(self, target: NodeId) -> list[InquiryEffect]:
-        """There is no more to ask about ``target``."""
+        """Cancel the inquiry about ``target``, if there is one."""
         return [CancelTimer(("swim", "inquiry", target))] if self._inquiries.pop(target, None) else []

@@ -25,61 +25,70 @@ QUIET_TICKS = 4  # of silence while an answer is outstanding, before a probe
 SILENT_TICKS = 12  # and before the link is given up, plus four round trips
 
 
-class _Entry(Struct):
-    heard: int
-    expires: int
-    slack: int  # four round trips
-    asked: int | None = None  # since when a sign of life is expected
-    is_unanswered: bool = False  # nothing was heard since the last message
-    is_checking: bool = False
-    is_releasing: bool = False
+class _CachedLink(Struct):
+    """The state of one link. All times are in ticks."""
+
+    heard: int  # when something last arrived
+    expires: int  # when it is released, unless it is used before
+    slack: int  # four round trips, which are added to each timeout
+    asked: int | None = None  # since when an answer is expected
+    is_unanswered: bool = False  # nothing has arrived since the last message was sent
+    is_checking: bool = False  # it was idle, and new requests wait for the answer to a probe
+    is_releasing: bool = False  # it is about to close, so nothing may be sent
 
 
 class LinkCache:
     """The links on demand of one node. Above ``size``, those that were unused for longest are released."""
 
     def __init__(self, size: int, idle_s: float) -> None:
-        self._size, self._idle = size, max(2, int(idle_s * SECOND) // TICK_NS)
-        self._now = 0
-        self.links: dict[NodeId, _Entry] = {}
+        self._size = size
+        self._idle_ticks = max(2, int(idle_s * SECOND) // TICK_NS)
+        self._now = 0  # in ticks
+        self.links: dict[NodeId, _CachedLink] = {}
 
     def add(self, peer: NodeId, rtt_ns: int, *, is_spare: bool = False) -> None:
-        """``is_spare``: the overlay has evicted it, so it is released soon unless it is in use."""
-        self.links[peer] = _Entry(self._now, self._now + (1 if is_spare else self._idle), 4 * rtt_ns // TICK_NS)
+        """Add a link. One that ``is_spare`` was evicted by the overlay, and is released soon unless it is used."""
+        lifetime = 1 if is_spare else self._idle_ticks
+        self.links[peer] = _CachedLink(heard=self._now, expires=self._now + lifetime, slack=4 * rtt_ns // TICK_NS)
 
     def is_ready(self, peer: NodeId) -> bool:
         """Whether a new request may take the link."""
-        entry = self.links[peer]
-        return not (entry.is_checking or entry.is_releasing)
+        link = self.links[peer]
+        return not (link.is_checking or link.is_releasing)
 
     def is_silent(self, peer: NodeId) -> bool:
         """Whether the other end may have given the link up."""
         return self._now - self.links[peer].heard >= 2 * QUIET_TICKS
 
     def check(self, peer: NodeId) -> list[Send]:
-        """The link is about to be used."""
-        entry = self.links[peer]
-        entry.expires = self._now + self._idle
-        if entry.asked is not None or entry.is_releasing or self._now - entry.heard <= FRESH_TICKS:
+        """Probe a link that is about to be used, if it has been silent for too long."""
+        link = self.links[peer]
+        link.expires = self._now + self._idle_ticks
+        if link.asked is not None or link.is_releasing or self._now - link.heard <= FRESH_TICKS:
             return []
-        entry.asked, entry.is_checking = self._now, True
+        link.asked = self._now
+        link.is_checking = True
         return [Send(peer, Probe(0))]
 
     def try_use(self, peer: NodeId, *, is_answer: bool) -> bool:
-        """Whether a message may be sent now."""
-        entry = self.links[peer]
-        entry.expires = self._now + self._idle
+        """Record a use of the link, and return whether the message may be sent now."""
+        link = self.links[peer]
+        link.expires = self._now + self._idle_ticks
         if not is_answer:
-            entry.asked, entry.is_unanswered = self._now if entry.asked is None else entry.asked, True
-        return not entry.is_releasing
+            link.is_unanswered = True
+            if link.asked is None:
+                link.asked = self._now
+        return not link.is_releasing
 
     def heard(self, peer: NodeId, *, is_use: bool = False) -> None:
-        """Something has arrived."""
-        entry = self.links[peer]
-        entry.heard, entry.is_checking, entry.is_unanswered = self._now, False, False
-        entry.asked = self._now if entry.is_releasing else None
+        """Record that something has arrived. Only a use, unlike a probe, postpones the release."""
+        link = self.links[peer]
+        link.heard = self._now
+        link.is_checking = False
+        link.is_unanswered = False
+        link.asked = self._now if link.is_releasing else None
         if is_use:
-            entry.expires = self._now + self._idle
+            link.expires = self._now + self._idle_ticks
 
     def on_release(self, peer: NodeId, *, is_needed: bool) -> list[Send | CloseLink]:
         if is_needed:
@@ -92,25 +101,30 @@ class LinkCache:
         self.heard(peer, is_use=True)
 
     def tick(self, busy: Container[NodeId], is_held: Callable[[NodeId], bool]) -> list[Send | CloseLink]:
-        """``busy``: peers with a request or stream under way. ``is_held``: whether another link has to stay."""
+        """Advance the time: probe or close the silent links, and release the idle ones.
+
+        ``busy`` has the peers with an open request or stream. ``is_held`` returns whether a link must stay for another
+        reason.
+        """
         self._now = now = self._now + 1
         out: list[Send | CloseLink] = []
-        for peer, entry in self.links.items():
-            if not (peer in busy or entry.is_unanswered or entry.is_checking or entry.is_releasing):
-                entry.asked = None
-            elif entry.asked is None:
-                entry.asked = now
-            elif now - entry.asked >= (CHECK_TICKS if entry.is_checking else SILENT_TICKS) + entry.slack:
+        for peer, link in self.links.items():
+            if not (peer in busy or link.is_unanswered or link.is_checking or link.is_releasing):
+                link.asked = None
+            elif link.asked is None:
+                link.asked = now
+            elif now - link.asked >= (CHECK_TICKS if link.is_checking else SILENT_TICKS) + link.slack:
                 out.append(CloseLink(peer, "timeout"))
-            elif now - entry.asked == QUIET_TICKS and self.is_ready(peer):
+            elif now - link.asked == QUIET_TICKS and self.is_ready(peer):
                 out.append(Send(peer, Probe(0)))
-        staying = [(entry.expires, peer) for peer, entry in self.links.items() if not entry.is_releasing]
+        staying = [(link.expires, peer) for peer, link in self.links.items() if not link.is_releasing]
         surplus = len(staying) - self._size
         for expires, peer in sorted(staying):
             if surplus <= 0 and expires > now:
                 break
             if peer not in busy and not is_held(peer) and self.is_ready(peer):
                 surplus -= 1
-                self.links[peer].is_releasing, self.links[peer].asked = True, now
+                self.links[peer].is_releasing = True
+                self.links[peer].asked = now
                 out.append(Send(peer, Release()))
         return out

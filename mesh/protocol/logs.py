@@ -1,7 +1,7 @@
-"""Which logs this node and its neighbours hold, and up to where.
+"""Records which logs this node and its neighbours hold, and which frames are requested.
 
-One table of what is on its way keeps them from fetching the same frames twice: after a heal several neighbours
-advertise the same logs, and each log is asked of one of them at a time.
+Broadcast and anti-entropy share this table, so that they do not fetch the same frames twice. When a partition heals,
+several neighbours announce the same logs, and each log is requested from one of them at a time.
 """
 
 from __future__ import annotations
@@ -17,25 +17,27 @@ from mesh.protocol.generations import Generations
 from mesh.transport.identity import NodeId, Origin, fingerprint, framed
 
 NOTHING = Head(0, bytes(16))
-_FRAMED_HEAD = struct.Struct(">IQI16s").pack  # as ``framed`` would make it
+_FRAMED_HEAD = struct.Struct(">IQI16s").pack  # the same bytes as ``framed`` gives for a sequence number and a hash
 
 
 class Ask(NamedTuple):
-    """Frames of one log that ``peer`` was asked for. ``is_graft``: and to push those that follow."""
+    """An open request to ``peer`` for the frames of one log."""
 
     peer: NodeId
-    upto: int
+    upto: int  # the sequence number that completes it
     asked_ns: int
-    tries: int
-    is_graft: bool
+    tries: int  # earlier attempts that timed out
+    is_graft: bool  # the peer also pushes the frames that follow
 
 
 class Logs:
     """The vector of this node, and what is known of its neighbours' vectors.
 
-    ``heads`` holds what the state room holds, so that room bounds it. Law: ``digest`` is a function of the heads alone,
-    not of the order in which they came. Neighbours' claims are hostile input: of each at most ``claims_max`` logs are
-    remembered as lacking here, and as many as known; what does not fit is learnt at a later round.
+    ``heads`` mirrors the logs that the node stores, and so has their limits. A *claim* is a neighbour's report that it
+    holds more of a log. Claims are untrusted, so at most ``claims_max`` are kept for each neighbour. The others are
+    learned in a later round.
+
+    Invariant: ``digest`` does not depend on the order in which the heads arrived.
     """
 
     __slots__ = (
@@ -63,31 +65,31 @@ class Logs:
     def __init__(self, claims_max: int, me: NodeId | None = None) -> None:
         self._claims_max = claims_max
         self.heads: dict[Slot, Head] = {}
-        self.forked: dict[Origin, None] = {}
+        self.forked: dict[Origin, None] = {}  # the origins that have signed two histories
         self._generations = Generations()
-        self.is_withheld: Callable[[str], bool] = lambda stream: False  # it is not for all members
+        self.is_withheld: Callable[[str], bool] = lambda stream: False  # whether only some members get a stream
         self.finished: Callable[[], Iterable[Slot]] = tuple  # logs that others vouch for, and that peers may prune
         self.pruned_end: Callable[[Slot], int] = lambda slot: 0  # how far a log is held though it has no head here
         self.version = 0  # counts changes of ``heads``
-        self._touched: dict[Slot, int] = {}  # of the logs that are compared: version at the last change
-        self._order: dict[Slot, bytes] = {}  # the same logs sorted, with their names; emptied when one of them goes
-        self._digest: bytes | None = None
+        self._touched: dict[Slot, int] = {}  # the ``version`` of the last change of each log that is compared
+        self._order: dict[Slot, bytes] = {}  # a cache for ``digest``: those logs sorted, with their encoded names
+        self._digest: bytes | None = None  # None if it has to be computed again
         self.known: dict[NodeId, dict[Slot, int]] = {}  # by neighbour: how far it is known to hold a log
-        self.lacking: dict[Slot, dict[NodeId, int]] = {}  # who said to hold more than we do
-        self._claims: dict[NodeId, int] = {}  # by neighbour: of how many logs it said so
-        self.asked: dict[Slot, Ask] = {}
-        self._repaired: dict[Slot, int] = {}  # of held logs: how far the last ask brought it, unless it was a graft
-        self.loads: dict[NodeId, int] = {}  # by neighbour: logs it is asked for
-        self.overflowed = 0  # claims that did not fit
+        self.lacking: dict[Slot, dict[NodeId, int]] = {}  # the claims for each log: how far each neighbour holds it
+        self._claims: dict[NodeId, int] = {}  # the number of each neighbour's entries in ``lacking``
+        self.asked: dict[Slot, Ask] = {}  # at most one open request for each log
+        self._repaired: dict[Slot, int] = {}  # how far the last request brought each log; 0 after a graft
+        self.loads: dict[NodeId, int] = {}  # the number of each neighbour's entries in ``asked``
+        self.overflowed = 0  # claims that were dropped since the last report
         self.first_fetches = FirstFetches(me, claims_max)
 
     def head(self, slot: Slot) -> Head:
-        """How far ``slot`` is held; sequence 0 if not at all."""
+        """Return how far this node holds ``slot``. The sequence number is 0 for an unknown log."""
         head = self.heads.get(slot)
         return Head(self.pruned_end(slot), NOTHING.hash) if head is None else head
 
     def pruned(self, stream: str) -> list[Slot]:
-        """Logs of ``stream`` were pruned. Returns those that can be forgotten."""
+        """Return the pruned logs of ``stream`` that can be forgotten, since no node is known to hold more of them."""
         self._digest = None
         slots = [slot for slot in {**self.heads, **self.lacking} if slot.stream == stream and self.pruned_end(slot)]
         return [
@@ -97,12 +99,11 @@ class Logs:
         ]
 
     def held(self, slot: Slot, head: Head, source: NodeId | None) -> None:
-        """``slot`` grew to ``head``, by what ``source`` sent (None: this node). Or it fell, a record broke: then what
-        neighbours are known to hold of it is lacking here, and they will not say so again. (Found by ``chaos``, seed
-        40235: they did a minute later, when digests had differed three times.)"""
-        before, seq = self.heads.get(slot, NOTHING), head.seq
+        """Record the new head of ``slot``. ``source`` is the peer that sent the frames, or None for this node."""
+        before = self.heads.get(slot, NOTHING)
+        seq = head.seq
         if before is NOTHING and (self._generations.is_over(slot.stream) or self.is_withheld(slot.stream)):
-            return  # it was on its way here when the space was dropped
+            return  # the frame was in flight when its space was dropped or withheld
         self.heads[slot] = head
         if seq and not before.seq:
             self.first_fetches.on_new_log(slot)
@@ -118,13 +119,15 @@ class Logs:
             self._touched[slot] = self.version
             self._digest = None
         if seq < before.seq:
+            # The log has shrunk, as after damage on disk. The neighbours believe that this node has the rest, and will
+            # not announce it again. So their claims are restored from what is known of them.
             for peer, known in self.known.items():
                 self.claim(peer, slot, known.get(slot, 0))
         if (self.lacking and slot in self.lacking) or (self.asked and slot in self.asked):
             self._settle(slot, seq)
 
     def end(self, name: str, generation: int) -> list[Slot]:
-        """The space ``name`` was dropped: forget the logs of its streams before ``generation``. Which ones."""
+        """Forget the logs of the dropped space ``name`` before ``generation``, and return them."""
         self._generations[name] = generation
         over = [slot for slot in {**self.heads, **self.lacking} if self._generations.is_over(slot.stream)]
         for slot in over:
@@ -133,12 +136,13 @@ class Logs:
         return over
 
     def forget(self, slot: Slot) -> None:
-        """A log is no longer kept."""
+        """Forget a log that this node no longer keeps."""
         self.heads.pop(slot, None)
         self._repaired.pop(slot, None)
         if self._touched.pop(slot, None) is not None:
-            self._digest, self._order = None, {}
-        self._settled(slot)
+            self._digest = None
+            self._order = {}
+        self._drop_claims(slot)
         self.first_fetches.forget_log(slot)
         self.forked.pop(slot.origin, None)
         self.unask(slot)
@@ -146,24 +150,28 @@ class Logs:
             known.pop(slot, None)
 
     def _settle(self, slot: Slot, seq: int) -> None:
-        if self.asked and (ask := self.asked.get(slot)) and seq >= ask.upto:
+        """Remove the request and the claims that are satisfied, now that ``slot`` is held up to ``seq``."""
+        ask = self.asked.get(slot) if self.asked else None
+        if ask and seq >= ask.upto:
             self.unask(slot)
             self._repaired[slot] = 0 if ask.is_graft else seq
         if slot not in self.lacking:
             return
+        # These must not wait for a higher claim to be satisfied, since its peer may leave and never deliver.
         for peer in [peer for peer, upto in self.lacking.get(slot, {}).items() if upto <= seq]:
-            self._disclaim(peer, slot)  # each by itself: who said to hold still more may lose it, and go
+            self._disclaim(peer, slot)
 
-    def _settled(self, slot: Slot) -> None:
-        """Nobody said to hold more of ``slot``, or not any more."""
+    def _drop_claims(self, slot: Slot) -> None:
         for peer in self.lacking.pop(slot, ()):
             self._claims[peer] -= 1
 
     def digest(self) -> bytes:
-        """16 bytes that stand for the whole vector. Logs of proven forkers do not count (nobody agrees on those), nor
-        transient ones: who comes later never holds them whole; nor logs of which nothing is held (any more): others may
-        never have heard of them. (Found by ``last-copies-rot``, seed 72: its author took a log back that it had told
-        of, and was asked for it for ever.)"""
+        """Return a 16-byte hash of the vector.
+
+        It leaves out the logs on which correct nodes may differ for ever: forked logs, transient ones (a late node
+        never gets their beginning), finished ones (a peer may have pruned them), and empty ones (a peer may never have
+        heard of them).
+        """
         if self._digest is None:
             if len(self._order) != len(self._touched):
                 self._order = {slot: framed(slot.stream.encode(), slot.origin) for slot in sorted(self._touched)}
@@ -176,7 +184,7 @@ class Logs:
         return self._digest
 
     def changed_since(self, version: int) -> list[Slot]:
-        """Logs that changed after ``version``, in a fixed order; 0: all."""
+        """Return the logs that changed after ``version``, sorted. With 0, that is all of them."""
         return sorted([slot for slot, at in self._touched.items() if at > version])
 
     def have(self, slot: Slot) -> Have:
@@ -186,17 +194,18 @@ class Logs:
     # -- neighbours --------------------------------------------------------------------------------------------------
 
     def met(self, peer: NodeId) -> None:
-        self.known[peer], self._claims[peer] = {}, 0
+        self.known[peer] = {}
+        self._claims[peer] = 0
         self.first_fetches.has_met = True
 
     def given(self, peer: NodeId, slot: Slot, seq: int) -> None:
-        """``peer`` was sent ``slot`` up to ``seq``: it has that, or its link ends."""
+        """Count ``slot`` up to ``seq`` as held by ``peer``. What was sent arrives, unless the link closes."""
         known = self.known.get(peer)
         if known is not None and (slot in known or len(known) < self._claims_max):
             known[slot] = max(seq, known.get(slot, 0))
 
     def lost(self, peer: NodeId) -> None:
-        """The link to ``peer`` ended: it is neither asked nor believed any more."""
+        """Forget the claims of ``peer`` and the requests to it, because its link has closed."""
         self.known.pop(peer, None)
         for slot in [slot for slot, ask in self.asked.items() if ask.peer == peer]:
             self.unask(slot)
@@ -206,21 +215,23 @@ class Logs:
         self._claims.pop(peer, None)
 
     def knows(self, peer: NodeId, slot: Slot) -> int:
-        """How far ``peer`` is known to hold ``slot``: at least."""
+        """Return a lower bound of how far ``peer`` holds ``slot``."""
         known = self.known.get(peer)
         return 0 if known is None else known.get(slot, 0)
 
     def without(self, peers: Iterable[NodeId], slot: Slot, seq: int) -> tuple[NodeId, ...]:
-        """Which of these are linked, and not known to hold ``slot`` up to ``seq``."""
+        """Return those of ``peers`` that are linked, and not known to hold ``slot`` up to ``seq``."""
         found: tuple[NodeId, ...] = ()
         for peer in peers:
-            if (known := self.known.get(peer)) is not None and known.get(slot, 0) < seq:
+            known = self.known.get(peer)
+            if known is not None and known.get(slot, 0) < seq:
                 found += (peer,)
         return found
 
     def news(self, listeners: Mapping[Slot, Iterable[NodeId]]) -> dict[NodeId, list[Have]]:
         """For each neighbour, the logs that it listens to and is not known to hold as far as this node."""
-        known, heads = self.known, self.heads
+        known = self.known
+        heads = self.heads
         news: dict[NodeId, list[Have]] = {peer: [] for peer in known}
         for slot, peers in listeners.items():
             if slot in heads:
@@ -231,11 +242,14 @@ class Logs:
         return news
 
     def claims(self, peer: NodeId, entries: Iterable[Have]) -> list[Slot]:
-        """``claim`` for each of these; the logs of which ``peer`` holds more. Nearly all entries name a known log that
-        is held as far here."""
-        known, heads, more = self.known.get(peer, {}), self.heads, []
+        """Apply ``claim`` to each entry. Return the logs of which ``peer`` holds more than this node."""
+        known = self.known.get(peer, {})
+        heads = self.heads
+        more = []
         for entry in entries:
-            slot, seq = slot_of(entry.stream, entry.origin), entry.seq
+            slot = slot_of(entry.stream, entry.origin)
+            seq = entry.seq
+            # Nearly all entries name frames that have arrived already, and need none of the checks of ``claim``.
             if known.get(slot, seq) < seq <= heads.get(slot, NOTHING).seq and not self.forked:
                 known[slot] = seq
             elif self.claim(peer, slot, seq):
@@ -243,7 +257,7 @@ class Logs:
         return more
 
     def claim(self, peer: NodeId, slot: Slot, seq: int) -> bool:
-        """``peer`` holds ``slot`` up to ``seq``. Whether that is more than is held here."""
+        """Record that ``peer`` holds ``slot`` up to ``seq``. Return whether there is something to fetch from it."""
         known = self.known.get(peer)
         if known is None or slot.origin in self.forked or self._generations.is_over(slot.stream):
             return False
@@ -265,17 +279,19 @@ class Logs:
         return True
 
     def agreed(self, peer: NodeId) -> None:
-        """``peer``'s vector is ours. What it said to hold beyond that it has given up: a disk that rotted, a log that
-        was cut. (Found by ``chaos``, seed 20098: it was asked for the rest for ever.) Transient logs are not in it."""
+        """Drop the claims of ``peer``, whose digest equals this node's.
+
+        It has lost whatever it claimed beyond that, as through a damaged disk, and would be asked for it for ever.
+        """
         for slot in [slot for slot, claims in self.lacking.items() if peer in claims]:
-            if not slot.stream.startswith(TRANSIENT):
+            if not slot.stream.startswith(TRANSIENT):  # the digest does not cover transient logs
                 self._disclaim(peer, slot)
                 if slot not in self.lacking:
                     self.unask(slot)
         self.listed(peer)
 
     def listed(self, peer: NodeId) -> None:
-        """``peer`` has listed all its logs. What it announced over an earlier link beyond that, it has lost."""
+        """Handle the whole vector of ``peer``. If it announced more over an earlier link, it has lost that."""
         first = self.first_fetches
         for slot in [slot for logs in first.awaited.values() for slot, claims in logs.items() if peer in claims]:
             if offered := self.lacking.get(slot, {}).get(peer):
@@ -303,33 +319,34 @@ class Logs:
             del self.lacking[slot]
 
     def ask(self, peer: NodeId, slot: Slot, upto: int, now: int, tries: int = 0, *, is_graft: bool = False) -> None:
-        """``peer`` is asked for ``slot`` up to ``upto``, after ``tries`` vain attempts."""
+        """Record a request to ``peer`` for ``slot`` up to ``upto``, after ``tries`` failed attempts."""
         self.unask(slot)
         self.asked[slot] = Ask(peer, upto, now, tries, is_graft)
         self.loads[peer] = self.loads.get(peer, 0) + 1
 
     def unask(self, slot: Slot) -> None:
-        """It came, or will not."""
+        """Remove the open request for ``slot``, if there is one."""
         if ask := self.asked.pop(slot, None):
             self.loads[ask.peer] -= 1
 
     def is_repaired(self, slot: Slot, seq: int) -> bool:
-        """Whether repair asks for ``slot`` up to ``seq``, or did so last."""
+        """Whether the open or the last request of anti-entropy covers ``seq``. Grafts do not count."""
         ask = self.asked.get(slot)
         return seq <= (self._repaired.get(slot, 0) if ask is None or ask.is_graft else ask.upto)
 
     def holders(self, slot: Slot) -> Iterator[tuple[NodeId, int]]:
-        """Neighbours that said to hold more of ``slot`` than we do, and how much."""
+        """Yield each neighbour that claims more of ``slot`` than this node holds, with its sequence number."""
         seq = self.head(slot).seq
         return ((peer, upto) for peer, upto in self.lacking.get(slot, {}).items() if upto > seq)
 
     def fork(self, origin: Origin) -> None:
-        """``origin`` equivocates: nothing more of it is asked for or compared."""
+        """Stop requesting and comparing the logs of ``origin``, which has signed two histories."""
         self.forked[origin] = None
-        self._digest, self._order = None, {}
+        self._digest = None
+        self._order = {}
         for slot in [slot for slot in self.asked if slot.origin == origin]:
             self.unask(slot)
         for slot in [slot for slot in self.heads if slot.origin == origin]:
             self._touched.pop(slot, None)
         for slot in [slot for slot in self.lacking if slot.origin == origin]:
-            self._settled(slot)
+            self._drop_claims(slot)

@@ -1,8 +1,8 @@
 """The table of members and their states: alive, suspect, down, left (SWIM, Das et al. 2002, section 4.2).
 
-Law: news counts only if ``(incarnation, state)`` rises, with ALIVE < SUSPECT < DOWN < LEFT; so floods end, and any
-two nodes that heard the same news agree. Beyond the paper, a higher incarnation revives the dead: our keys are
-permanent, so a split must heal. Alive and left are the member's own signed word; suspect and down are others'.
+News counts only if it raises ``(incarnation, state)``, with ALIVE < SUSPECT < DOWN < LEFT. So floods end, and two nodes
+that have received the same news agree, in whatever order it came. Unlike in the paper, a higher incarnation revives a
+member that is down: a node keeps its key, and has to return under it when a partition heals.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from msgspec import Struct
 from mesh.protocol.record import MACHINES_VERSION, MemberRecord
 from mesh.transport.identity import NodeId, fingerprint
 
-MEMBERS_FEW = 32  # above so many, news and frames come in bursts, and are gathered
+MEMBERS_FEW = 32  # in a larger mesh, news and frames come in bursts and are batched
 
 MemberState: TypeAlias = Literal["alive", "suspect", "down", "left"]  # a ``State``, as observers read it
 
 
 class State(enum.IntEnum):
-    """How a member stands. The order is that of news at one incarnation."""
+    """The state of a member. Within one incarnation, a higher state overrides a lower one."""
 
     ALIVE = 0
     SUSPECT = 1
     DOWN = 2
     LEFT = 3
 
-    is_present: bool  # alive, or not yet proven otherwise
+    is_present: bool  # alive or suspect
 
     def __init__(self, rank: int) -> None:
         self.is_present = rank <= 1
@@ -42,7 +42,7 @@ class State(enum.IntEnum):
         return _WORDS[self]
 
 
-ALIVE, SUSPECT, DOWN, LEFT = State  # by these names they are found ten times as fast
+ALIVE, SUSPECT, DOWN, LEFT = State  # a global is read ten times as fast as an attribute of an enum
 _WORDS: tuple[MemberState, ...] = ("alive", "suspect", "down", "left")
 
 
@@ -61,7 +61,7 @@ class MemberView(Struct, frozen=True):
 
 
 class MemberChanged(Struct, frozen=True):
-    """Inside the stack: ``member`` is known anew or stands otherwise than before. ``was`` is None for the unknown."""
+    """An event for the overlay: ``member`` has a new record or state. ``was`` is None for a new member."""
 
     member: NodeId
     was: State | None
@@ -70,7 +70,7 @@ class MemberChanged(Struct, frozen=True):
 
 
 class MemberForgotten(Struct, frozen=True):
-    """Inside the stack: ``member`` was dropped from the table, by age or by the bound."""
+    """An event for the overlay: ``member`` was removed, because it was absent too long or the table was full."""
 
     member: NodeId
 
@@ -80,14 +80,14 @@ class Member(Struct, eq=False, gc=False):
 
     record: MemberRecord
     state: State
-    since: int
-    unlinked_since: int
-    cause: str = ""
+    since: int  # when it entered this state
+    unlinked_since: int  # when it was first seen, or its link last closed
+    cause: str = ""  # why it is not alive
     accusers: tuple[NodeId, ...] = ()  # at this incarnation, in order of arrival
 
     @property
     def incarnation(self) -> int:
-        """The member's own counter: nobody else can raise it."""
+        """The version of the member's record. Only the member can raise it, since that takes its signature."""
         return self.record.incarnation
 
     @property
@@ -100,7 +100,7 @@ class Member(Struct, eq=False, gc=False):
         return self.state is LEFT or (self.state is DOWN and not self.record.durable)
 
     def view(self, rtt_ms: float | None) -> MemberView:
-        """What observers are shown."""
+        """Return an immutable copy for observers."""
         record = self.record
         return MemberView(
             id=record.node,
@@ -116,36 +116,36 @@ class Member(Struct, eq=False, gc=False):
 
 
 class MemberTable:
-    """The members, by key. Holds at most ``members_max``; at the bound the one longest down or left makes room."""
+    """The members by key, including this node. ``Roster`` keeps their number within ``members_max``."""
 
-    __slots__ = ("_digest", "_gone", "_members", "_members_max", "changed", "former_raws", "me", "raws")
+    __slots__ = ("_absent", "_digest", "_members", "_members_max", "changed", "former_raws", "me", "raws")
 
     def __init__(self, me: MemberRecord, members_max: int, now: int) -> None:
         self.me = me.node
         self._members_max = members_max
         self._members: dict[NodeId, Member] = {me.node: Member(me, State.ALIVE, now, now)}
-        self._gone: dict[NodeId, Member] = {}  # of the others, those that are down or left
-        self.raws = {me.raw}  # the bytes of all records held: they are no news, whatever they say
+        self._absent: dict[NodeId, Member] = {}  # the other members that are down or have left, the latest last
+        self.raws = {me.raw}  # the encoded records of all members, to recognise a duplicate without decoding it
         self.former_raws: set[bytes] = set()  # those of former members
-        self.changed = {me.node}  # since the one who mirrors this table last cleared it; without those dropped
-        self._digest = b""  # empty: not worked out since something changed
+        self.changed = {me.node}  # the members that have changed; the code that mirrors this table clears it
+        self._digest = b""  # empty if it has to be computed again
 
     @property
     def others(self) -> int:
         """How many members are present beside this node."""
-        return len(self._members) - 1 - len(self._gone)
+        return len(self._members) - 1 - len(self._absent)
 
     @property
     def size(self) -> int:
         """How many members are present, this node included. Only these count towards a threshold of size."""
-        return len(self._members) - len(self._gone)
+        return len(self._members) - len(self._absent)
 
     def named(self, name: str) -> list[NodeId]:
-        """The members of that name or short id, in any state, by key."""
-        return sorted(node for node, each in self._members.items() if name in each.record.names)
+        """Return the members with this name or short id, in any state, sorted by key."""
+        return sorted(node for node, member in self._members.items() if name in member.record.names)
 
     def name_of(self, node: NodeId) -> str:
-        """Its name; its short id if that is unknown, or another member has it too."""
+        """Return the name of ``node``, or its short id if the name is unknown or ambiguous."""
         member = self._members.get(node)
         return member.record.name if member is not None and self.named(member.record.name) == [node] else node.short
 
@@ -162,12 +162,14 @@ class MemberTable:
         return self._members.get(node)
 
     def by_name(self) -> list[Member]:
-        """Every member, itself included, by name and key."""
+        """Return all members including this node, sorted by name and key."""
         return sorted(self._members.values(), key=attrgetter("record.order"))
 
     def standings(self) -> list[tuple[NodeId, MemberState, bool, int]]:
-        """Of each member: its key, its state, whether it has a disk, and since when it is in that state."""
-        return [(each.record.node, _WORDS[each.state], each.record.durable, each.since) for each in self.by_name()]
+        """Return for each member its key, its state, whether it has a disk, and when it entered that state."""
+        return [
+            (member.record.node, _WORDS[member.state], member.record.durable, member.since) for member in self.by_name()
+        ]
 
     def shared_machines(self) -> dict[NodeId, str]:
         """The machine of each member that shares it with another one, for ``placement.spread``.
@@ -181,10 +183,12 @@ class MemberTable:
         return {node: machine for node, machine in machines.items() if counts[machine] > 1}
 
     def digest(self) -> bytes:
-        """16 bytes that stand for the records and states of all members but the former ones."""
+        """Return a 16-byte hash of the records and states of all members but the former ones."""
         if not self._digest:
-            unwell = [each for each in self._members.values() if each.state and not each.is_former]
-            states = sorted(each.record.node + bytes((each.state,)) for each in unwell)
+            accused = [
+                member for member in self._members.values() if member.state is not ALIVE and not member.is_former
+            ]
+            states = sorted(member.record.node + bytes((member.state,)) for member in accused)
             self._digest = fingerprint(b"".join(sorted(self.raws - self.former_raws)), b"".join(states))
         return self._digest
 
@@ -196,17 +200,17 @@ class MemberTable:
         down exceeds the number of present ones, so a node that joins a minority does not take it for the whole mesh.
         """
         omitted = {*self._diskless(LEFT)[:-MEMBERS_FEW], *self._diskless(DOWN)[: -MEMBERS_FEW - self.size]}
-        return [each for each in self if each not in omitted]
+        return [member for member in self if member not in omitted]
 
     def _diskless(self, state: State) -> list[Member]:
         """The members without a disk that are down, or that have left; the latest last."""
-        return [member for member in self._gone.values() if member.state is state and not member.record.durable]
+        return [member for member in self._absent.values() if member.state is state and not member.record.durable]
 
     def left_for_good(self) -> set[NodeId]:
         """The members that have signed that they left, and have no disk on which their key could outlast that."""
         return {member.record.node for member in self._diskless(LEFT) if member.record.left}
 
-    def _keep(self, member: Member, record: MemberRecord) -> None:
+    def _set_record(self, member: Member, record: MemberRecord) -> None:
         self.raws.discard(member.record.raw)
         self.former_raws.discard(member.record.raw)
         self.raws.add(record.raw)
@@ -219,71 +223,76 @@ class MemberTable:
         return member is not None and member.state.is_present
 
     def is_alive(self, node: NodeId) -> bool:
-        """Whether ``node`` is known, and nobody doubts it."""
+        """Whether ``node`` is alive and not suspected."""
         member = self._members.get(node)
         return member is not None and member.state is State.ALIVE
 
     def own(self, record: MemberRecord, now: int) -> None:
-        """This node's own word of itself, at its newest incarnation."""
+        """Store a new record of this node."""
         member = self._members[self.me]
         state = State.LEFT if record.left else State.ALIVE
         if not member.record.addresses or state is not member.state:
             member.since = now
-        self._keep(member, record)
-        member.state, self._digest = state, b""
+        self._set_record(member, record)
+        member.state = state
+        self._digest = b""
 
     def learn(self, record: MemberRecord, state: State, cause: str, now: int) -> MemberChanged | None:
-        """Take news about ``record.node``, whose signature was checked. None: it did not rise, nothing changed.
+        """Apply a verified record. Return None if it does not raise the member's incarnation or state.
 
-        The caller made room first (``is_full``, ``oldest_gone``).
+        If the member is new and the table ``is_full``, the caller has to drop another one first.
         """
         member = self._members.get(record.node)
         if member is None:
             member = self._members[record.node] = Member(record, state, now, now, cause)
-            self._keep(member, record)
+            self._set_record(member, record)
             if not state.is_present:
-                self._sort(member)
+                self._reindex(member)
             self._digest = b""
             return MemberChanged(record.node, None, state, record.addresses)
         if (record.incarnation, state) <= member.rank:
             return None
         if record.incarnation > member.incarnation:
             member.accusers = ()
-        self._keep(member, record)
-        return self._stand(member, state, cause, now)
+        self._set_record(member, record)
+        return self._set_state(member, state, cause, now)
 
     def accuse(self, node: NodeId, incarnation: int, state: State, cause: str, now: int) -> MemberChanged | None:
-        """Take the news that ``node`` is suspect or down at ``incarnation``. None: unknown, or it did not rise."""
+        """Raise the state of ``node`` at ``incarnation``. Return None if it is unknown or the news is stale."""
         member = self._members.get(node)
         if member is None or incarnation != member.incarnation or state <= member.state:
             return None
-        return self._stand(member, state, cause, now)
+        return self._set_state(member, state, cause, now)
 
-    def _stand(self, member: Member, state: State, cause: str, now: int) -> MemberChanged:
+    def _set_state(self, member: Member, state: State, cause: str, now: int) -> MemberChanged:
         was = member.state
         if state is not was:
             member.since = now
-        member.state, member.cause, self._digest = state, cause, b""
-        self._sort(member)
+        member.state = state
+        member.cause = cause
+        self._digest = b""
+        self._reindex(member)
         return MemberChanged(member.record.node, was, state, member.record.addresses)
 
-    def _sort(self, member: Member) -> None:
+    def _reindex(self, member: Member) -> None:
         node = member.record.node
         self.changed.add(node)
-        self._gone.pop(node, None)
+        self._absent.pop(node, None)
         if not member.state.is_present and node != self.me:
-            self._gone[node] = member
+            self._absent[node] = member
         if member.is_former:
             self.former_raws.add(member.record.raw)
 
     def is_full(self) -> bool:
-        """Whether somebody must go before a new member is learnt."""
+        """Whether a member has to be dropped before another can be added."""
         return len(self._members) >= self._members_max
 
-    def oldest_gone(self) -> NodeId | None:
-        """Who has been down or left for longest. None: everybody is present."""
-        gone = self._gone.values()
-        return min(gone, key=lambda each: (each.since, each.record.node)).record.node if gone else None
+    def longest_absent(self) -> NodeId | None:
+        """Return the member that has been down or left for longest, or None if all are present."""
+        if not self._absent:
+            return None
+        oldest = min(self._absent.values(), key=lambda member: (member.since, member.record.node))
+        return oldest.record.node
 
     def stale(self, before: int, diskless_before: int) -> list[NodeId]:
         """The members that have been down or left since before ``before``, or ``diskless_before`` without a disk.
@@ -292,17 +301,17 @@ class MemberTable:
         the latest are kept for the longer time, or the two sides would forget each other.
         """
         early = {
-            member for member in self._gone.values() if member.since < diskless_before and not member.record.durable
+            member for member in self._absent.values() if member.since < diskless_before and not member.record.durable
         }
         if early and not any(member.record.durable and member.state.is_present for member in self):
             early.difference_update(self._diskless(DOWN)[-MEMBERS_FEW - self.size :])
-        return [node for node, member in self._gone.items() if member.since < before or member in early]
+        return [node for node, member in self._absent.items() if member.since < before or member in early]
 
     def drop(self, node: NodeId) -> MemberForgotten:
         raw = self._members.pop(node).record.raw
         self.raws.discard(raw)
         self.former_raws.discard(raw)
         self.changed.discard(node)
-        self._gone.pop(node, None)
+        self._absent.pop(node, None)
         self._digest = b""
         return MemberForgotten(node)

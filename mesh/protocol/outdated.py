@@ -18,15 +18,15 @@ SILENT_NS = 120 * SECOND  # a refused node dials again within 90 s, so after thi
 
 
 class Sighting(Struct):
-    """``witness``: the peer that brought the record; None once the node has stopped."""
+    """The latest evidence that an outdated node is running."""
 
     record: MemberRecord
-    witness: NodeId | None
+    witness: NodeId | None  # the peer that sent the record; None once the node has stopped
     at: int
 
 
 class OutdatedNodes:
-    """They are not probed, since they are no members. So whether one still runs is judged from what is heard of it."""
+    """Tracks which outdated nodes still run. They are not members, so they cannot be probed."""
 
     def __init__(self, table: MemberTable) -> None:
         self._table = table
@@ -36,7 +36,7 @@ class OutdatedNodes:
         return node in self._sightings and not self._table.is_present(node)
 
     def add(self, record: MemberRecord, witness: NodeId, now: int) -> bool:
-        """It runs. Returns whether this is the first news of that node."""
+        """Record that an outdated node is running. Return whether it was unknown."""
         is_new = record.node not in self._sightings
         if is_new and len(self._sightings) >= NODES_MAX:
             return False
@@ -44,7 +44,7 @@ class OutdatedNodes:
         return is_new
 
     def on_handshake(self, node: NodeId, now: int) -> None:
-        """It was refused again."""
+        """Record that ``node`` has tried to connect again, and so is still running."""
         if sighting := self._sightings.get(node):
             sighting.witness = sighting.witness or node
             sighting.at = now
@@ -54,7 +54,7 @@ class OutdatedNodes:
             sighting.witness = None
 
     def running(self, now: int) -> list[MemberRecord]:
-        """Those that have neither stopped nor been upgraded, as far as is known."""
+        """Return the records of the nodes that are not known to have stopped or been upgraded."""
         return [sighting.record for sighting in self._sightings.values() if self._is_running(sighting, now)]
 
     def _is_running(self, sighting: Sighting, now: int) -> bool:

@@ -1,6 +1,6 @@
 """Distinguishes a network cut from a crash: several members that stop answering together are probably cut off.
 
-Nothing is decided by it; it tells observers (``PartitionSuspected``, ``PartitionHealed``).
+The protocols do not act on this guess. It is only reported, as ``PartitionSuspected`` and ``PartitionHealed``.
 """
 
 from __future__ import annotations
@@ -28,56 +28,58 @@ class PartitionConfig:
 
 
 class PartitionWatch:
-    """Who fell silent within one window, and who of them came back.
+    """Groups the members that go down within one window of time, and those of them that return.
 
     Law: every member named in ``PartitionSuspected`` is later named in exactly one ``PartitionHealed``, unless it
     leaves or is forgotten first.
     """
 
-    __slots__ = ("_back", "_config", "_fell", "_gone")
+    __slots__ = ("_config", "_cut_off", "_failed", "_returned")
 
     def __init__(self, config: PartitionConfig) -> None:
         self._config = config
-        self._fell: dict[NodeId, bool] = {}  # down in this window; whether in silence
-        self._gone: dict[NodeId, None] = {}  # told as cut off
-        self._back: dict[NodeId, None] = {}  # of those, came back, not yet told
+        self._failed: dict[NodeId, bool] = {}  # the members that went down in this window, and whether silently
+        self._cut_off: dict[NodeId, None] = {}  # the members that were reported in ``PartitionSuspected``
+        self._returned: dict[NodeId, None] = {}  # those that have returned, for the next ``PartitionHealed``
 
     def on_gone(self, member: NodeId, *, is_silent: bool) -> list[Effect]:
         """``member`` went down and its host did not refuse a dial. ``is_silent``: without closing its links either."""
-        first = not self._fell
-        self._fell[member] = is_silent
-        self._back.pop(member, None)
+        first = not self._failed
+        self._failed[member] = is_silent
+        self._returned.pop(member, None)
         return [SetTimer(SUSPECTED, self._config.together_ms * MILLISECOND)] if first else []
 
     def on_back(self, member: NodeId) -> list[Effect]:
         """``member`` is up again."""
-        self._fell.pop(member, None)
-        if member not in self._gone:
+        self._failed.pop(member, None)
+        if member not in self._cut_off:
             return []
-        first = not self._back
-        self._back[member] = None
+        first = not self._returned
+        self._returned[member] = None
         return [SetTimer(HEALED, self._config.healed_ms * MILLISECOND)] if first else []
 
     def on_lost(self, member: NodeId) -> None:
-        """``member`` left or was forgotten: no longer a matter of cuts."""
-        for each in (self._fell, self._gone, self._back):
-            each.pop(member, None)
+        """Forget a member that has left or was removed from the table."""
+        for members in (self._failed, self._cut_off, self._returned):
+            members.pop(member, None)
 
     def on_window(self, here: tuple[NodeId, ...]) -> list[Effect]:
-        """The window is over; ``here`` are the members that are present, this node among them."""
-        fell = [each for each in self._fell if each not in self._gone]
-        is_large = 2 * len(fell) >= len(fell) + len(here) - 1 and any(self._fell.values())
-        self._fell = {}
-        if not fell or (len(fell) < 2 and not is_large and not self._gone):
+        """Report a partition at the end of the window, if one is likely. ``here`` has all present members."""
+        failed = [member for member in self._failed if member not in self._cut_off]
+        is_large = 2 * len(failed) >= len(failed) + len(here) - 1 and any(self._failed.values())
+        self._failed = {}
+        # A single failure is taken for a crash, unless it was silent and took half of the other members, or a partition
+        # is suspected already.
+        if not failed or (len(failed) < 2 and not is_large and not self._cut_off):
             return []
-        for each in fell:
-            self._gone[each] = None
-        return [Emit(PartitionSuspected(gone=tuple(sorted(fell)), here=tuple(sorted(here))))]
+        for member in failed:
+            self._cut_off[member] = None
+        return [Emit(PartitionSuspected(gone=tuple(sorted(failed)), here=tuple(sorted(here))))]
 
     def on_healed(self) -> list[Effect]:
-        """Those that came back within the window are told together."""
-        back = tuple(sorted(self._back))
-        for each in back:
-            self._gone.pop(each, None)
-        self._back = {}
+        """Report the members that have returned within the window, in one event."""
+        back = tuple(sorted(self._returned))
+        for member in back:
+            self._cut_off.pop(member, None)
+        self._returned = {}
         return [Emit(PartitionHealed(back=back))] if back else []

@@ -1,36 +1,36 @@
-"""Broadcast of new frames: Plumtree (Leitão, Pereira, Rodrigues, SRDS 2007), with a tree for every origin.
+"""Broadcasts new frames along a spanning tree: Plumtree (Leitão, Pereira, Rodrigues, SRDS 2007).
 
-An eager peer gets a frame at once, a lazy one is told by *ihave* and pulls (*graft*) what did not come by itself.
-Beyond the paper: a message is known by (origin, stream, sequence), so *ihave* is one entry a log however many frames,
-and nothing seen has to be remembered. While the mesh is small an origin's own frames are eager to all its links, one
-hop and no duplicates, and relays are lazy but for peers that grafted: so a cut direct link is bypassed at once.
+An *eager* peer gets a frame at once. A *lazy* peer gets only an announcement (*ihave*). If the frame does not follow,
+it requests it and becomes eager (*graft*). A node that gets a frame twice asks the later sender to make it lazy
+(*prune*). So the eager links converge to a tree of shortest paths.
 
-The first frame of an origin goes down no tree yet: it would come by every link, a dozen times. So above a full mesh
-each node hands it on by a few links only (``first_links``), which are another choice for every origin, and the others
-begin as lazy ones.
+There are six differences from the paper.
 
-Nor does every lazy link carry *ihave* (``announcements.py``), but only those that the other end listens to
-(``frame_sources.py``).
+1. Each origin has its own tree (``routes.py``). A frame is identified by its log and sequence number, so an ihave has
+one entry for each log, and no set of seen messages is needed.
 
-A relay gathers: the first frame after a quiet moment goes on at once, and what follows within ``relay_ms`` leaves
-together, to who did not bring it meanwhile. In a large mesh frames of spaces were gathered as they came in, and go on.
+2. In a full mesh the origin pushes to all its links, which takes one hop and causes no duplicates. Other nodes push
+only to peers that have grafted, which bypasses a broken link to the origin.
 
-A second copy is answered by *prune*, unless it crossed ours on the link: then both ends stop by themselves. Nor is a
-peer pruned whose frame repair fetched first, since repair makes no new parent.
+3. In a larger mesh a new tree begins with only ``first_links`` eager links on each node. Otherwise the first frame of
+every origin would arrive over every link.
 
-Who brought a frame first stays the parent in that origin's tree, so a fresh tree is one of shortest paths. It is kept
-so (the paper's section 3.8, by time instead of hops): a peer whose *ihave* comes clearly before the payload, twice
-running, takes the parent's place.
+4. A node gets ihaves only from the few peers that it has chosen (``frame_sources.py``).
+
+5. Relayed frames are batched for ``relay_ms``, except the first one after a pause.
+
+6. The tree is optimized by time instead of hops (section 3.8). A peer becomes the parent if its ihave arrives well
+before the frame twice in a row.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import TypeAlias, assert_never, cast, get_args
 
-from mesh.base.messages import Graft, IHave, Listen, Prune, Want
-from mesh.protocol.announcements import IHAVE, Announcements
+from mesh.base.messages import ENTRIES_MAX, Graft, IHave, Listen, Prune, Want
 from mesh.protocol.effects import (
     TRANSIENT,
     CancelTimer,
@@ -69,6 +69,8 @@ Event: TypeAlias = (
 )  # fmt: skip
 
 RELAY = ("tree", "relay")
+IHAVE = ("tree", "ihave")
+CROWD_LOGS = 10  # logs in one ihave from which their writers count as a crowd
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,11 +118,11 @@ Message: TypeAlias = Graft | IHave | Listen | Prune | Want
 
 
 class Plumtree:
-    """Who gets which origin's frames at once, and who is only told. State bounded by links, origins and held logs."""
+    """The broadcast protocol of one node. Its state is bounded by the numbers of links, origins and held logs."""
 
     __slots__ = (
         "_config", "_faster", "_ihaves", "_links", "_logs", "_overlay", "_relayed_at", "_relays", "_rtt_ns",
-        "_sources", "_waits", "me", "routes", "tellers",
+        "_sources", "_waits", "announcers", "me", "routes",
     )  # fmt: skip
 
     handles = get_args(Message)
@@ -128,16 +130,21 @@ class Plumtree:
     def __init__(
         self, me: NodeId, config: PlumtreeConfig, logs: Logs, overlay: HyParView, *, rtt_ns: Callable[[NodeId], int]
     ) -> None:
-        self.me, self._config, self._logs, self._overlay, self._rtt_ns = me, config, logs, overlay, rtt_ns
+        self.me = me
+        self._config = config
+        self._logs = logs
+        self._overlay = overlay
+        self._rtt_ns = rtt_ns
         self._links = overlay.links
-        self.tellers = FrameSources(me, config.tellers, logs, overlay)
+        self.announcers = FrameSources(me, config.tellers, logs, overlay)
         self.routes = Routes(me, overlay, first_links=config.first_links, origins_max=config.origins_max)
-        self._sources: dict[Slot, NodeId] = {}  # who brought the newest frame of a log first
+        self._sources: dict[Slot, NodeId] = {}  # in a full mesh: the peer that delivered each log's newest frame
         self._ihaves = Announcements(config, logs, overlay)
-        self._waits: dict[Slot, tuple[NodeId, int]] = {}  # graft timers set: who told of it first, and when
-        self._faster: dict[Origin, NodeId] = {}  # whose ihave came clearly before the payload last time
-        self._relays: list[Push | Send] = []  # gathered: what leaves with the next relay
-        self._relayed_at = -config.relay_ms * MILLISECOND  # when one left last
+        # For each log with a graft timer: its first announcer, and the time of that ihave.
+        self._waits: dict[Slot, tuple[NodeId, int]] = {}
+        self._faster: dict[Origin, NodeId] = {}  # the peer whose ihave came well before the origin's last frame
+        self._relays: list[Push | Send] = []  # the batch that waits to be relayed
+        self._relayed_at = -config.relay_ms * MILLISECOND  # when the last batch was sent
 
     def explain(self) -> dict[str, object]:
         """Sizes of the tables, as plain values."""
@@ -146,16 +153,16 @@ class Plumtree:
     def handle(self, event: Event, now: int) -> list[Effect]:
         match event:
             case Received():
-                return (
-                    self._on_message(event.peer, cast(Message, event.message), now) if event.peer in self._links else []
-                )
+                if event.peer not in self._links:
+                    return []
+                return self._on_message(event.peer, cast(Message, event.message), now)
             case TimerFired():
                 return self._on_timer(event.key, now)
             case Repeated():
                 return self._on_repeated(event.peer, event.slot, event.seq, now)
             case LinkUp(peer):
                 self.routes.linked(peer)
-                return self.tellers.changed()
+                return self.announcers.changed()
             case LinkClosed(peer):
                 return self._on_link_closed(peer)
             case PushRefused(peer, slot):
@@ -173,13 +180,14 @@ class Plumtree:
                 return self._on_gap(peer, slot, first, now)
             case Implied(peer, slot, seq):
                 is_news = not self._overlay.is_full_mesh and self._logs.claim(peer, slot, seq)
-                return self._await(peer, [slot], now) if is_news else []
+                return self._expect(peer, [slot], now) if is_news else []
             case Spent(slot, peers):
                 return self._on_spent(slot, peers, now)
             case Forked(origin):
                 return self._on_forked(origin)
             case Leave():
-                out = [*self._relay(now), *self._ihaves.tell(now, is_owed=True)]
+                # This node may be the only one with these frames, so nothing stays in a batch.
+                out = [*self._relay(now), *self._ihaves.flush(now, is_urgent=True)]
                 out += map(CancelTimer, (RELAY, IHAVE, LISTEN, *map(_graft_timer, self._waits)))
                 self._waits = {}
                 return out
@@ -191,9 +199,10 @@ class Plumtree:
             case ("tree", "relay"):
                 return self._relay(now)
             case ("tree", "ihave"):
-                return self._ihaves.tell(now, is_owed=self.routes.is_behind)
+                # A peer that is behind gets no pushes, so it depends on these ihaves.
+                return self._ihaves.flush(now, is_urgent=self.routes.is_behind)
             case ("tree", "listen"):
-                return self.tellers.choose()
+                return self.announcers.choose()
             case ("tree", "graft", str() as stream, Origin() as origin):
                 return self._on_graft_due(Slot(stream, origin), now)
             case _:
@@ -201,20 +210,20 @@ class Plumtree:
 
     def _on_link_closed(self, peer: NodeId) -> list[Effect]:
         self.routes.lost(peer)
-        self.tellers.lost(peer)
-        return self.tellers.changed()
+        self.announcers.lost(peer)
+        return self.announcers.changed()
 
     def _on_forked(self, origin: Origin) -> list[Effect]:
         self.routes.fork(origin)
         out: list[Effect] = [CancelTimer(_graft_timer(slot)) for slot in self._waits if slot.origin == origin]
-        self._waits = {slot: each for slot, each in self._waits.items() if slot.origin != origin}
+        self._waits = {slot: wait for slot, wait in self._waits.items() if slot.origin != origin}
         self._faster.pop(origin, None)
         self._sources = {slot: peer for slot, peer in self._sources.items() if slot.origin != origin}
         self._ihaves.pending = {slot: peers for slot, peers in self._ihaves.pending.items() if slot.origin != origin}
         return out
 
     def forget(self, slot: Slot) -> None:
-        """A log is no longer kept here; nothing of it is remembered. Its graft timer may still ring."""
+        """Forget a log that this node no longer keeps. Its graft timer may still fire, which does no harm."""
         self._sources.pop(slot, None)
         self.routes.forget(slot)
         self._ihaves.pending.pop(slot, None)
@@ -222,8 +231,11 @@ class Plumtree:
     # -- pushing -----------------------------------------------------------------------------------------------------
 
     def on_held(self, held: Held, now: int) -> list[Effect]:
-        """A log grew, and ``Logs`` knows: also that its source has it."""
-        slot, source, seq, logs = held.slot, held.source, held.head.seq, self._logs
+        """Push a new frame to the eager peers, and announce it to the lazy ones. ``Logs`` must know it already."""
+        slot = held.slot
+        source = held.source
+        seq = held.head.seq
+        logs = self._logs
         if slot not in logs.heads or (logs.forked and slot.origin in logs.forked):
             return []
         out: list[Effect] = []
@@ -231,23 +243,33 @@ class Plumtree:
         if source is not None and not is_relay:
             self._sources[slot] = source
         if self._waits and slot in self._waits and next(logs.holders(slot), None) is None:
-            teller, told = self._waits.pop(slot)
+            # All that was announced has arrived, so no graft is needed.
+            announcer, announced_at = self._waits.pop(slot)
             out.append(CancelTimer(_graft_timer(slot)))
             if source is not None and is_relay:
-                out += self._compare(slot, source, teller, now - told)
-        if not held.size:  # a snapshot came: nothing to push
+                out += self._optimize(slot, source, announcer, now - announced_at)
+        if not held.size:  # a snapshot, which is only announced
             others = [peer for peer in self._links if peer != slot.origin.node]
             return out + self._ihaves.note(logs.without(others, slot, seq), slot, now)
         eager, lazy = self.routes.to(slot)
-        if eager and eager != (source,) and (eager := logs.without(eager, slot, seq)):  # else it is a leaf of the tree
-            was_gathered = self._overlay.size > MEMBERS_FEW and slot.stream[:1] != TRANSIENT  # as it came in
-            out += self._soon(Push(held, eager), now) if is_relay and not was_gathered else [Push(held, eager)]
+        if eager and eager != (source,):  # otherwise this node is a leaf of the tree
+            eager = logs.without(eager, slot, seq)
+            if eager:
+                # In a large mesh the frames of spaces were batched on arrival, and should not wait a second time.
+                was_batched = self._overlay.size > MEMBERS_FEW and slot.stream[:1] != TRANSIENT
+                if is_relay and not was_batched:
+                    out += self._batch(Push(held, eager), now)
+                else:
+                    out.append(Push(held, eager))
         if lazy:
-            out += self._ihaves.note(lazy if self._ihaves.pending else logs.without(lazy, slot, seq), slot, now)
+            if not self._ihaves.pending:
+                # ``flush`` leaves out the peers that have the frame. Doing it now can only save setting the timer.
+                lazy = logs.without(lazy, slot, seq)
+            out += self._ihaves.note(lazy, slot, now)
         return out
 
-    def _soon(self, effect: Push | Send, now: int) -> list[Effect]:
-        """Perform it now after a quiet moment, else with what comes within the next."""
+    def _batch(self, effect: Push | Send, now: int) -> list[Effect]:
+        """Add ``effect`` to the batch. The batch is sent at once after a pause, or if it is full."""
         due = self._relayed_at + self._config.relay_ms * MILLISECOND
         is_first = not self._relays
         self._relays.append(effect)
@@ -256,50 +278,60 @@ class Plumtree:
         return [SetTimer(RELAY, due - now)] if is_first else []
 
     def _relay(self, now: int) -> list[Effect]:
-        """What was gathered: each frame to who did not bring it meanwhile."""
-        relays, self._relays, self._relayed_at = self._relays, [], now
+        """Send the batch, except to peers that have received a frame elsewhere or lost their link meanwhile."""
+        relays = self._relays
+        self._relays = []
+        self._relayed_at = now
         out: list[Effect] = []
-        for each in relays:
-            if isinstance(each, Push):
-                slot, seq = each.held.slot, each.held.head.seq
+        for effect in relays:
+            if isinstance(effect, Push):
+                slot = effect.held.slot
+                seq = effect.held.head.seq
                 if slot.origin in self._logs.forked:
                     continue
-                if peers := self._logs.without(each.peers, slot, seq):
-                    out.append(Push(each.held, peers))
-            elif each.peer in self._links:
-                out.append(each)
+                if peers := self._logs.without(effect.peers, slot, seq):
+                    out.append(Push(effect.held, peers))
+            elif effect.peer in self._links:
+                out.append(effect)
         return out
 
-    def _compare(self, slot: Slot, source: NodeId, teller: NodeId, earlier_ns: int) -> list[Effect]:
-        """``teller`` had the frame so much before ``source`` brought it: the second time running it takes its place."""
+    def _optimize(self, slot: Slot, source: NodeId, announcer: NodeId, earlier_ns: int) -> list[Effect]:
+        """Make ``announcer`` the parent in place of ``source``, if it was clearly earlier twice in a row."""
         origin = slot.origin
-        if teller == source or teller not in self._links or earlier_ns < self._config.swap_ms * MILLISECOND:
+        if announcer == source or announcer not in self._links or earlier_ns < self._config.swap_ms * MILLISECOND:
             self._faster.pop(origin, None)
             return []
-        if self._faster.get(origin) != teller:
+        if self._faster.get(origin) != announcer:
+            # Once may be chance, such as a pause of the parent.
             if len(self._faster) >= self._config.origins_max:
                 del self._faster[next(iter(self._faster))]
-            self._faster[origin] = teller
+            self._faster[origin] = announcer
             return []
         del self._faster[origin]
-        return [Send(teller, Graft(slot.stream, origin, self._logs.head(slot).seq)), Send(source, Prune(origin))]
+        return [Send(announcer, Graft(slot.stream, origin, self._logs.head(slot).seq)), Send(source, Prune(origin))]
 
     def _on_repeated(self, peer: NodeId, slot: Slot, seq: int, now: int) -> list[Effect]:
-        """Two peers push the same: the later one shall stop. In a full mesh the origin itself is never the one."""
+        """Handle a duplicate frame: prune one of the two peers that pushed it."""
         if peer not in self._links:
             return []
         logs = self._logs
-        was_lacking = logs.knows(peer, slot) < seq <= logs.head(slot).seq  # as far as was known when it was pushed
+        # As far as this node knew when it relayed the frame.
+        was_lacking = logs.knows(peer, slot) < seq <= logs.head(slot).seq
         logs.given(peer, slot, seq)
         if not self._overlay.is_full_mesh:
             if logs.is_repaired(slot, seq):
-                return []  # the other copy was asked for once: who pushed this one is still needed
+                # Repair fetched the first copy, and that makes no parent. Pruning this peer would leave none.
+                return []
             has_crossed = was_lacking and not self._relays and self.routes.is_eager(slot.origin, peer)
-            self.routes.set(slot.origin, peer, False)  # it had this from somebody else, too
-            return [] if has_crossed else self._soon(Send(peer, Prune(slot.origin)), now)  # our copy says the same
+            self.routes.set(slot.origin, peer, False)  # the peer has another parent, too
+            if has_crossed:
+                # This node has pushed the same frame to the peer, which takes that duplicate as a prune.
+                return []
+            return self._batch(Send(peer, Prune(slot.origin)), now)
         source = self._sources.get(slot)
         unwanted = peer
         if peer == slot.origin.node:
+            # The direct link is the shortest path, so the peer that relayed the first copy is pruned instead.
             if source is None or source == peer or source not in self._links:
                 return []
             unwanted = source
@@ -310,7 +342,7 @@ class Plumtree:
     def _on_message(self, peer: NodeId, message: Message, now: int) -> list[Effect]:
         match message:
             case IHave():
-                return self._await(peer, self._logs.claims(peer, message.entries), now)
+                return self._expect(peer, self._logs.claims(peer, message.entries), now)
             case Prune():
                 self.routes.set(origin_of(message.origin), peer, False)
                 return []
@@ -326,23 +358,24 @@ class Plumtree:
                 assert_never(message)
 
     def _serve(self, peer: NodeId, slot: Slot, after: int) -> list[Effect]:
-        """``peer`` pulls. Once it is served it is in step again; until then a push would come twice, or too early."""
+        """Send ``peer`` the frames after ``after``, which it has requested."""
         if self._logs.head(slot).seq <= after:
             self.routes.caught_up(peer, slot)
             return []
+        # Pushes pause until ``Served``. They take another lane, so they would arrive twice or leave a gap.
         self.routes.missed(peer, slot)
         return [Serve(peer, slot, after)]
 
-    def _await(self, peer: NodeId, slots: list[Slot], now: int) -> list[Effect]:
-        """``peer`` holds more of these: graft what does not come by itself."""
+    def _expect(self, peer: NodeId, slots: list[Slot], now: int) -> list[Effect]:
+        """Start a graft timer for each log that ``peer`` has announced. The frames may still arrive over the tree."""
         out: list[Effect] = []
         for slot in slots:
             if slot not in self._waits:
                 self._waits[slot] = peer, now
-                out.append(SetTimer(_graft_timer(slot), self._patience(peer)))
+                out.append(SetTimer(_graft_timer(slot), self._graft_delay_ns(peer)))
         return out
 
-    def _patience(self, peer: NodeId) -> int:
+    def _graft_delay_ns(self, peer: NodeId) -> int:
         return max(self._config.graft_floor_ms * MILLISECOND, self._config.graft_rtts * self._rtt_ns(peer))
 
     def _on_graft_due(self, slot: Slot, now: int) -> list[Effect]:
@@ -351,7 +384,7 @@ class Plumtree:
         del self._waits[slot]
         holder = next(self._logs.holders(slot), None)
         if holder is None or slot in self._logs.asked:
-            return []  # it came, or is on its way; repair watches over what was asked
+            return []  # it has arrived or is requested already, and repair retries a request that fails
         return self._graft(*holder, slot, now)
 
     def _graft(self, peer: NodeId, upto: int, slot: Slot, now: int) -> list[Effect]:
@@ -359,36 +392,106 @@ class Plumtree:
         return [Send(peer, Graft(slot.stream, slot.origin, self._logs.head(slot).seq))]
 
     def _on_gap(self, peer: NodeId, slot: Slot, first: int, now: int) -> list[Effect]:
-        """What is pushed should follow what is held: the frames between were refused or lost with a link."""
+        """Graft without waiting: links keep their order, so the frames before ``first`` were refused or lost."""
         if peer not in self._links or not self._logs.claim(peer, slot, first) or slot in self._logs.asked:
             return []
         return self._graft(peer, first, slot, now)
 
     def _on_spent(self, slot: Slot, peers: tuple[NodeId, ...], now: int) -> list[Effect]:
-        """Ask another neighbour that has it, as far as is known: a newcomer is told of before its elders, sometimes."""
-        ask, held = self._logs.asked.get(slot), self._logs.head(slot).seq
+        """Request the frames that ``peers`` lack from another neighbour that is known to hold the log."""
+        ask = self._logs.asked.get(slot)
+        held = self._logs.head(slot).seq
         if ask is not None and ask.peer not in peers:
             return []
         self._logs.unask(slot)
         for peer in self._links:
-            knows = self._logs.knows(peer, slot)
-            if peer not in peers and (knows > held or (knows and peer == slot.origin.node)):
-                return self._graft(peer, max(knows, held + 1), slot, now)
+            peer_seq = self._logs.knows(peer, slot)
+            if peer not in peers and (peer_seq > held or (peer_seq and peer == slot.origin.node)):
+                return self._graft(peer, max(peer_seq, held + 1), slot, now)
         return []
 
     # -- listening ---------------------------------------------------------------------------------------------------
 
     def _on_listen(self, peer: NodeId, on: bool, of: bytes, now: int) -> list[Effect]:
-        """Repair compares the logs that last; of transient ones it is told here."""
+        """Start or stop sending ihaves to ``peer``."""
         self.routes.listens(peer, of if on else None)
         if not on:
             return []
+        # The peer learns of missed frames by comparing digests. Those omit transient logs, so announce them now.
         out: list[Effect] = []
         for slot, head in self._logs.heads.items():
             is_asked = slot.stream.startswith(TRANSIENT) and of in (b"", slot.origin.node)
             if is_asked and self._logs.knows(peer, slot) < head.seq:
                 out += self._ihaves.note((peer,), slot, now)
         return out
+
+
+class Announcements:
+    """Collects the logs that have grown, and decides when lazy peers get an *ihave* for them.
+
+    When many nodes write at once (a *crowd*), a change that depends on a missing one reveals the gap sooner than an
+    ihave would (``Implied``). So a crowd is announced less often. While it keeps writing to a single space, each ihave
+    also names only a few of its logs.
+
+    Invariant: the timer is set while ``pending`` is not empty.
+    """
+
+    __slots__ = ("_config", "_grown", "_is_crowd", "_logs", "_overlay", "_sent_at", "pending")
+
+    def __init__(self, config: PlumtreeConfig, logs: Logs, overlay: HyParView) -> None:
+        self._config = config
+        self._logs = logs
+        self._overlay = overlay
+        self.pending: dict[Slot, tuple[NodeId, ...]] = {}  # the peers to notify of each log, oldest log first
+        self._sent_at = 0  # when the last ihaves were sent
+        self._is_crowd = False  # whether those were for a crowd
+        self._grown = 0  # how often a log has grown since then
+
+    def note(self, peers: tuple[NodeId, ...], slot: Slot, now: int) -> list[Effect]:
+        """Schedule an ihave for ``slot`` to ``peers``."""
+        if not peers:
+            return []
+        self._grown += 1
+        noted = self.pending.get(slot)
+        if noted is not None:
+            if noted != peers:
+                self.pending[slot] = (*dict.fromkeys(noted + peers),)
+            return []
+        self.pending[slot] = peers
+        logs = len(self.pending)
+        if logs > 2 or (logs == 2 and self._overlay.size <= MEMBERS_FEW):
+            return []
+        # The first log sets the timer. In a large mesh the second one postpones it: each hop batches the frames of a
+        # burst, and an ihave that overtook them would cause them to be sent twice.
+        after_ms = self._config.ihave_ms if logs == 1 else self._config.ihave_every_ms
+        return [SetTimer(IHAVE, max(after_ms * MILLISECOND, self._sent_at + self._every_ns - now))]
+
+    @property
+    def _every_ns(self) -> int:
+        """The least time between two ihaves."""
+        every_ms = self._config.ihave_crowd_ms if self._is_crowd else self._config.ihave_every_ms
+        return every_ms * MILLISECOND * (1 if self._overlay.is_full_mesh else self._config.tellers.apart)
+
+    def flush(self, now: int, *, is_urgent: bool) -> list[Effect]:
+        """Send the ihaves that are due. With ``is_urgent``, no log is postponed."""
+        has_paused = now - self._sent_at > self._every_ns + self._config.ihave_every_ms * MILLISECOND
+        crowd_continues = self._is_crowd and self._grown >= CROWD_LOGS and not has_paused
+        streams = {stream for stream, _ in self.pending}
+        is_many = self._overlay.size > MEMBERS_FEW and len(self.pending) >= CROWD_LOGS
+        self._is_crowd = is_many and not any(stream.startswith(TRANSIENT) for stream in streams)
+        self._sent_at = now
+        self._grown = 0
+        if crowd_continues and self._is_crowd and len(streams) == 1 and not is_urgent:
+            due = {slot: self.pending.pop(slot) for slot in [*islice(self.pending, CROWD_LOGS)]}
+        else:
+            due = self.pending
+            self.pending = {}
+        out: list[Effect] = [
+            Send(peer, IHave(entries[at : at + ENTRIES_MAX]))
+            for peer, entries in self._logs.news(due).items()
+            for at in range(0, len(entries), ENTRIES_MAX)
+        ]
+        return [*out, SetTimer(IHAVE, self._every_ns)] if self.pending else out
 
 
 def _graft_timer(slot: Slot) -> tuple[str, str, str, Origin]:

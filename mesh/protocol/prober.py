@@ -1,31 +1,32 @@
 """Probes a linked member that has been silent for a while (SWIM, section 4.1).
 
-Directly first, then again and through others, then it is for membership to suspect, while the asking goes on. Beyond
-the paper: what counts is a link and not a member, time-outs follow each link's round trip (RFC 6298), and a node that
-ran late itself asks again before it doubts anybody (Lifeguard's local health, Dadgar et al. 2017, arXiv:1707.00788).
+The first probe is direct. The second is also sent through other peers. If that fails too, ``Swim`` suspects the member,
+and the probes continue. Unlike in the paper, timeouts follow each link's round-trip time (RFC 6298). A node that ran
+late probes again before it suspects a peer (Lifeguard's local health, Dadgar et al. 2017, arXiv:1707.00788).
 
-The cost of idle links does not grow with their number. Each node has its link to the next key probed often, so in a
-full mesh these links form a ring, which every cut crosses. Links that both ends call spare share
-the probes of one link. After a missed answer all links are probed, and after a rumour the one to its subject.
+The cost of idle links does not grow with their number. Each node often probes its *successor*, the peer with the next
+key. In a full mesh these links form a ring, which every partition cuts. The other links are *spare*, and share the
+probes of one link. A missed answer causes probes on all links, and a rumour causes one to the member that it names.
 """
 
 from __future__ import annotations
 
+import enum
 from dataclasses import dataclass
 from random import Random
-from typing import TypeAlias, assert_never
+from typing import NamedTuple, TypeAlias, assert_never
 
 from msgspec import Struct
 
 from mesh.base.messages import PROBE_INTERVAL_MS_MAX, Probe, ProbeAck, ProbeFor, ProbeVerdict
 from mesh.protocol.effects import CancelTimer, CloseLink, Effect, Send, SetTimer
 from mesh.protocol.members import MemberTable
-from mesh.protocol.watch import ASKED, QUIET, SUSPECTED, Pace, Stage, Watch
 from mesh.transport.base import MILLISECOND
 from mesh.transport.identity import NodeId
 
 RING_LINKS = 2  # of a node, on average: the one that it chose, and one that a peer chose
-RTT_INTERVALS = 10  # an end whose peer always asks first measures the round trip after so many intervals
+SENT_MAX = 8  # probes whose time of sending is kept; the answer to an older one gives no round-trip time
+RTT_INTERVALS = 10  # an end whose peer always probes first measures the round trip after this many intervals
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,12 +76,12 @@ class ProberConfig:
             raise ValueError(f"need 0 <= interval_min_ms <= {PROBE_INTERVAL_MS_MAX}, got {self}")
 
     def quiet_ns(self, members: int) -> int:
-        """How long a peer may be silent before it is probed, in a mesh of so many."""
+        """How long a peer may be silent before it is probed, in a mesh with this number of members."""
         return MILLISECOND * (max(self.quiet_ms, self.quiet_many_ms) if members > self.many_members else self.quiet_ms)
 
 
 class Silent(Struct, frozen=True):
-    """Neither a link's peer nor anybody who was asked about it says that it lives: membership shall suspect it."""
+    """A result for ``Swim``: the direct and the indirect probes of ``member`` have failed, so it is suspected."""
 
     member: NodeId
 
@@ -88,42 +89,129 @@ class Silent(Struct, frozen=True):
 ProberEffect: TypeAlias = Effect | Silent
 
 
-class Prober:
-    """One ``Watch`` a link, which goes with it. ``health`` is Lifeguard's awareness of oneself: 0 is healthy, and
-    every time-out is stretched by 1 + health."""
+class Stage(enum.Enum):
+    """How far the probing of a silent peer has escalated."""
 
-    def __init__(self, table: MemberTable, config: ProberConfig, rng: Random) -> None:
-        self.me, self._table, self._config, self._rng = table.me, table, config, rng
-        self.watches: dict[NodeId, Watch] = {}
-        self.health = 0
-        self._number = 0
+    QUIET = 0  # no probe is outstanding
+    PROBED = 1  # it was probed directly
+    ASKED = 2  # it was probed again, and through other peers
+    SUSPECTED = 3  # the suspicion was flooded, and the probes continue
+
+
+QUIET, PROBED, ASKED, SUSPECTED = Stage  # a global is read ten times as fast as an attribute of an enum
+
+
+class Pace(NamedTuple):
+    """How often one end wants its link probed, as in ``Probe``. The default asks for the usual rate."""
+
+    is_spare: bool = False
+    interval_min_ms: int = 0
+
+
+class LinkWatch:
+    """What failure detection knows about one link."""
+
+    __slots__ = (
+        "_deviation", "_sent", "askers", "asks_first", "due", "heard", "is_doubted", "nudged", "number", "own_pace",
+        "peer", "peer_pace", "probed_at", "rtt_ns", "stage", "unanswered_since", "verdicts",
+    )  # fmt: skip
+
+    def __init__(self, peer: NodeId, rtt_ns: int, now: int, *, asks_first: bool) -> None:
+        self.peer = peer
+        self.asks_first = asks_first  # the ends of an idle link take turns, and the other one waits a little longer
+        self.heard = now  # when anything last arrived
+        self.due = now  # when its timer should fire
+        self.nudged = now - (1 << 62)  # when the peer was last sent the rumour about itself
+        self.stage = QUIET
+        self.number = 0  # of this node's last probe
+        self.probed_at = now  # when that was sent
+        self.unanswered_since = now  # when the first probe since ``heard`` was sent
+        self.own_pace = Pace()  # as last sent
+        self.peer_pace = Pace()  # as last received
+        self.is_doubted = False  # something has failed since it was heard, so it is probed soon whatever the pace
+        self.rtt_ns = rtt_ns  # SRTT in RFC 6298
+        self._deviation = rtt_ns // 2  # RTTVAR in RFC 6298
+        self._sent: dict[int, int] = {}  # when each unanswered probe was sent, by its number
+        self.askers: dict[tuple[NodeId, int], None] = {}  # the sender and number of each open ``ProbeFor``
+        self.verdicts: dict[NodeId, str | None] = {}  # the answers to this node's ``ProbeFor``; None while outstanding
+
+    @property
+    def timeout_ns(self) -> int:
+        """The time within which nearly every answer arrives (RTO in RFC 6298)."""
+        return self.rtt_ns + 4 * self._deviation
+
+    def is_silent(self, for_ns: int, now: int) -> bool:
+        """Whether nothing has arrived for ``for_ns``.
+
+        An idle peer sends nothing unless it is probed, so a probe must have been unanswered for half of that time.
+        """
+        return self.stage is not QUIET and now - self.heard > for_ns and now - self.unanswered_since > for_ns // 2
+
+    def probed(self, number: int, now: int) -> None:
+        """Record a probe that this node sends for itself."""
+        if self.stage is QUIET:
+            self.unanswered_since = now
+        self.stage = PROBED
+        self.number = number
+        self.probed_at = now
+        self.verdicts = {}
+        self.probed_for(number, now)
+
+    def probed_for(self, number: int, now: int) -> None:
+        """Record when a probe was sent, for this node or on behalf of another."""
+        self._sent[number] = now
+        if len(self._sent) > SENT_MAX:
+            del self._sent[next(iter(self._sent))]
+
+    def answered(self, number: int, now: int) -> bool:
+        """Update the round-trip time from an answer. Return False if its probe is unknown."""
+        sent = self._sent.pop(number, None)
+        if sent is None:
+            return False
+        error = now - sent - self.rtt_ns
+        self.rtt_ns += error // 8
+        self._deviation += (abs(error) - self._deviation) // 4
+        return True
+
+
+class Prober:
+    """Sends and answers probes. It keeps an entry in ``watches`` for each link."""
+
+    def __init__(self, table: MemberTable, watches: dict[NodeId, LinkWatch], config: ProberConfig, rng: Random) -> None:
+        self.me = table.me
+        self._table = table
+        self._config = config
+        self._rng = rng
+        self.watches = watches
+        self.health = 0  # Lifeguard's local health score: 0 is healthy, and timeouts are multiplied by 1 + health
+        self._number = 0  # of the last probe or inquiry
         self._successor: NodeId | None = None
 
     def number(self) -> int:
-        """A fresh one, for a question."""
+        """Return a new number, which matches a probe or an inquiry with its answers."""
         self._number += 1
         return self._number
 
     def stretched(self, ms: int) -> int:
-        """``ms`` in ns, and longer while this node distrusts itself."""
+        """Convert a timeout to nanoseconds, and lengthen it while this node is slow."""
         return ms * MILLISECOND * (1 + self.health)
 
     def worsen(self, steps: int = 1) -> None:
-        """This node was slow."""
+        """Raise the health score, after evidence that this node is slow."""
         self.health = min(self._config.health_max, self.health + steps)
 
     def recover(self) -> None:
-        """This node was not."""
+        """Lower the health score by one step."""
         self.health = max(0, self.health - 1)
 
     # -- links -------------------------------------------------------------------------------------------------------
 
     def on_link_up(self, peer: NodeId, rtt_ns: int, now: int) -> list[ProberEffect]:
-        watch = self.watches[peer] = Watch(peer, rtt_ns, now, asks_first=self.me < peer)
+        watch = self.watches[peer] = LinkWatch(peer, rtt_ns, now, asks_first=self.me < peer)
         return [*self._choose_successor(now), self._arm_idle(watch, now)]
 
     def on_link_closed(self, peer: NodeId, verdict: str, now: int) -> list[ProberEffect]:
-        """``verdict`` is what those who asked about ``peer`` are told."""
+        """Stop watching ``peer``. The nodes that wait for an indirect probe of it receive ``verdict``."""
         watch = self.watches.pop(peer, None)
         if watch is None:
             return []
@@ -136,55 +224,58 @@ class Prober:
         return out
 
     def on_late(self, by_ns: int, now: int) -> list[ProberEffect]:
-        """Our own loop slept: what we did not hear in that time says nothing about others. Listen anew."""
+        """Restart the outstanding probes after this node's loop was blocked, since their answers may be unread."""
         late_ns = self._config.late_ms * MILLISECOND
         if by_ns < late_ns:
             return []
         self.worsen(1 + by_ns // (10 * late_ns))
-        return [each for watch in self.watches.values() if watch.stage is not QUIET
-                for each in self._probe(watch, now)]  # fmt: skip
+        out: list[ProberEffect] = []
+        for watch in self.watches.values():
+            if watch.stage is not QUIET:
+                out += self._probe(watch, now)
+        return out
 
     # -- how often ---------------------------------------------------------------------------------------------------
 
     def _choose_successor(self, now: int) -> list[ProberEffect]:
-        """Take the next key among the peers that accept frequent probes. A link that is no longer spare is probed at
-        once, since its other end has to know."""
+        """Choose the next key among the peers that accept frequent probes."""
         willing = [peer for peer, watch in self.watches.items() if not watch.peer_pace.interval_min_ms]
         self._successor = min(willing, key=lambda peer: (peer < self.me, peer), default=None)
         out: list[ProberEffect] = []
         for watch in self.watches.values():
             if watch.own_pace.is_spare and not self._is_spare(watch) and watch.stage is QUIET:
+                # The link is no longer spare, and only a probe carries that to its other end.
                 out += self._probe(watch, now)
         return out
 
-    def _is_spare(self, watch: Watch) -> bool:
+    def _is_spare(self, watch: LinkWatch) -> bool:
         return len(self.watches) > RING_LINKS and watch.peer != self._successor
 
-    def _pace(self, watch: Watch) -> Pace:
+    def _pace(self, watch: LinkWatch) -> Pace:
         return Pace(self._is_spare(watch), self._config.interval_min_ms)
 
-    def _interval_min_ms(self, watch: Watch) -> int:
+    def _interval_min_ms(self, watch: LinkWatch) -> int:
         return max(self._config.interval_min_ms, watch.peer_pace.interval_min_ms)
 
-    def _interval_ns(self, watch: Watch) -> int:
+    def _interval_ns(self, watch: LinkWatch) -> int:
         """How long this peer may be silent before it is probed."""
         config = self._config
         shortest_ns = config.quiet_ns(self._table.size)
         if watch.is_doubted:
             return shortest_ns
         spare_links = len(self.watches) - RING_LINKS
-        sharing = RING_LINKS if spare_links > 0 else 1  # so many links share one probe in each ``quiet_ms``
+        sharing = RING_LINKS if spare_links > 0 else 1  # links that share one probe in each ``quiet_ms``
         if watch.peer_pace.is_spare and self._is_spare(watch):
             sharing = max(sharing, spare_links)
         stretched_ms = min(sharing * config.quiet_ms, config.interval_max_ms)
         return max(shortest_ns, stretched_ms * MILLISECOND, self._interval_min_ms(watch) * MILLISECOND)
 
-    def _probe_at(self, watch: Watch) -> int:
+    def _probe_at(self, watch: LinkWatch) -> int:
         turn_ns = 0 if watch.asks_first else self._config.second_ms * MILLISECOND
         return watch.heard + self._interval_ns(watch) + turn_ns
 
-    def doubt(self, watch: Watch, now: int) -> list[ProberEffect]:
-        """This peer may have failed: do not wait for its turn."""
+    def doubt(self, watch: LinkWatch, now: int) -> list[ProberEffect]:
+        """Probe this peer at the shortest interval, because it may have failed."""
         if watch.stage is not QUIET or watch.is_doubted:
             return []
         watch.is_doubted = True
@@ -192,36 +283,37 @@ class Prober:
 
     # -- asking ------------------------------------------------------------------------------------------------------
 
-    def _timeout(self, watch: Watch) -> int:
-        low, high = self._config.probe_floor_ms * MILLISECOND, self._config.probe_cap_ms * MILLISECOND
+    def _timeout(self, watch: LinkWatch) -> int:
+        low = self._config.probe_floor_ms * MILLISECOND
+        high = self._config.probe_cap_ms * MILLISECOND
         if self._interval_min_ms(watch):
             low = high  # a radio that has gone to sleep takes much longer than its last round trip
         return min(high, max(low, watch.timeout_ns)) * (1 + self.health)
 
-    def _arm(self, watch: Watch, after_ns: int, now: int) -> SetTimer:
+    def _arm(self, watch: LinkWatch, after_ns: int, now: int) -> SetTimer:
         watch.due = now + after_ns
         return SetTimer(("swim", "watch", watch.peer), after_ns)
 
-    def _arm_idle(self, watch: Watch, now: int) -> SetTimer:
+    def _arm_idle(self, watch: LinkWatch, now: int) -> SetTimer:
         return self._arm(watch, max(0, self._probe_at(watch) - now), now)
 
-    def _question(self, watch: Watch, number: int) -> Send:
+    def _send_probe(self, watch: LinkWatch, number: int) -> Send:
         watch.own_pace = self._pace(watch)
         return Send(watch.peer, Probe(number, *watch.own_pace))
 
-    def _probe(self, watch: Watch, now: int) -> list[ProberEffect]:
+    def _probe(self, watch: LinkWatch, now: int) -> list[ProberEffect]:
         number = self.number()
         watch.probed(number, now)
         watch.asks_first = False
-        return [self._question(watch, number), self._arm(watch, self._timeout(watch), now)]
+        return [self._send_probe(watch, number), self._arm(watch, self._timeout(watch), now)]
 
     def on_due(self, peer: NodeId, now: int) -> list[ProberEffect]:
-        """The timer of ``peer``'s watch rang."""
+        """Handle the timer of a link: if the peer is still silent, escalate to the next stage."""
         watch = self.watches.get(peer)
         if watch is None:
             return []
         if now - watch.due > self._config.late_ms * MILLISECOND:
-            return self._probe(watch, now)  # we slept, not they: ask again before doubting
+            return self._probe(watch, now)  # this node was paused, so the silence is no evidence
         match watch.stage:
             case Stage.QUIET:
                 if now < self._probe_at(watch):
@@ -229,47 +321,48 @@ class Prober:
                 return self._probe(watch, now)
             case Stage.SUSPECTED:
                 if self._table.is_alive(peer) and self._is_silent(watch, now):
-                    return [CloseLink(peer, "timeout")]  # it refuted, so others reach it
-                out = self._probe(watch, now)
+                    return [CloseLink(peer, "timeout")]  # it has refuted through others, so only this link is broken
+                probe, _timer = self._probe(watch, now)
                 watch.stage = SUSPECTED
-                out[-1] = self._arm(watch, self._config.quiet_ms * MILLISECOND, now)
-                return out
+                return [probe, self._arm(watch, self._config.quiet_ms * MILLISECOND, now)]
             case Stage.PROBED:
                 return self._ask_others(watch, now)
             case Stage.ASKED:
                 if "alive" in watch.verdicts.values() or not self._table.is_present(peer):
+                    # There is no member to suspect: others reach it, or it is absent already. The link may be broken.
                     return [CloseLink(peer, "timeout")] if self._is_silent(watch, now) else self._probe(watch, now)
                 watch.stage = SUSPECTED
                 return [Silent(peer), self._arm(watch, self._config.quiet_ms * MILLISECOND, now)]
             case _:
                 assert_never(watch.stage)
 
-    def _is_silent(self, watch: Watch, now: int) -> bool:
-        """For so long that, where the peer lives, this link does not: a new one is dialled."""
+    def _is_silent(self, watch: LinkWatch, now: int) -> bool:
+        """Whether the link has been silent for long enough to be replaced, even if its peer is alive."""
         return watch.is_silent(self.stretched(self._config.link_silent_ms), now)
 
-    def _ask_others(self, watch: Watch, now: int) -> list[ProberEffect]:
-        """No answer: ask again, and through k others (SWIM 4.1)."""
+    def _ask_others(self, watch: LinkWatch, now: int) -> list[ProberEffect]:
+        """Probe again, directly and through k other peers (SWIM, section 4.1)."""
         others = [peer for peer in self.watches if peer != watch.peer and self._table.is_present(peer)]
         chosen = self._rng.sample(others, min(self._config.indirect_peers, len(others)))
         out = self._probe(watch, now)
-        watch.stage, watch.verdicts = ASKED, dict.fromkeys(chosen)
+        watch.stage = ASKED
+        watch.verdicts = dict.fromkeys(chosen)
         out += [Send(peer, ProbeFor(watch.number, watch.peer)) for peer in chosen]
-        for other in self.watches.values():  # a cut takes many links at once
+        for other in self.watches.values():  # a partition breaks many links at once
             out += self.doubt(other, now)
         return [*out, self._arm(watch, self._config.indirect_factor * self._timeout(watch), now)]
 
     # -- answers -----------------------------------------------------------------------------------------------------
 
     def heard(self, peer: NodeId, now: int) -> list[ProberEffect]:
-        """Any byte is a sign of life."""
+        """Record that data has arrived from ``peer``. Any data proves that it is alive, not only an answer."""
         watch = self.watches.get(peer)
         if watch is None:
             return []
         watch.heard = now
         watch.is_doubted = False
         if watch.stage is QUIET and not watch.askers:
-            return []  # the usual case; the timer looks at ``heard`` when it rings
+            return []  # the usual case; the timer need not move, since ``on_due`` reads ``heard``
         out = self._answer(watch, "alive")
         if watch.stage is not QUIET:
             watch.stage = QUIET
@@ -277,12 +370,12 @@ class Prober:
         return out
 
     def on_probe(self, peer: NodeId, probe: Probe, now: int) -> list[ProberEffect]:
-        """``peer`` wants to know whether this node lives. Next time it is this end's turn to ask; who asked at the
-        same time go by their keys."""
+        """Answer a probe, and adopt the pace that the peer asks for."""
         out: list[ProberEffect] = [Send(peer, ProbeAck(probe.number))]
         watch = self.watches.get(peer)
         if watch is None:
             return out
+        # The next probe is this end's turn. If both ends probed at once, their keys break the tie.
         crossed = now - watch.probed_at < self._config.quiet_ms * MILLISECOND
         watch.asks_first = self.me < peer if crossed else True
         pace = Pace(probe.is_spare, probe.interval_min_ms)
@@ -303,29 +396,29 @@ class Prober:
             self.recover()
 
     def on_verdict(self, peer: NodeId, number: int, target: NodeId, verdict: str) -> None:
-        """``peer`` was asked about the silent ``target``."""
+        """Record the result of the indirect probe of ``target`` that ``peer`` has made."""
         watch = self.watches.get(target)
         if watch and watch.stage is ASKED and watch.number == number and peer in watch.verdicts:
             watch.verdicts[peer] = verdict
 
     # -- for others --------------------------------------------------------------------------------------------------
 
-    def ask_for(self, peer: NodeId, number: int, watch: Watch, now: int) -> list[ProberEffect]:
-        """``peer`` does not hear whom ``watch`` is about: ask for it, and tell."""
+    def ask_for(self, peer: NodeId, number: int, watch: LinkWatch, now: int) -> list[ProberEffect]:
+        """Probe the link of ``watch`` on behalf of ``peer``, which gets no answer from that member."""
         if len(watch.askers) >= self._config.askers_max:
             return [Send(peer, ProbeVerdict(number, watch.peer, "silent"))]
         watch.askers[peer, number] = None
         own = self.number()
         watch.probed_for(own, now)
-        return [self._question(watch, own), SetTimer(("swim", "ask", watch.peer), self._timeout(watch))]
+        return [self._send_probe(watch, own), SetTimer(("swim", "ask", watch.peer), self._timeout(watch))]
 
     def on_ask_due(self, target: NodeId) -> list[ProberEffect]:
-        """``target`` did not answer in time what was asked for others."""
+        """Report that an indirect probe of ``target`` has timed out."""
         watch = self.watches.get(target)
         return [] if watch is None else self._answer(watch, "silent")
 
-    def _answer(self, watch: Watch, verdict: str) -> list[ProberEffect]:
-        """Tell everybody who asked about this peer."""
+    def _answer(self, watch: LinkWatch, verdict: str) -> list[ProberEffect]:
+        """Send ``verdict`` to all nodes that wait for an indirect probe of this peer."""
         if not watch.askers:
             return []
         out: list[ProberEffect] = [CancelTimer(("swim", "ask", watch.peer))] if verdict != "silent" else []

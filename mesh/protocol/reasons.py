@@ -24,7 +24,9 @@ class DropReason(StrEnum):
 
     def __new__(cls, value: str, text: str, *former: str) -> DropReason:
         self = str.__new__(cls, value)
-        self._value_, self.text, self.former = value, text, former
+        self._value_ = value
+        self.text = text
+        self.former = former
         return self
 
     # messages to a handler here
@@ -102,7 +104,7 @@ class DropReason(StrEnum):
     )  # fmt: skip
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, str) and str.__eq__(self, _now(other))
+        return isinstance(other, str) and str.__eq__(self, _current_name(other))
 
     def __ne__(self, other: object) -> bool:
         return not self == other
@@ -110,11 +112,11 @@ class DropReason(StrEnum):
     __hash__ = str.__hash__
 
 
-_FORMER = {name: each.value for each in DropReason for name in each.former}
+_FORMER = {name: reason.value for reason in DropReason for name in reason.former}
 
 
-def _now(name: Any) -> Any:
-    """What ``name`` is called today, if it is a former one."""
+def _current_name(name: Any) -> Any:
+    """Translate a former name of a reason to its identifier. Return any other value unchanged."""
     return _FORMER.get(name, name)
 
 
@@ -130,13 +132,15 @@ class DropCounts(dict[str, int]):
         raise KeyError(name)
 
     def get(self, name: str, default: Any = None) -> Any:
-        return super().get(_now(name), default)
+        return super().get(_current_name(name), default)
 
     def __contains__(self, name: object) -> bool:
-        return super().__contains__(_now(name))
+        return super().__contains__(_current_name(name))
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Mapping) and dict(self) == {_now(name): count for name, count in other.items()}
+        return isinstance(other, Mapping) and dict(self) == {
+            _current_name(name): count for name, count in other.items()
+        }
 
     def __ne__(self, other: object) -> bool:
         return not self == other

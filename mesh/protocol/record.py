@@ -3,7 +3,7 @@
     record     MessagePack array (node key, name, incarnation, left, addresses, protocol version, durable, status, …)
     signature  Ed25519 over purpose "member", mesh id, record; 64 bytes, last
 
-Only the member can make one, so nobody else can raise its incarnation, move its address or say that it left. Fields
+Only the member can sign one, so no other node can raise its incarnation, change its address or make it leave. Fields
 that a newer version appended are covered by the signature, kept and forwarded; this version does not read them.
 """
 
@@ -31,7 +31,7 @@ RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
 SHARED_MAX = 2048  # records that nodes in one process, as in a simulated world, read and check once; 8 MB at most
 BOOT_PREFIX_BYTES = 4
-INCARNATION_MAX = 1 << 62  # leaves room to refute; nobody lives that often
+INCARNATION_MAX = 1 << 62  # far above any real one, and low enough that a refutation can still be encoded
 
 Status: TypeAlias = Literal["", "stopping", "full"]
 """Why a member that is alive takes no new records or blobs: it is about to stop, or writing to its disk fails."""
@@ -61,7 +61,7 @@ _decoder = msgspec.msgpack.Decoder(_Body)
 
 
 class MemberRecord(msgspec.Struct, frozen=True):
-    """What ``node`` says of itself at ``incarnation``. ``raw`` is the truth, the fields are read from it."""
+    """How ``node`` describes itself at ``incarnation``. ``raw`` has the signed bytes, which are forwarded unchanged."""
 
     node: NodeId
     name: str
@@ -72,17 +72,17 @@ class MemberRecord(msgspec.Struct, frozen=True):
     durable: bool  # it has a disk: it counts for quorum and all even while it is down
     status: Status
     raw: bytes
-    order: str  # sorts as name and key do, and several times as fast
-    names: tuple[str, str]  # what people call it: its name and its short id
+    order: str  # a sort key for name and id, several times as fast as a tuple
+    names: tuple[str, str]  # its name and its short id
     up: MemberUp  # the event that it is alive
-    is_guest: bool = False  # it has no disk, and may not be alone: such nodes are not the mesh for each other
-    boot: bytes = b""  # the beginning of that in its handshakes; empty without a disk, and before version 3
+    is_guest: bool = False  # it has no disk and may not be alone, so meeting it does not count as joining the mesh
+    boot: bytes = b""  # a prefix of the boot id in its handshakes; empty without a disk, and before version 3
     machine: str = ""  # the member's id if it names none
     keeping: Keeping = "yes"
 
     @property
     def rank(self) -> tuple[int, bool]:
-        """Later words rank higher."""
+        """Orders the records of one member. The later one is greater."""
         return self.incarnation, self.left
 
     def is_authentic(self, mesh: Mesh, suite: Suite) -> bool:
@@ -100,8 +100,10 @@ def sign(
     durable: bool, status: Status = "", is_guest: bool = False, boot: bytes = b"", machine: str = "",
     keeping: Keeping = "yes",
 ) -> MemberRecord:  # fmt: skip
-    """This node's record. Raises ``ValueError`` on a name or an incarnation out of bounds; addresses past
-    ``ADDRESSES_MAX`` are left out (the most useful come first)."""
+    """Sign a record of this node. Raises ``ValueError`` for a name or an incarnation out of bounds.
+
+    Only the first ``ADDRESSES_MAX`` addresses are kept, so pass the most useful ones first.
+    """
     if not is_name(name):
         raise ValueError(f"a node's name must have 1 to {NAME_BYTES_MAX} printable UTF-8 bytes, got {name!r}")
     if not 0 <= incarnation <= INCARNATION_MAX:
@@ -116,10 +118,7 @@ def sign(
 
 
 def decode(peer: NodeId, raw: bytes) -> MemberRecord:
-    """Read a record that ``peer`` sent; shape and bounds only, the signature is ``is_authentic``'s.
-
-    Raises ``PeerFault``.
-    """
+    """Decode a record that ``peer`` sent, or raise ``PeerFault``. The caller has to check ``is_authentic``."""
     if not SIGNATURE_BYTES < len(raw) <= RECORD_BYTES_MAX:
         raise PeerFault(peer, f"a member record has at most {RECORD_BYTES_MAX} bytes, got {len(raw)}")
     try:
@@ -137,20 +136,20 @@ def _read(raw: bytes) -> MemberRecord:
         raise ValueError("printable addresses")
     node = NodeId(body.node)
     return MemberRecord(
-        node,
-        body.name,
-        body.incarnation,
-        body.left,
-        tuple(body.addresses),
-        body.version,
-        body.durable,
-        body.status if body.status in ("stopping", "full") else "",
-        raw,
-        f"{body.name}\0{body.node.hex()}",
-        (body.name, node.short),
-        MemberUp(node, body.name, body.incarnation),
-        body.is_guest is True,
-        body.boot if isinstance(body.boot, bytes) else b"",
-        body.machine if is_machine(body.machine) else str(node),
-        body.keeping if body.keeping in ("ending", "no") else "yes",
+        node=node,
+        name=body.name,
+        incarnation=body.incarnation,
+        left=body.left,
+        addresses=tuple(body.addresses),
+        version=body.version,
+        durable=body.durable,
+        status=body.status if body.status in ("stopping", "full") else "",
+        raw=raw,
+        order=f"{body.name}\0{body.node.hex()}",
+        names=(body.name, node.short),
+        up=MemberUp(node, body.name, body.incarnation),
+        is_guest=body.is_guest is True,
+        boot=body.boot if isinstance(body.boot, bytes) else b"",
+        machine=body.machine if is_machine(body.machine) else str(node),
+        keeping=body.keeping if body.keeping in ("ending", "no") else "yes",
     )

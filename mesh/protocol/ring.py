@@ -16,37 +16,37 @@ from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId
 
 WINDOW_NS = 10 * SECOND  # failures within this time count together, and the check lasts as long after the last
-FAILURES_LEAST = 3  # a mass failure takes so many of the neighbours, or so many and a twentieth of all members
+FAILURES_LEAST = 3  # a mass failure takes this many neighbours, or this many members and a twentieth of the mesh
 FAILURES_MAX = 256  # that are remembered
 DIAL_NS = 700 * MILLISECOND  # a member that takes longer refutes the suspicion
 DIALS_MAX = 10  # at once
 
 
 class RingCheck:
-    """``dialled``: the members that are being checked, and since when."""
+    """Detects a mass failure, and then chooses the successors that this node dials."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
-        self._downs = deque[int](maxlen=FAILURES_MAX)
-        self._losses = deque[int](maxlen=FAILURES_MAX)  # of this node's own links and dials
-        self._until: int | None = None
-        self._failed: set[NodeId] = set()  # in this check
-        self._unreachable: list[NodeId] = []
+        self._downs = deque[int](maxlen=FAILURES_MAX)  # the times at which members went down
+        self._losses = deque[int](maxlen=FAILURES_MAX)  # the times at which this node's own links and dials failed
+        self._until: int | None = None  # when the running check ends
+        self._failed: set[NodeId] = set()  # the members that this check did not reach
+        self._unreachable: list[NodeId] = []  # those of them that membership has yet to suspect
         self.health = 0  # as in ``Prober``: a node that is slow itself waits longer
-        self.dialled: dict[NodeId, int] = {}
+        self.dialled: dict[NodeId, int] = {}  # the members that are being checked, and since when
 
     def on_link_lost(self, now: int) -> None:
         self._losses.append(now)
 
     def on_down(self, size: int, now: int) -> None:
-        """A member is down, and ``size`` are left."""
+        """Count a member that went down, after which ``size`` are left. A mass failure starts or extends the check."""
         self._downs.append(now)
         downs = _recent(self._downs, now)
         if downs >= FAILURES_LEAST and (20 * downs >= size or _recent(self._losses, now) >= FAILURES_LEAST):
             self._until = now + WINDOW_NS
 
     def turn(self, alive: Iterable[NodeId], links: Container[NodeId], now: int) -> tuple[list[NodeId], list[NodeId]]:
-        """The dials to give up, and those to begin."""
+        """Advance the check. Return the members whose dial has timed out, and those to dial next."""
         if self._until is None:
             return [], []
         waiting = {node: since for node, since in self.dialled.items() if node not in links}
@@ -56,7 +56,9 @@ class RingCheck:
         self._unreachable += failed
         self._losses.extend([now] * len(failed))
         if now >= self._until:
-            self._until, self._failed, self.dialled = None, set(), {}
+            self._until = None
+            self._failed = set()
+            self.dialled = {}
             return failed, []
         count = min(DIALS_MAX, 1 + _recent(self._losses, now) ** 2 // 2)  # the more have failed, the further it looks
         untried = (node for node in alive if node not in self._failed)
@@ -66,12 +68,14 @@ class RingCheck:
         return failed, fresh
 
     def take_unreachable(self) -> list[NodeId]:
-        """The members to suspect, each once."""
-        found, self._unreachable = self._unreachable, []
+        """Return the members to suspect, each only once."""
+        found = self._unreachable
+        self._unreachable = []
         return found
 
 
 def _recent(times: deque[int], now: int) -> int:
+    """Drop the times before the window, and count the others."""
     while times and now - times[0] > WINDOW_NS:
         times.popleft()
     return len(times)

@@ -1,11 +1,12 @@
 """Spreads news about members, and decides which news to believe (SWIM, Das et al. 2002, section 4).
 
-News floods on links and is forwarded only where it raised ``(incarnation, state)``, so floods end. Alive and left come
-as the member's own signed record, suspect and down as rumours. A rumour at an incarnation whose record is not held is
-not believed: links are in order, so who tells it told the record before, or invents it.
+News is flooded over all links. A node forwards only what raised ``(incarnation, state)`` in its table, so each flood
+ends. That a member is alive or has left comes as its own signed *record*. That it is suspect or down comes as a
+*rumour* from another node. A rumour is believed only with the record of its incarnation: links keep their order, so a
+correct peer has sent that record before.
 
-When a large mesh starts or heals, each node hears of hundreds within milliseconds, and by every link. There records are
-gathered for a moment before they are handed on, and only to who has not brought them meanwhile.
+When a large mesh starts or heals, each node receives hundreds of records within milliseconds, over every link. So it
+batches them for a moment, and forwards each only to the peers that have not sent it meanwhile.
 
 A new neighbour receives only some former members. If it sends older news of another one, the reply corrects it.
 """
@@ -43,11 +44,11 @@ from mesh.transport.identity import Identity, Mesh, NodeId
 GATHER = ("swim", "gather")
 GATHER_NS = 5 * MILLISECOND  # guess: about what the same news takes to come by the other links of a LAN
 ACCUSERS_MAX = 16  # of one incarnation; Lifeguard counts three
-CAUSES = ("closed", "timeout")  # why somebody is down, for people; what else an accuser says is not shown to them
+CAUSES = ("closed", "timeout")  # the causes of a failure that are shown; an accuser could send any text
 
 
 class Doubted(Struct, frozen=True):
-    """Inside swim: ``member`` is suspected, or one more peer confirmed it; its deadline is to be set anew."""
+    """A result for ``Swim``: ``member`` has a new accuser, so the deadline of its suspicion has to be set."""
 
     member: NodeId
 
@@ -56,10 +57,7 @@ RosterEffect: TypeAlias = Effect | MemberChanged | MemberForgotten | Doubted
 
 
 class Roster:
-    """This node's word about itself, the member table, and the floods that keep tables alike.
-
-    State: ``table``, and for a moment the news in it. ``peers`` are the links to flood on: its owner sets them, once.
-    """
+    """Signs this node's record, and keeps its member table in agreement with those of its peers."""
 
     def __init__(
         self,
@@ -70,38 +68,44 @@ class Roster:
         incarnation: int,
         durable: bool,
         members_max: int,
+        peers: Collection[NodeId] = (),
         is_guest: bool = False,
         boot: bytes = b"",
         machine: str = "",
         keeping: Keeping = "yes",
     ) -> None:
-        self._identity, self._mesh, self._name, self._durable = identity, mesh, name, durable
+        self._identity = identity
+        self._mesh = mesh
+        # These are the fields of this node's ``MemberRecord``.
+        self._name = name
+        self._durable = durable
         self._is_guest = is_guest
         self._boot = boot
         self._machine = machine
         self._keeping = keeping
         self._status: Status = ""
         self._record = self._sign(incarnation, left=False, addresses=())
+
         self.me = identity.id
         self.table = MemberTable(self._record, members_max, 0)
         self.outdated = OutdatedNodes(self.table)
-        self.peers: Collection[NodeId] = ()
-        self.admits: Callable[[MemberRecord], bool] | None = None
-        self._greeted: dict[NodeId, None] = {}  # new neighbours that have not said yet whether they know the same
-        self._gathered: dict[bytes, None] = {}  # records about to be handed on
-        self._brought: dict[NodeId, set[bytes]] = {}  # which of them a neighbour has
+        self.peers = peers  # a live view of the links to flood on
+        self.admits: Callable[[MemberRecord], bool] | None = None  # filters the records in a mesh with invitations
+        self._greeted: dict[NodeId, None] = {}  # new peers whose digest of the table has not arrived yet
+        self._batch: dict[bytes, None] = {}  # the records that wait to be forwarded
+        self._held_by: dict[NodeId, set[bytes]] = {}  # those of them that each peer has already
 
     @property
     def incarnation(self) -> int:
-        """This node's own, as last signed."""
+        """The incarnation in this node's latest record."""
         return self._record.incarnation
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """This node's own, as last signed."""
+        """The addresses in this node's latest record."""
         return self._record.addresses
 
-    # -- telling -----------------------------------------------------------------------------------------------------
+    # -- sending -----------------------------------------------------------------------------------------------------
 
     def _sign(self, incarnation: int, *, left: bool, addresses: tuple[str, ...]) -> MemberRecord:
         return sign(
@@ -119,10 +123,10 @@ class Roster:
             keeping=self._keeping,
         )
 
-    def speak(
+    def publish(
         self, incarnation: int, now: int, *, addresses: tuple[str, ...] | None = None, left: bool = False
     ) -> list[RosterEffect]:
-        """Sign a new record of this node and tell every neighbour."""
+        """Sign a new record of this node, and send it to all peers."""
         where = self._record.addresses if addresses is None else addresses
         self._record = self._sign(incarnation, left=left, addresses=where)
         self.table.own(self._record, now)
@@ -135,46 +139,50 @@ class Roster:
             return []
         self._status = status
         self._keeping = keeping
-        return self.speak(self.incarnation + 1, now)
+        return self.publish(self.incarnation + 1, now)
 
     def _refute(self, incarnation: int, now: int) -> list[RosterEffect]:
-        """Somebody doubts us, or holds another word of ours: outlive it."""
+        """Override a rumour or another record about this node, by publishing a higher incarnation."""
         if incarnation < self.incarnation or incarnation >= INCARNATION_MAX:
             return []
-        return self.speak(incarnation + 1, now)
+        return self.publish(incarnation + 1, now)
 
     def _flood(self, message: LinkMessage, besides: NodeId | None = None) -> list[RosterEffect]:
-        before = self.hand_on()  # a rumour is not believed by who does not hold its record
+        # The batch is sent first, since a peer ignores a rumour whose record it does not have.
+        before = self.flush()
         return [*before, *[Send(peer, message) for peer in self.peers if peer != besides]]
 
-    def _hand_on_soon(self, fresh: list[bytes], peer: NodeId) -> list[RosterEffect]:
+    def _forward(self, fresh: list[bytes], peer: NodeId) -> list[RosterEffect]:
         if self.table.size <= MEMBERS_FEW:
             return self._flood(Records(fresh), besides=peer)
-        is_first = not self._gathered
-        self._gathered.update(dict.fromkeys(fresh))
-        self._brought.setdefault(peer, set()).update(fresh)
+        is_first = not self._batch
+        self._batch.update(dict.fromkeys(fresh))
+        self._held_by.setdefault(peer, set()).update(fresh)
         return [SetTimer(GATHER, GATHER_NS)] if is_first else []
 
-    def hand_on(self) -> list[RosterEffect]:
-        """Tell what was gathered: each neighbour what it did not bring itself."""
-        if not self._gathered:
+    def flush(self) -> list[RosterEffect]:
+        """Send the batched records, each to the peers that do not have it."""
+        if not self._batch:
             return []
-        gathered, brought, self._gathered, self._brought = self._gathered, self._brought, {}, {}
+        batch = self._batch
+        held_by = self._held_by
+        self._batch = {}
+        self._held_by = {}
         out: list[RosterEffect] = []
         for peer in self.peers:
-            words = [*filterfalse(brought.get(peer, set()).__contains__, gathered)]
-            out += [Send(peer, Records(words[at : at + RECORDS_MAX])) for at in range(0, len(words), RECORDS_MAX)]
+            raws = [*filterfalse(held_by.get(peer, set()).__contains__, batch)]
+            out += [Send(peer, Records(raws[at : at + RECORDS_MAX])) for at in range(0, len(raws), RECORDS_MAX)]
         return out
 
     def greet(self, peer: NodeId) -> list[Effect]:
-        """``peer`` is a new neighbour. In a large mesh it is sent a hash first: most know the same members."""
+        """Send the member table to a new peer. In a large mesh a digest goes first, since most tables are equal."""
         if len(self.table) <= MEMBERS_FEW:
             return self._introduce(peer)
         self._greeted[peer] = None
         return [Send(peer, Records([], self.table.digest()))]
 
     def compare(self, peer: NodeId, table: bytes) -> list[Effect]:
-        """What a new neighbour sent first came with this hash of all it knows, or with none."""
+        """Send the member table to a new peer, unless the digest ``table`` in its first message equals this node's."""
         if peer not in self._greeted:
             return []
         del self._greeted[peer]
@@ -185,8 +193,8 @@ class Roster:
         self._greeted.pop(peer, None)
 
     def _introduce(self, peer: NodeId) -> list[Effect]:
-        if self._gathered:
-            self._brought[peer] = set(self._gathered)
+        if self._batch:
+            self._held_by[peer] = set(self._batch)
         return self._describe(peer, self.table.introduced())
 
     def _correct(self, peer: NodeId, held: Iterable[tuple[NodeId, int, State]]) -> list[Effect]:
@@ -203,10 +211,10 @@ class Roster:
         return self._describe(peer, ended)
 
     def _describe(self, peer: NodeId, members: list[Member]) -> list[Effect]:
-        """The records of those that are alive or have left, and rumours about the others."""
-        words = [each.record.raw for state in (ALIVE, LEFT) for each in members if each.state is state]
+        """Send the records of the ``members`` that are alive or have left, and rumours about the others."""
+        raws = [member.record.raw for state in (ALIVE, LEFT) for member in members if member.state is state]
         out: list[Effect] = [
-            Send(peer, Records(words[at : at + RECORDS_MAX])) for at in range(0, len(words), RECORDS_MAX)
+            Send(peer, Records(raws[at : at + RECORDS_MAX])) for at in range(0, len(raws), RECORDS_MAX)
         ]
         for member in members:
             if member.state in (SUSPECT, DOWN):
@@ -214,13 +222,13 @@ class Roster:
         return out
 
     def rumour_of(self, member: Member, *, whole: bool = False, accuser: NodeId | None = None) -> Rumour:
-        """How ``member`` stands, if not well. ``whole``: with its record, for who may not know it."""
+        """Return the rumour that ``member`` is suspect or down. With ``whole``, it includes the member's record."""
         by = accuser or next(iter(member.accusers), self.me)
         raw = member.record.raw if whole else b""
         return Rumour(member.record.node, member.incarnation, member.state is DOWN, by, member.cause, raw)
 
     def suspect(self, target: NodeId, now: int) -> list[RosterEffect]:
-        """This node itself doubts ``target``: say so once an incarnation, whoever said it before."""
+        """Suspect ``target`` on this node's own evidence."""
         member = self.table.get(target)
         if member is None or not member.state.is_present:
             return []
@@ -228,54 +236,59 @@ class Roster:
         if changed := self.table.accuse(target, member.incarnation, SUSPECT, "timeout", now):
             out += [changed, Emit(MemberSuspect(target, self.me))]
         if self.me not in member.accusers:
+            # This is sent even if the member was suspected before, since each confirmation shortens the timeout.
             member.accusers += (self.me,)
             out += self._flood(self.rumour_of(member, accuser=self.me))
         return [*out, Doubted(target)]
 
     def declare(self, target: NodeId, cause: str, now: int) -> list[RosterEffect]:
-        """This node finds ``target`` down."""
+        """Declare ``target`` down, flood that, and close its link."""
         member = self.table.get(target)
-        changed = member and self.table.accuse(target, member.incarnation, DOWN, cause, now)
-        if not member or not changed:
+        if member is None:
+            return []
+        changed = self.table.accuse(target, member.incarnation, DOWN, cause, now)
+        if changed is None:
             return []
         out = [changed, *self._flood(self.rumour_of(member, accuser=self.me), besides=target)]
         return [*out, CloseLink(target, "timeout")] if target in self.peers else out
 
     def expel(self, target: NodeId, now: int) -> list[RosterEffect]:
-        """``target`` counts as having left."""
-        member = None if target == self.me else self.table.get(target)
-        changed = member and self.table.accuse(target, member.incarnation, LEFT, "revoked", now)
+        """Mark a revoked member as left. This is not flooded, since each node receives the revocation itself."""
+        member = self.table.get(target)
+        if member is None or target == self.me:
+            return []
+        changed = self.table.accuse(target, member.incarnation, LEFT, "revoked", now)
         return [changed] if changed else []
 
     def forget(self, target: NodeId) -> MemberForgotten:
-        """Too long gone."""
+        """Remove an absent member from the table."""
         return self.table.drop(target)
 
-    # -- believing ---------------------------------------------------------------------------------------------------
+    # -- receiving ---------------------------------------------------------------------------------------------------
 
     def _read(self, peer: NodeId, raw: bytes) -> MemberRecord | Emit:
-        """The authentic record in ``raw``, or what to tell about the peer that sent something else."""
+        """Decode and verify a record. If it is malformed or forged, return the report on ``peer`` instead."""
         try:
             record = decode(peer, raw)
         except PeerFault as fault:
             return Emit(PeerMisbehaved(peer, fault.rule))
         member = self.table.get(record.node)
         if member is not None and record.rank < member.record.rank:
-            return record  # stale: nothing will be made of it, so its signature does not matter
+            return record  # it is too old to change the table, so its signature does not matter
         if raw in self.table.raws:
-            return record  # checked when it came first
+            return record  # it was verified when it first arrived
         if not record.is_authentic(self._mesh, self._identity.suite):
             return Emit(PeerMisbehaved(peer, "a member record is signed by its member"))
         return record
 
     def on_records(self, peer: NodeId, records: Collection[bytes], now: int) -> list[RosterEffect]:
-        """Members' own words. A peer that brings a forged one loses its link."""
+        """Apply the records from ``peer``, and forward the new ones. A peer that sends a forged one loses its link."""
         out: list[RosterEffect] = []
         fresh: list[bytes] = []
         old = [decode(peer, raw) for raw in filter(self.table.former_raws.__contains__, records)]
-        if self._gathered:
-            self._brought.setdefault(peer, set()).update(self._gathered.keys() & records)
-        for raw in filterfalse(self.table.raws.__contains__, records):  # few: floods come by every link
+        if self._batch:
+            self._held_by.setdefault(peer, set()).update(self._batch.keys() & records)
+        for raw in filterfalse(self.table.raws.__contains__, records):  # most have arrived over another link already
             record = self._read(peer, raw)
             if not isinstance(record, MemberRecord):
                 out += [record, CloseLink(peer, "banned")]
@@ -283,7 +296,8 @@ class Roster:
             if record.node == self.me:
                 out += self._refute(record.incarnation, now)
                 if not (record.left or set(record.addresses) <= set(self._record.addresses)):
-                    out.append(Connect(self.me, record.addresses))  # an earlier life of ours, or a copy of our key
+                    # The record is from an earlier run, or from a process with a copy of this key. A dial shows which.
+                    out.append(Connect(self.me, record.addresses))
             elif record.version < OLDEST_VERSION and not record.left:
                 out += self._refuse(peer, record, now)
             elif news := self._learn(record, LEFT if record.left else ALIVE, "", now):
@@ -293,11 +307,15 @@ class Roster:
             else:
                 old.append(record)
         if old:
-            out += self._correct(peer, [(each.node, each.incarnation, LEFT if each.left else ALIVE) for each in old])
-        return out + self._hand_on_soon(fresh, peer) if fresh else out
+            out += self._correct(
+                peer, [(stale.node, stale.incarnation, LEFT if stale.left else ALIVE) for stale in old]
+            )
+        if fresh:
+            out += self._forward(fresh, peer)
+        return out
 
     def _refuse(self, peer: NodeId, record: MemberRecord, now: int) -> list[RosterEffect]:
-        """An outdated node runs. One that has ended is listed as usual, since it may return upgraded."""
+        """Refuse a running node whose version is too old. One that has ended is listed, since it may be upgraded."""
         out: list[RosterEffect] = []
         member = self.table.get(record.node)
         is_stale = member is not None and record.rank <= member.record.rank
@@ -309,25 +327,24 @@ class Roster:
         return out
 
     def _learn(self, record: MemberRecord, state: State, cause: str, now: int) -> list[RosterEffect]:
-        """Take a checked record. Empty: no news."""
+        """Apply a verified record. The result is empty if it is not admitted or not new."""
         if self.admits is not None and not self.admits(record):
             return []
         out: list[RosterEffect] = []
         if self.table.is_full() and record.node not in self.table:
-            oldest = self.table.oldest_gone()
+            oldest = self.table.longest_absent()
             if oldest is None or not state.is_present:
-                return [
-                    Emit(Dropped(DropReason.MEMBERS_MAX, 1))
-                ]  # and not forwarded: what is not kept would flood for ever
+                # It is not forwarded either. A record that is not stored would be new each time, and flood for ever.
+                return [Emit(Dropped(DropReason.MEMBERS_MAX, 1))]
             out.append(self.forget(oldest))
         changed = self.table.learn(record, state, "left" if record.left else cause, now)
         if changed is None:
             return []
-        self.outdated.on_stopped(record.node)  # if it was one of those, it has ended or was upgraded
+        self.outdated.on_stopped(record.node)  # if it was outdated, it has ended or was upgraded
         return [*out, changed]
 
     def on_rumour(self, peer: NodeId, rumour: Rumour, now: int, *, heard: bool) -> list[RosterEffect]:
-        """Somebody is said to be suspect or down. ``heard``: this node itself had a sign of life of it just now."""
+        """Apply a rumour that a member is suspect or down. ``heard``: this node's own link to it still works."""
         node = NodeId(rumour.member)
         state = DOWN if rumour.down else SUSPECT
         if node == self.me:
@@ -340,11 +357,13 @@ class Roster:
         if member is not None and rumour.record and member.is_former and (rumour.incarnation, state) < member.rank:
             return [*self._correct(peer, [(node, rumour.incarnation, state)])]
         if member is None or rumour.incarnation != member.incarnation:
+            # The member has refuted it already, or there is no record to show that this incarnation exists.
             return []
         if state <= member.state:
             return self._confirm(member, rumour)
         if state is DOWN and heard:
-            return [Send(node, rumour)]  # not believed against one's own ears: it shall answer for itself
+            # This node has better evidence than the accuser. The member gets the rumour, so that it can refute it.
+            return [Send(node, rumour)]
         changed = self.table.accuse(node, rumour.incarnation, state, _cause_of(rumour), now)
         if changed is None:
             return []
@@ -360,11 +379,13 @@ class Roster:
         if rumour.incarnation == self.incarnation:
             return self._refute(rumour.incarnation, now)
         if rumour.incarnation > self.incarnation and rumour.record:
-            return self.on_records(peer, [rumour.record], now)  # of an earlier life of ours
-        return []  # stale, or an incarnation that we never signed
+            # It is about an earlier run of this node. The signature has to prove that, or a peer could use up all
+            # incarnations with one rumour.
+            return self.on_records(peer, [rumour.record], now)
+        return []  # it is stale, or has no proof that this node signed that incarnation
 
     def _on_whole_rumour(self, peer: NodeId, rumour: Rumour, state: State, now: int) -> list[RosterEffect]:
-        """A rumour that brings the record it is about: a member we did not know, or not at that incarnation."""
+        """Apply a rumour that includes its record, because the member or its incarnation is new to this node."""
         record = self._read(peer, rumour.record)
         if not isinstance(record, MemberRecord):
             return [record, CloseLink(peer, "banned")]
@@ -376,13 +397,14 @@ class Roster:
         out = self._learn(record, state, _cause_of(rumour), now)
         if not out or record.node not in self.table:
             return out
-        if state is SUSPECT and (member := self.table.get(record.node)):
+        member = self.table.get(record.node)
+        if state is SUSPECT and member is not None:
             member.accusers += (NodeId(rumour.accuser),)
             out.append(Doubted(record.node))
         return out + self._flood(rumour, besides=peer)
 
     def _confirm(self, member: Member, rumour: Rumour) -> list[RosterEffect]:
-        """Old news about a suspect may still be another's independent suspicion (Lifeguard's LHA-Suspicion)."""
+        """Count a further accuser of a suspect, which shortens its timeout (Lifeguard's LHA-Suspicion)."""
         accuser = NodeId(rumour.accuser)
         if member.state is not SUSPECT or rumour.down or accuser in member.accusers:
             return []

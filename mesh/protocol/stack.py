@@ -1,7 +1,7 @@
-"""Combines the four protocols: membership, links, broadcast, repair.
+"""Combines the four protocols into the one state machine that the runtime drives.
 
-Order within one event: membership first (it decides who counts), then the overlay (who is linked), then broadcast,
-then repair. Changes of membership reach the overlay as ``MemberChanged``, inside.
+An event usually passes through them in the order in which they depend on each other: membership (``swim``), the choice
+of links (``overlay``), broadcast (``tree``) and anti-entropy (``repair``). The last two share ``logs``.
 """
 
 from __future__ import annotations
@@ -70,14 +70,14 @@ class StackConfig:
 
 
 class Stack:
-    """The protocol of one node. ``handle`` is total: stale and foreign events do nothing.
+    """The protocols of one node. ``handle`` accepts any event at any time, and ignores those that are stale.
 
-    ``durable``: this node has a disk, and says so in its record. ``incarnation``: where to go on; a node that does
-    not remember starts at 1 and learns from its peers whether that is too low.
+    ``durable`` is whether this node has a disk. ``incarnation`` is that of its first member record. A node that has not
+    stored it starts at 1, and raises it if a peer has a later record.
     """
 
-    __slots__ = (  # and a dict, where injected faults take the place of methods
-        "__dict__", "_left", "handles", "logs", "me", "members_version", "overlay", "repair", "swim", "tree",
+    __slots__ = (  # with a dict, so that the simulator can replace methods to inject faults
+        "__dict__", "_has_left", "handles", "logs", "me", "members_version", "overlay", "repair", "swim", "tree",
     )  # fmt: skip
 
     def __init__(
@@ -101,9 +101,10 @@ class Stack:
         self.overlay = HyParView(self.me, config.hyparview, rng)
         self.logs = Logs(config.antientropy.claims_max, self.me)
         self.tree = Plumtree(self.me, config.plumtree, self.logs, self.overlay, rtt_ns=self.swim.rtt_ns)
-        self._left = False
+        self._has_left = False
         self.members_version = 0  # counts changes of the member table, also those that are no news to observers
         self.repair = AntiEntropy(config.antientropy, self.logs, rng, rtt_ns=self.swim.rtt_ns)
+        # The handler of each class of link message.
         self.handles = join(
             dict.fromkeys(Swim.handles, self._swim), dict.fromkeys(HyParView.handles, self._for_overlay),
             dict.fromkeys(Plumtree.handles, self._for_tree), dict.fromkeys(AntiEntropy.handles, self._for_repair),
@@ -113,34 +114,33 @@ class Stack:
 
     @property
     def incarnation(self) -> int:
-        """This node's own; worth keeping on disk."""
+        """This node's incarnation. The runtime stores it for the next start."""
         return self.swim.incarnation
 
     @property
     def links(self) -> KeysView[NodeId]:
-        """Peers linked now."""
+        """The peers that have a link in the overlay."""
         return self.overlay.links.keys()
 
     def members(self) -> list[MemberView]:
-        """Every member, itself included, by name and key."""
+        """Return all members including this node, sorted by name and key."""
         return self.swim.views()
 
     def resolve(self, name: str) -> list[NodeId]:
-        """Members called ``name``, or shown so (``NodeId.short``): those present if any, else those down or left. Of
-        one name all are told."""
+        """Return the members with this name or short id: the present ones, or else those that are down or left."""
         return self.called(name) or self.swim.table.named(name)
 
     def called(self, name: str) -> list[NodeId]:
-        """Members called ``name``, or shown so, that are present."""
+        """Return the present members with this name or short id."""
         return [*filter(self.is_present, self.swim.table.named(name))]
 
     def forget(self, slot: Slot) -> None:
-        """The log ``slot`` is no longer kept by this node."""
+        """Forget a log that this node no longer keeps."""
         self.logs.forget(slot)
         self.tree.forget(slot)
 
     def withhold(self, stream: str) -> None:
-        """``stream`` is no longer for all members: forget its logs."""
+        """Forget the logs of ``stream``, which is no longer replicated to all members."""
         for slot in [slot for slot in (*self.logs.heads, *self.logs.lacking) if slot.stream == stream]:
             self.forget(slot)
         self.logs.first_fetches.forget(stream.__eq__)
@@ -150,7 +150,7 @@ class Stack:
         return self.swim.table.is_present(node)
 
     def explain(self) -> dict[str, object]:
-        """Why things are as they are: plain values for ``gossamer doctor`` and ``node.explain()``."""
+        """Return the state of each protocol as plain values, for ``gossamer doctor`` and ``node.explain()``."""
         return {
             "membership": self.swim.explain(),
             "overlay": self.overlay.explain(),
@@ -161,18 +161,23 @@ class Stack:
     # -- the machine -------------------------------------------------------------------------------------------------
 
     def handle(self, event: Event, now: int) -> list[Effect]:
-        if self._left:  # it said goodbye: nothing it learns now is its to tell
+        if self._has_left:
+            # The members count this node as left, so it must neither relay nor refute anything.
             return self.overlay.handle(event, now) if isinstance(event, LinkClosed) else []
         if type(event) is Held:
-            slot, source = event.slot, event.source
-            if self.logs.asked and (ask := self.logs.asked.get(slot)) and ask.peer == source:
-                self.repair.handle(Arriving(ask.peer), now)  # what else a peer sends is no answer
+            slot = event.slot
+            source = event.source
+            ask = self.logs.asked.get(slot) if self.logs.asked else None
+            if ask and ask.peer == source:
+                # Only requested frames count as progress. Otherwise a peer could withhold a log by sending others.
+                self.repair.handle(Arriving(ask.peer), now)
             self.logs.held(slot, event.head, source)
             out = self.tree.on_held(event, now)
             if self.repair.queue:
                 out += self.repair.handle(event, now)
             if source is None:
-                out += self.repair.watch()  # it may have fallen
+                # A damaged disk may have shortened the log, and then the rest has to be fetched again.
+                out += self.repair.schedule_sweep()
             return out
         if type(event) is Received:
             handler = self.handles.get(event.message.__class__)
@@ -184,8 +189,8 @@ class Stack:
                 return self._swim(event, now)
             case Repeated() | PushRefused() | Served() | Gap() | Implied():
                 if event.peer not in self.overlay.links:
-                    return []  # of a link that ended meanwhile
-                return [*self.tree.handle(event, now), *self.repair.watch()]
+                    return []  # the link has closed meanwhile
+                return [*self.tree.handle(event, now), *self.repair.schedule_sweep()]
             case Started():
                 return [*self._swim(event, now), *self.overlay.handle(event, now), *self.repair.handle(event, now)]
             case LinkUp(peer):
@@ -211,7 +216,7 @@ class Stack:
             case Arriving():
                 return self.repair.handle(event, now)
             case Spent():
-                return [*self.tree.handle(event, now), *self.repair.watch()]
+                return [*self.tree.handle(event, now), *self.repair.schedule_sweep()]
             case Forked(origin):
                 self.logs.fork(origin)
                 return [*self.tree.handle(event, now), *self.repair.handle(event, now)]
@@ -224,7 +229,7 @@ class Stack:
                     self.forget(slot)
                 return []
             case Leave():
-                self._left = True
+                self._has_left = True
                 out = [*self.tree.handle(event, now), *self.repair.handle(event, now)]
                 return [*out, *self.overlay.handle(event, now), *self._swim(event, now)]
             case _:
@@ -232,9 +237,10 @@ class Stack:
 
     def _on_timer(self, event: TimerFired, now: int) -> list[Effect]:
         key = event.key
-        match key[0] if isinstance(key, tuple) and key else None:
+        protocol = key[0] if isinstance(key, tuple) and key else None
+        match protocol:
             case "tree":
-                return [*self.tree.handle(event, now), *self.repair.watch()]
+                return [*self.tree.handle(event, now), *self.repair.schedule_sweep()]
             case "repair":
                 return self.repair.handle(event, now)
             case "overlay":
@@ -250,16 +256,18 @@ class Stack:
         return [*self._swim(Heard(event.peer), now), *self.overlay.handle(event, now)]
 
     def _for_tree(self, event: Received, now: int) -> list[Effect]:
-        return [*self._swim(Heard(event.peer), now), *self.tree.handle(event, now), *self.repair.watch()]
+        return [*self._swim(Heard(event.peer), now), *self.tree.handle(event, now), *self.repair.schedule_sweep()]
 
     def _for_repair(self, event: Received, now: int) -> list[Effect]:
-        out, message = self._swim(Heard(event.peer), now), event.message
+        out = self._swim(Heard(event.peer), now)
+        message = event.message
+        # A vector or an equal digest shows what the peer holds. A different digest does not.
         if not isinstance(message, Digest) or message.hash == self.logs.digest():
             self.tree.routes.compared(event.peer)
         return [*out, *self.repair.handle(event, now)]
 
     def _swim(self, event: SwimEvent, now: int) -> list[Effect]:
-        """Membership, and what the overlay makes of its changes."""
+        """Pass ``event`` to membership, and the resulting changes of members to the overlay."""
         out: list[Effect] = []
         version = self.members_version
         for effect in self.swim.handle(event, now):
@@ -268,6 +276,7 @@ class Stack:
                 out += self.overlay.handle(effect, now)
             else:
                 out.append(effect)  # type: ignore[arg-type]
-        if self.members_version != version:  # only now: of a long list of members not the first dozen are dialled
-            out += [*self.overlay.settle(now), *self.tree.tellers.changed()]
+        if self.members_version != version:
+            # Links are chosen after the whole batch. Otherwise the first members of a long list would be dialled.
+            out += [*self.overlay.settle(now), *self.tree.announcers.changed()]
         return out

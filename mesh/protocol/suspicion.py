@@ -39,79 +39,87 @@ class SuspicionConfig:
             raise ValueError(f"need 0 < min_ms <= max_ms, confirmations >= 0, hearsay_factor >= 1, got {self}")
 
 
-class _Doubt:
+class _Suspicion:
     __slots__ = ("deadline", "since", "timeout")
 
     def __init__(self, since: int) -> None:
-        self.since, self.timeout, self.deadline = since, 0, 0
+        self.since = since  # when it began, moved forward by the time in which this node was paused
+        self.timeout = 0
+        self.deadline = 0  # when its timer should fire
 
 
 class Suspicions:
-    """Members under suspicion, each with one timer. Bounded by the member table, whose entries they follow."""
+    """The suspected members, each with one timer. The size of the member table bounds their number."""
 
-    __slots__ = ("_config", "_doubts")
+    __slots__ = ("_config", "_suspicions")
 
     def __init__(self, config: SuspicionConfig) -> None:
         self._config = config
-        self._doubts: dict[NodeId, _Doubt] = {}
+        self._suspicions: dict[NodeId, _Suspicion] = {}
 
     def __contains__(self, member: NodeId) -> bool:
-        return member in self._doubts
+        return member in self._suspicions
 
     def __iter__(self) -> Iterator[NodeId]:
-        return iter(self._doubts)
+        return iter(self._suspicions)
 
     def doubt(
         self, member: NodeId, now: int, *, accusers: int, others: int, is_own: bool, health: int
     ) -> SetTimer:  # fmt: skip
-        """Begin, or set anew after one more of ``accusers`` came in. ``others`` could accuse beside us; ``is_own``:
-        this node is among the accusers; ``health``: its distrust of itself, which stretches everything."""
+        """Begin a suspicion, or update its deadline for a new number of ``accusers``.
+
+        ``others`` is the number of members that could confirm it. ``is_own`` is whether this node is an accuser.
+        ``health`` is Lifeguard's local health score, which multiplies the timeout.
+        """
         config = self._config
-        doubt = self._doubts.setdefault(member, _Doubt(now))
-        doubt.timeout = (1 + health) * suspicion_timeout_ns(
+        suspicion = self._suspicions.setdefault(member, _Suspicion(now))
+        suspicion.timeout = (1 + health) * suspicion_timeout_ns(
             accusers - 1,
             wanted=min(config.confirmations, others),
             min_ns=config.min_ms * MILLISECOND,
             max_ns=config.max_ms * MILLISECOND,
         )
         if not is_own:
-            doubt.timeout *= config.hearsay_factor
-        return self._set(member, doubt, doubt.since + doubt.timeout, now)
+            suspicion.timeout *= config.hearsay_factor
+        return self._set(member, suspicion, suspicion.since + suspicion.timeout, now)
 
-    def _set(self, member: NodeId, doubt: _Doubt, deadline: int, now: int) -> SetTimer:
-        doubt.deadline = max(deadline, now)
-        return SetTimer(("swim", "suspect", member), doubt.deadline - now)
+    def _set(self, member: NodeId, suspicion: _Suspicion, deadline: int, now: int) -> SetTimer:
+        suspicion.deadline = max(deadline, now)
+        return SetTimer(("swim", "suspect", member), suspicion.deadline - now)
 
     def slept(self, by_ns: int, now: int) -> list[SetTimer]:
-        """This node did not run for ``by_ns``: that time is given back to every suspect."""
-        return [self._give_back(member, doubt, by_ns, now) for member, doubt in self._doubts.items()]
+        """Extend every deadline by ``by_ns``, for which this node did not run."""
+        return [self._extend(member, suspicion, by_ns, now) for member, suspicion in self._suspicions.items()]
 
-    def _give_back(self, member: NodeId, doubt: _Doubt, by_ns: int, now: int) -> SetTimer:
-        doubt.since = min(now, doubt.since + by_ns)
+    def _extend(self, member: NodeId, suspicion: _Suspicion, by_ns: int, now: int) -> SetTimer:
+        suspicion.since = min(now, suspicion.since + by_ns)
         grace = now + self._config.grace_ms * MILLISECOND
-        return self._set(member, doubt, max(doubt.since + doubt.timeout, grace), now)
+        return self._set(member, suspicion, max(suspicion.since + suspicion.timeout, grace), now)
 
     def due(self, member: NodeId, now: int, late_ns: int) -> int | SetTimer | None:
-        """The timer rang. Since when ``member`` was doubted, and no longer is; or, rung ``late_ns`` late or more, the
-        timer to wait for instead; or ``None``, if it is stale."""
-        doubt = self._doubts.get(member)
-        if doubt is None or now < doubt.deadline:
+        """Handle the timer of a suspicion. If it has expired, end it and return when it began.
+
+        Return None for a stale timer. Return a new timer if this one fired more than ``late_ns`` late, since the
+        refutation may be waiting in this node's queue.
+        """
+        suspicion = self._suspicions.get(member)
+        if suspicion is None or now < suspicion.deadline:
             return None
-        if now - doubt.deadline > late_ns:
-            return self._give_back(member, doubt, now - doubt.deadline, now)
-        del self._doubts[member]
-        return doubt.since
+        if now - suspicion.deadline > late_ns:
+            return self._extend(member, suspicion, now - suspicion.deadline, now)
+        del self._suspicions[member]
+        return suspicion.since
 
     def end(self, member: NodeId) -> list[CancelTimer]:
-        """It lives, or is known to be gone."""
-        return [CancelTimer(("swim", "suspect", member))] if self._doubts.pop(member, None) else []
+        """End the suspicion of a member that has turned out to be alive, down or left."""
+        return [CancelTimer(("swim", "suspect", member))] if self._suspicions.pop(member, None) else []
 
 
 def suspicion_timeout_ns(confirmations: int, *, wanted: int, min_ns: int, max_ns: int) -> int:
     """How long a suspect may still refute, given how many peers confirmed the suspicion.
 
     Falls from ``max_ns`` (none) to ``min_ns`` (``wanted`` or more) along a log curve, so the first confirmations
-    weigh most. ``wanted`` < 1: nobody could confirm, ``min_ns``. Raises ``ValueError`` unless
+    weigh most. It is ``min_ns`` if ``wanted`` < 1, since no peer could confirm. Raises ``ValueError`` unless
     ``0 < min_ns <= max_ns``.
     """
     if not 0 < min_ns <= max_ns:

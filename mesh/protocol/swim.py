@@ -1,12 +1,14 @@
-"""Failure detection: which members are alive. SWIM (Das et al. 2002) with Lifeguard (Dadgar et al. 2017).
+"""Detects which members are alive: SWIM (Das et al. 2002) with Lifeguard (Dadgar et al. 2017).
 
-Two detectors. *A link that closed* is evidence at once, since a dead process closes its connections: peers are asked
-whether they still reach the target, and it is dialled again; nobody reaches it and the dial is refused: down, within
-a round trip. *Silence* (a frozen process, a cut cable) is probed for: directly, then through others, then suspected
-for a while in which any byte heard clears it. A node that ran late itself distrusts itself first.
+There are two detectors. The first reacts to a *closed link*, since the system closes the connections of a process that
+dies. The member is dialled again, and the peers are asked whether they reach it (``inquiries.py``). If none does and
+the dial is refused, it is down within a round trip.
 
-Every node probes the peers it is linked to; links are symmetric, so everyone is watched. News floods on links, and a
-core forwards only what rose in its own table, so floods end. Only a member raises its own incarnation.
+The second reacts to *silence*, as of a frozen process or a cut cable. The peer is probed directly and then through
+others (``prober.py``). After that it is suspected, and has some time to refute that (``suspicion.py``). Unlike in the
+paper, a node probes only the peers that it has a link to.
+
+``roster.py`` floods the results. This module connects these parts.
 """
 
 from __future__ import annotations
@@ -38,10 +40,10 @@ from mesh.protocol.effects import (
     Unreachable,
 )  # fmt: skip
 from mesh.protocol.facts import MemberDown
-from mesh.protocol.inquiries import Finding, Found, Inquiries, InquiryEffect
+from mesh.protocol.inquiries import Finding, Inquiries, InquiryEffect, InquiryEnded
 from mesh.protocol.members import ALIVE, DOWN, LEFT, SUSPECT, Member, MemberChanged, MemberForgotten, MemberView
 from mesh.protocol.partition import HEALED, SUSPECTED, PartitionConfig, PartitionWatch
-from mesh.protocol.prober import Prober, ProberConfig, ProberEffect, Silent
+from mesh.protocol.prober import LinkWatch, Prober, ProberConfig, ProberEffect, Silent
 from mesh.protocol.record import Keeping, MemberRecord
 from mesh.protocol.roster import GATHER, Doubted, Roster, RosterEffect
 from mesh.protocol.suspicion import SuspicionConfig, Suspicions
@@ -100,10 +102,7 @@ Message: TypeAlias = Probe | ProbeAck | ProbeFor | ProbeVerdict | Records | Rumo
 
 
 class Swim:
-    """One node's view of who is there. Feed it its ``Event``s; it answers with effects and ``MemberChanged``.
-
-    State: the member table, one ``Watch`` a link, one ``Inquiry`` a closed link; each goes with its link or answer.
-    """
+    """One node's view of the members. ``handle`` returns effects, and the changes of members for the overlay."""
 
     handles = get_args(Message)
 
@@ -117,6 +116,7 @@ class Swim:
     ) -> None:  # fmt: skip
         self._config = config
         self.me = identity.id
+        self._watches: dict[NodeId, LinkWatch] = {}  # one for each link; only the prober adds and removes them
         self._roster = Roster(
             identity,
             mesh,
@@ -128,19 +128,21 @@ class Swim:
             machine=machine,
             keeping=keeping,
             members_max=config.members_max,
+            peers=self._watches,
         )
         self.table = self._roster.table
         self.outdated = self._roster.outdated
-        self._prober = Prober(self.table, config.prober, rng)
-        self._watches = self._roster.peers = self._prober.watches
+        self._prober = Prober(self.table, self._watches, config.prober, rng)
         self._late_ns = config.prober.late_ms * MILLISECOND
         self._inquiries = Inquiries(
-            number=self._prober.number, wait_ns=lambda: self._prober.stretched(config.inquiry_ms),
-            memory_ns=config.closed_memory_ms * MILLISECOND, late_ns=self._late_ns,
-        )  # fmt: skip
+            number=self._prober.number,
+            wait_ns=lambda: self._prober.stretched(config.inquiry_ms),
+            memory_ns=config.closed_memory_ms * MILLISECOND,
+            late_ns=self._late_ns,
+        )
         self._suspicions = Suspicions(config.suspicion)
         self._partition = PartitionWatch(config.partition)
-        self._vouched: dict[NodeId, int] = {}  # members without a link: when a peer last said that it reaches them
+        self._vouched: dict[NodeId, int] = {}  # when a peer last reported reaching each member that has no link
         self._started = False
 
     def admit_only(self, admits: Callable[[MemberRecord], bool]) -> None:
@@ -151,7 +153,7 @@ class Swim:
 
     @property
     def incarnation(self) -> int:
-        """This node's own, as last signed."""
+        """The incarnation in this node's latest record."""
         return self._roster.incarnation
 
     @property
@@ -160,20 +162,22 @@ class Swim:
         return self._prober.health
 
     def rtt_ns(self, peer: NodeId) -> int:
-        """Smoothed round trip to a linked peer; a cautious guess for others."""
+        """Return the smoothed round-trip time to a linked peer, or a cautious estimate for another node."""
         watch = self._watches.get(peer)
         return watch.rtt_ns if watch else 50 * MILLISECOND
 
     def views(self) -> list[MemberView]:
-        """Every member, itself included, by name and key."""
+        """Return all members including this node, sorted by name and key."""
         return [*map(self.view, self.table.by_name())]
 
     def view(self, member: Member) -> MemberView:
         watch = self._watches.get(member.record.node)
-        return member.view(watch.rtt_ns / MILLISECOND if watch else (0.0 if member.record.node == self.me else None))
+        if watch:
+            return member.view(watch.rtt_ns / MILLISECOND)
+        return member.view(0.0 if member.record.node == self.me else None)
 
     def explain(self) -> dict[str, object]:
-        """Doubts and questions under way, as plain values."""
+        """Return the running probes, suspicions and inquiries as plain values."""
         return {
             "health": self._prober.health,
             "linked": {str(peer): watch.stage.name.lower() for peer, watch in sorted(self._watches.items())},
@@ -204,9 +208,9 @@ class Swim:
             case LoopLate(by_ns):
                 return self._on_late(by_ns, now)
             case Announce(status, keeping):
-                return self._settle(self._roster.announce(status, now, keeping), now)
+                return self._process(self._roster.announce(status, now, keeping), now)
             case Expel(member):
-                return self._settle(self._roster.expel(member, now), now)
+                return self._process(self._roster.expel(member, now), now)
             case Leave():
                 return self._on_leave(now)
             case _:
@@ -215,12 +219,12 @@ class Swim:
     def _on_message(self, peer: NodeId, message: Message, now: int) -> list[SwimEffect]:
         match message:
             case Probe():
-                return self._settle(self._prober.on_probe(peer, message, now), now)
+                return self._process(self._prober.on_probe(peer, message, now), now)
             case ProbeAck():
                 self._prober.on_ack(peer, message.number, now)
                 return []
             case Records(raws, table):
-                return self._settle(self._roster.on_records(peer, raws, now), now) + self._roster.compare(peer, table)
+                return self._process(self._roster.on_records(peer, raws, now), now) + self._roster.compare(peer, table)
             case Rumour():
                 return self._on_rumour(peer, message, now)
             case ProbeFor(number, target):
@@ -233,45 +237,48 @@ class Swim:
     def _on_timer(self, key: object, now: int) -> list[SwimEffect]:
         match key:
             case ("swim", "watch", NodeId() as peer):
-                return self._settle(self._prober.on_due(peer, now), now)
+                return self._process(self._prober.on_due(peer, now), now)
             case ("swim", "gather"):
-                return self._settle(self._roster.hand_on(), now)
+                return self._process(self._roster.flush(), now)
             case ("swim", "tick"):
                 return self._on_tick(now)
             case ("swim", "suspect", NodeId() as member):
                 return self._on_suspicion(member, now)
             case ("swim", "inquiry", NodeId() as target):
-                return self._settle(self._inquiries.on_due(target, now), now)
+                return self._process(self._inquiries.on_due(target, now), now)
             case ("swim", "ask", NodeId() as target):
-                return self._settle(self._prober.on_ask_due(target), now)
+                return self._process(self._prober.on_ask_due(target), now)
             case _ if key == SUSPECTED:
-                here = tuple(each.record.node for each in self.table if each.state.is_present)
+                here = tuple(member.record.node for member in self.table if member.state.is_present)
                 return [*self._partition.on_window(here)]
             case _ if key == HEALED:
                 return [*self._partition.on_healed()]
             case _:
                 return []
 
-    # -- oneself -----------------------------------------------------------------------------------------------------
+    # -- this node ---------------------------------------------------------------------------------------------------
 
     def _on_started(self, addresses: tuple[str, ...], now: int) -> list[SwimEffect]:
         if self._started and addresses == self._roster.addresses:
             return []
-        first, self._started = not self._started, True
-        out = self._settle(self._roster.speak(self.incarnation + (0 if first else 1), now, addresses=addresses), now)
-        return [*out, SetTimer(TICK, self._config.tick_ms * MILLISECOND)] if first else out
+        if self._started:
+            # The members accept new addresses only with a higher incarnation.
+            return self._process(self._roster.publish(self.incarnation + 1, now, addresses=addresses), now)
+        self._started = True
+        out = self._process(self._roster.publish(self.incarnation, now, addresses=addresses), now)
+        return [*out, SetTimer(TICK, self._config.tick_ms * MILLISECOND)]
 
     def _on_rumour(self, peer: NodeId, rumour: Rumour, now: int) -> list[SwimEffect]:
         if rumour.member == self.me and rumour.incarnation == self.incarnation:
-            self._prober.worsen()  # we were slow enough to be doubted
+            self._prober.worsen()  # being suspected suggests that this node is slow (Lifeguard)
         watch = self._watches.get(NodeId(rumour.member))
         heard = watch is not None and not watch.is_silent(self._config.fresh_ms * MILLISECOND, now)
         checks = [] if watch is None else self._prober.doubt(watch, now)
-        return self._settle([*checks, *self._roster.on_rumour(peer, rumour, now, heard=heard)], now)
+        return self._process([*checks, *self._roster.on_rumour(peer, rumour, now, heard=heard)], now)
 
     def _on_leave(self, now: int) -> list[SwimEffect]:
-        out = self._settle(self._roster.speak(self.incarnation, now, left=True), now)
-        out += self._settle(self._prober.on_leave(), now)
+        out = self._process(self._roster.publish(self.incarnation, now, left=True), now)
+        out += self._process(self._prober.on_leave(), now)
         out += [CancelTimer(("swim", "inquiry", target)) for target in self._inquiries]
         for member in [*self._suspicions]:
             out += self._suspicions.end(member)
@@ -280,16 +287,16 @@ class Swim:
         return out
 
     def _on_late(self, by_ns: int, now: int) -> list[SwimEffect]:
-        """Our own loop slept: that time is no evidence against anybody."""
+        """Extend the timeouts after this node's loop was blocked, since it could not read answers in that time."""
         if by_ns < self._late_ns:
             return []
-        return [*self._settle(self._prober.on_late(by_ns, now), now), *self._suspicions.slept(by_ns, now)]
+        return [*self._process(self._prober.on_late(by_ns, now), now), *self._suspicions.slept(by_ns, now)]
 
     # -- links -------------------------------------------------------------------------------------------------------
 
     def _on_link_up(self, peer: NodeId, rtt_ns: int, now: int) -> list[SwimEffect]:
-        watched = self._settle(self._prober.on_link_up(peer, rtt_ns, now), now)
-        known = self._settle(self._inquiries.on_link_up(peer), now)
+        watched = self._process(self._prober.on_link_up(peer, rtt_ns, now), now)
+        known = self._process(self._inquiries.on_link_up(peer), now)
         return [*known, *self._roster.greet(peer), *watched]
 
     def _on_link_closed(self, peer: NodeId, cause: str, now: int) -> list[SwimEffect]:
@@ -299,11 +306,11 @@ class Swim:
         if unexpected:
             self._inquiries.closed(peer, now)
         self._roster.lost(peer)
-        self._vouched.clear()  # it may be the peer that reached them
-        out = self._settle(self._prober.on_link_closed(peer, "closed" if unexpected else "unlinked", now), now)
+        self._vouched.clear()  # this may be the peer that vouched for them
+        out = self._process(self._prober.on_link_closed(peer, "closed" if unexpected else "unlinked", now), now)
         if member := self.table.get(peer):
             member.unlinked_since = now
-        out += self._settle(self._inquiries.without(peer), now)
+        out += self._process(self._inquiries.without(peer), now)
         if not unexpected or member is None or not member.state.is_present:
             return out
         return out + self._inquire(member, now, redial=True)
@@ -313,10 +320,10 @@ class Swim:
             return []
         if refused:
             self.outdated.on_stopped(member)
-        return self._settle(self._inquiries.on_dialled(member, refused), now)
+        return self._process(self._inquiries.on_dialled(member, refused), now)
 
     def _inquire(self, member: Member, now: int, *, redial: bool) -> list[SwimEffect]:
-        return self._settle(self._inquiries.begin(member, self._watches, now, redial=redial), now)
+        return self._process(self._inquiries.begin(member, self._watches, now, redial=redial), now)
 
     def _on_found(self, target: NodeId, finding: Finding, now: int) -> list[SwimEffect]:
         match finding:
@@ -324,12 +331,15 @@ class Swim:
                 return []
             case Finding.ALIVE:
                 self._vouched[target] = now
-                return []  # the wish to link stays the overlay's
+                return []  # the overlay decides whether to dial it again
             case Finding.DEAD:
                 return self._declare(target, "closed", now)
             case Finding.MUTE:
                 down = self._declare(target, "closed", now)
-                return [*down, *(self._partition.on_gone(target, is_silent=False) if down else [])]
+                if down:
+                    # Its host did not refuse the dial, so the cause may be a partition.
+                    down += self._partition.on_gone(target, is_silent=False)
+                return down
             case Finding.UNCLEAR:
                 return self._suspect(target, now)
             case _:
@@ -342,55 +352,64 @@ class Swim:
         if target == self.me:
             return [Send(peer, ProbeVerdict(number, target, "alive"))]
         if watch := self._watches.get(target):
-            return self._settle(self._prober.ask_for(peer, number, watch, now), now)
+            return self._process(self._prober.ask_for(peer, number, watch, now), now)
         closed = self._inquiries.has_closed(target, now)
         return [Send(peer, ProbeVerdict(number, target, "closed" if closed else "unlinked"))]
 
     def _on_verdict(self, peer: NodeId, number: int, target: NodeId, verdict: str, now: int) -> list[SwimEffect]:
-        if (judged := self._inquiries.on_verdict(peer, number, target, verdict)) is not None:
-            return self._settle(judged, now)
+        judged = self._inquiries.on_verdict(peer, number, target, verdict)
+        if judged is not None:
+            return self._process(judged, now)
         self._prober.on_verdict(peer, number, target, verdict)
         return []
 
     def _heard(self, peer: NodeId, now: int) -> list[SwimEffect]:
-        news, member = self._prober.heard(peer, now), self.table.get(peer)
-        out = self._settle(news, now) if news else []
-        if member is None or member.state not in DOUBTED or not (watch := self._watches.get(peer)):
+        news = self._prober.heard(peer, now)
+        member = self.table.get(peer)
+        out = self._process(news, now) if news else []
+        if member is None or member.state not in DOUBTED:
             return out
+        watch = self._watches.get(peer)
+        if watch is None:
+            return out
+        # The peer is alive, so this node will not declare it down. But only the peer can sign the record that convinces
+        # the others, so it has to learn of the rumour.
         out += self._suspicions.end(peer)
         if now - watch.nudged >= self._config.prober.quiet_ms * MILLISECOND:
-            watch.nudged = now  # it lives and others think otherwise: only its own word ends that
+            watch.nudged = now
             out.append(Send(peer, self._roster.rumour_of(member)))
         return out
 
     # -- news ---------------------------------------------------------------------------------------------------------
 
-    def _settle(self, news: Iterable[RosterEffect | ProberEffect | InquiryEffect], now: int) -> list[SwimEffect]:
-        """What follows here from what the roster took or told, and from what the prober and inquiries found."""
+    def _process(self, news: Iterable[RosterEffect | ProberEffect | InquiryEffect], now: int) -> list[SwimEffect]:
+        """Act on the results of the roster, the prober and the inquiries. Effects for the runtime pass through."""
         out: list[SwimEffect] = []
-        for each in news:
-            if each.__class__ in PLAIN:
-                out.append(each)
+        for effect in news:
+            if effect.__class__ in PLAIN:
+                out.append(effect)
                 continue
-            match each:
+            match effect:
                 case MemberChanged():
-                    out += self._tell(each, now)
+                    out += self._on_member_changed(effect, now)
                 case Doubted(member):
-                    out.append(self._doubt(member, now))
+                    out.append(self._set_deadline(member, now))
                 case Silent(member):
                     out += self._suspect(member, now)
-                case Found(member, finding):
+                case InquiryEnded(member, finding):
                     out += self._on_found(member, finding, now)
                 case MemberForgotten(member):
                     self._partition.on_lost(member)
-                    out.append(each)
+                    out.append(effect)
                 case _:
-                    out.append(each)
+                    out.append(effect)
         return out
 
-    def _tell(self, changed: MemberChanged, now: int) -> list[SwimEffect]:
-        """What follows from a change in the table, towards observers and timers."""
-        node, was, state = changed.member, changed.was, changed.state
+    def _on_member_changed(self, changed: MemberChanged, now: int) -> list[SwimEffect]:
+        """Report a change of the member table to observers, and cancel the timers that it makes obsolete."""
+        node = changed.member
+        was = changed.was
+        state = changed.state
         member = self.table.get(node)
         assert member is not None
         out: list[SwimEffect] = [changed]
@@ -402,7 +421,7 @@ class Swim:
                 out += self._partition.on_back(node)
         elif not state.is_present and was is not None and was.is_present:
             out.append(Emit(MemberDown(node, member.record.name, member.cause)))
-            out += self._settle(self._inquiries.end(node), now)
+            out += self._process(self._inquiries.end(node), now)
             if member.cause == "timeout":
                 out += self._partition.on_gone(node, is_silent=True)
         if state is LEFT:
@@ -412,11 +431,11 @@ class Swim:
     # -- suspicion ---------------------------------------------------------------------------------------------------
 
     def _suspect(self, target: NodeId, now: int) -> list[SwimEffect]:
-        """This node itself finds ``target`` silent."""
-        return self._settle(self._roster.suspect(target, now), now)
+        """Suspect ``target`` on this node's own evidence."""
+        return self._process(self._roster.suspect(target, now), now)
 
-    def _doubt(self, target: NodeId, now: int) -> SetTimer:
-        """(Re)set the deadline by which ``target`` must have refuted."""
+    def _set_deadline(self, target: NodeId, now: int) -> SetTimer:
+        """Set or update the deadline by which ``target`` must refute its suspicion."""
         member = self.table.get(target)
         assert member is not None
         return self._suspicions.doubt(
@@ -429,6 +448,7 @@ class Swim:
         )
 
     def _on_suspicion(self, target: NodeId, now: int) -> list[SwimEffect]:
+        """Declare ``target`` down when its deadline has passed, unless it was heard since the suspicion began."""
         since = self._suspicions.due(target, now, self._late_ns)
         if not isinstance(since, int):
             return [since] if since else []
@@ -438,8 +458,8 @@ class Swim:
         return self._declare(target, "timeout", now)
 
     def _declare(self, target: NodeId, cause: str, now: int) -> list[SwimEffect]:
-        """``target`` is down; tell everybody."""
-        return self._settle(self._roster.declare(target, cause, now), now)
+        """Declare ``target`` down, and flood that."""
+        return self._process(self._roster.declare(target, cause, now), now)
 
     # -- once a second -----------------------------------------------------------------------------------------------
 
@@ -456,12 +476,13 @@ class Swim:
         for target in self.table.stale(
             now - self._config.forget_s * SECOND, now - self._config.forget_diskless_s * SECOND
         ):
-            out += self._settle([self._roster.forget(target)], now)
+            out += self._process([self._roster.forget(target)], now)
         self._inquiries.prune(now)
         self._vouched = {node: at for node, at in self._vouched.items() if now - at < VOUCHED_NS}
         if self.table.others > self._config.unlinked_members_max:
             return out
-        for member in [each for each in self.table if each.state.is_present and each.record.node != self.me]:
+        # No probe covers a member without a link. A small mesh should have all links, so ask the peers about it.
+        for member in [member for member in self.table if member.state.is_present and member.record.node != self.me]:
             node = member.record.node
             waited = now - member.unlinked_since > self._config.unlinked_ms * MILLISECOND
             if waited and node not in self._watches and node not in self._suspicions and node not in self._vouched:

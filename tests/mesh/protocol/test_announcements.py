@@ -6,12 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.protocol.announcements import CROWD_LOGS, Announcements
 from mesh.protocol.effects import TRANSIENT, Head, SetTimer, Slot
 from mesh.protocol.hyparview import HyParView, HyParViewConfig
 from mesh.protocol.logs import Logs
 from mesh.protocol.members import MemberChanged, State
-from mesh.protocol.plumtree import PlumtreeConfig
+from mesh.protocol.plumtree import CROWD_LOGS, Announcements, PlumtreeConfig
 from mesh.transport.base import MILLISECOND
 from mesh.transport.identity import NodeId, Origin
 
@@ -22,13 +21,13 @@ EVERY_MS = 600  # in a crowd
 class Teller:
     """One node of 52 with one listener. ``told`` has the entries of each ihave."""
 
-    def __init__(self, is_owed=False):
+    def __init__(self, is_urgent=False):
         self.logs, overlay = Logs(1000), HyParView(ME, HyParViewConfig(), Random(1))
         for node in (LISTENER, *WRITERS):
             overlay.handle(MemberChanged(node, None, State.ALIVE, ()), 0)
         self.logs.met(LISTENER)
         self.ihaves = Announcements(PlumtreeConfig(), self.logs, overlay)
-        self.now, self.due, self.told, self.is_owed = 0, None, [], is_owed
+        self.now, self.due, self.told, self.is_urgent = 0, None, [], is_urgent
 
     def write(self, writer, pause_ms, stream="space"):
         slot = Slot(stream, Origin.of(WRITERS[writer % len(WRITERS)], bytes(8)))
@@ -40,7 +39,7 @@ class Teller:
         until = self.now + ms * MILLISECOND
         while self.due is not None and self.due <= until:
             self.now, self.due = self.due, None
-            self.perform(self.ihaves.tell(self.now, is_owed=self.is_owed))
+            self.perform(self.ihaves.flush(self.now, is_urgent=self.is_urgent))
         self.now = until
 
     def perform(self, effects):
@@ -83,7 +82,7 @@ def test_a_crowd_that_goes_on_is_told_a_few_logs_at_a_time_and_each_in_turn():
 
 
 def test_nothing_is_put_off_while_a_peer_waits_for_it():
-    assert len(crowd(Teller(is_owed=True)).told[-1]) == len(WRITERS)
+    assert len(crowd(Teller(is_urgent=True)).told[-1]) == len(WRITERS)
 
 
 @pytest.mark.parametrize("stream", ["other", TRANSIENT])

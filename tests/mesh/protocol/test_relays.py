@@ -7,7 +7,6 @@ from random import Random
 import pytest
 
 from mesh.base.messages import Graft, IHave, Listen, Prune
-from mesh.protocol.announcements import CROWD_LOGS, IHAVE
 from mesh.protocol.effects import (
     Effect,
     Head,
@@ -25,7 +24,7 @@ from mesh.protocol.effects import (
 from mesh.protocol.hyparview import HyParView, HyParViewConfig
 from mesh.protocol.logs import Logs
 from mesh.protocol.members import MemberChanged, State
-from mesh.protocol.plumtree import RELAY, Plumtree, PlumtreeConfig
+from mesh.protocol.plumtree import CROWD_LOGS, IHAVE, RELAY, Plumtree, PlumtreeConfig
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId, Origin
 

@@ -13,10 +13,9 @@ from mesh.core import runtime
 from mesh.core.runtime import Runtime
 from mesh.core.serving import Serving
 from mesh.protocol import effects as do
-from mesh.protocol.announcements import Announcements
 from mesh.protocol.antientropy import AntiEntropy
 from mesh.protocol.logs import Logs
-from mesh.protocol.plumtree import Plumtree
+from mesh.protocol.plumtree import Announcements, Plumtree
 from mesh.protocol.roster import Roster
 from mesh.protocol.stack import Stack
 from mesh.protocol.swim import Swim
@@ -90,7 +89,7 @@ def liar_asked_for_ever() -> Iterator[None]:
             peer, upto = max(holders)
             self._logs.ask(peer, slot, upto, now, tries)
             out.append(do.Send(peer, Want(slot.stream, slot.origin, self._logs.head(slot).seq)))
-        return out + self._look_after()  # type: ignore[no-any-return]
+        return out + self.schedule_sweep()  # type: ignore[no-any-return]
 
     with patch.object(AntiEntropy, "_pump", pump):
         yield
@@ -115,7 +114,7 @@ def refutation_at_the_old_incarnation() -> Iterator[None]:
     """Who is doubted says so again, without raising its incarnation."""
 
     def refute(self: Any, incarnation: int, now: int) -> Any:
-        return self.speak(self.incarnation, now)
+        return self.publish(self.incarnation, now)
 
     with patch.object(Roster, "_refute", refute):
         yield
