@@ -8,8 +8,11 @@ class NameTable:
 
     def __init__(self, namespace: dict[str, object], names: dict[str, str]) -> None:
         self._namespace = namespace
-        words = ((module, word) for module, text in names.items() for word in text.split())
-        self.homes = {word.partition("=")[0]: (module, word.rpartition("=")[2]) for module, word in words}
+        self.homes: dict[str, tuple[str, str]] = {}  # the module and the internal name of each public name
+        for module, text in names.items():
+            for word in text.split():
+                public, _, internal = word.partition("=")
+                self.homes[public] = (module, internal or public)
 
     def load(self, name: str) -> object:
         """The ``__getattr__`` of the public module."""

@@ -1,7 +1,7 @@
 """The pytest options ``--sim-seeds N`` and ``--sim-seed S``: with which seeds simulated tests run.
 
 A ``@scenario`` whose name begins with ``test`` is such a test, and so is any test that takes the ``world`` fixture. A
-failure says how to see it again, in the report of the test and once more at the end.
+failure prints the command that replays it, in the report of the test and again in the summary.
 
 pytest loads this in every project where gossamer is installed: it imports nothing of ours before a test takes a world,
 and touches no test that takes none.
@@ -36,13 +36,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def _count(text: str) -> int:
-    if (count := int(text)) < 1:
+    count = int(text)
+    if count < 1:
         raise ValueError(f"at least one seed, not {count}")
     return count
 
 
 def _seed(text: str) -> int:
-    if not 0 <= (seed := int(text)) <= SEED_MAX:
+    seed = int(text)
+    if not 0 <= seed <= SEED_MAX:
         raise ValueError(f"a seed is 0 to 2**64-1, not {seed}")
     return seed
 
@@ -51,8 +53,10 @@ def pytest_configure(config: pytest.Config) -> None:
     config.stash[REPLAY] = {}
 
 
-def _asked(config: pytest.Config) -> range | None:
-    count, first = config.getoption("--sim-seeds"), config.getoption("--sim-seed")
+def _selected_seeds(config: pytest.Config) -> range | None:
+    """Return the seeds that the command line selects, or None if it has neither option."""
+    count = config.getoption("--sim-seeds")
+    first = config.getoption("--sim-seed")
     if count is None and first is None:
         return None
     return range(first or 0, (first or 0) + (count or 1))
@@ -62,42 +66,46 @@ def _asked(config: pytest.Config) -> range | None:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if SEED not in metafunc.fixturenames:
         return
-    asked, marks = _asked(metafunc.config), metafunc.definition.own_markers
-    own = [at for at, each in enumerate(marks) if each.name == "parametrize" and each.args[0] == SEED]
+    seeds = _selected_seeds(metafunc.config)
+    marks = metafunc.definition.own_markers
+    own = [at for at, mark in enumerate(marks) if mark.name == "parametrize" and mark.args[0] == SEED]
     if not own:  # no ``@scenario``
-        metafunc.parametrize(SEED, asked or range(1))
-    elif asked is not None:
-        marks[own[0]] = pytest.mark.parametrize(SEED, asked).mark
+        metafunc.parametrize(SEED, seeds or range(1))
+    elif seeds is not None:
+        marks[own[0]] = pytest.mark.parametrize(SEED, seeds).mark
 
 
 @pytest.fixture
 def world(request: pytest.FixtureRequest, gossamer_seed: int) -> Iterator[World[Any]]:
     """A world of the seed asked for (0 otherwise). Leaving it fails as leaving a ``with World()`` does.
 
-    The fixtures of a ``@scenario`` get the world of its story, with its nodes.
+    The fixtures of a ``@scenario`` get that scenario's world, with its nodes.
     """
     from gossamer.sim import World
 
-    if (told := getattr(request.function, "scenario", None)) is None:
+    scenario = getattr(request.function, "scenario", None)
+    if scenario is None:
         with World(gossamer_seed) as made:
             yield made
         return
-    made = told.lent = told.world(gossamer_seed)
+    made = scenario.lent = scenario.world(gossamer_seed)
     try:
-        told.populate(made)
+        scenario.populate(made)
         yield made
     finally:
-        told.lent = None
+        scenario.lent = None
         made.close()
 
 
 def _replay(item: pytest.Item) -> str | None:
+    """Return the command that runs this test again with its seed, or None if it is not simulated."""
     parameters: dict[str, Any] = getattr(getattr(item, "callspec", None), "params", {})
     if SEED not in parameters:
         return None
-    seed, told = parameters[SEED], getattr(item.function, "scenario", None)  # type: ignore[attr-defined]
-    if told is not None and not told.needs_pytest:
-        return str(told.replay(seed))
+    seed = parameters[SEED]
+    scenario = getattr(item.function, "scenario", None)  # type: ignore[attr-defined]
+    if scenario is not None and not scenario.needs_pytest:
+        return str(scenario.replay(seed))
     here = Path(item.path)
     shown = here.relative_to(Path.cwd()) if here.is_relative_to(Path.cwd()) else here
     test = item.nodeid.partition("::")[2].replace(f"[{seed}]", "")
@@ -108,10 +116,12 @@ def _replay(item: pytest.Item) -> str | None:
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
     result = yield
     report = result.get_result()
-    if (remarks := sys.modules.get("sim.remarks")) is not None and remarks.RECENT:
+    remarks = sys.modules.get("sim.remarks")
+    if remarks is not None and remarks.RECENT:
         report.sections.append((REMARKS, "\n".join(remarks.RECENT)))
         remarks.RECENT.clear()
-    if report.failed and (line := _replay(item)) is not None:
+    line = _replay(item) if report.failed else None
+    if line is not None:
         report.sections.append(("replay", line))
         same = item.config.stash[REPLAY].setdefault(item.nodeid.partition("[")[0], [])
         if line not in same:

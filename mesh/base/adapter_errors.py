@@ -15,7 +15,8 @@ class AdapterError(MeshError):
 
     def __init__(self, reason: str, remedy: str = "") -> None:
         super().__init__(f"{reason}. {remedy}" if remedy else reason)
-        self.reason, self.remedy = reason, remedy
+        self.reason = reason
+        self.remedy = remedy
 
 
 class InvalidUrl(AdapterError, UsageError, ValueError):

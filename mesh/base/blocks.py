@@ -1,5 +1,7 @@
-"""The blocks of locks that the running code is inside. An asyncio task inherits those of the code that starts it, and
-a blocking call those of its thread."""
+"""Tracks the ``with`` blocks of locks that the running code is inside.
+
+An asyncio task inherits those of the code that starts it, and a blocking call those of its thread.
+"""
 
 from __future__ import annotations
 

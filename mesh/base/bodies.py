@@ -1,6 +1,6 @@
 """Typed values as the bodies of messages and as private records, which have the bounds of ``transport.codec``.
 
-Every node imports this. The rest of the package is imported by the first value that needs it.
+Every node imports this module, so it imports ``crdt.typed`` only when a value needs that.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Calls functions of the program (observers, hooks), and logs their exceptions instead of stopping the node.
 
-Both are foreign code in the middle of ours: what it raises ends here, or a mistake in somebody's metrics would cost the
-node a link. It is logged with its traceback.
+They run in the middle of the node's own work. If their exceptions were passed on, a mistake in a program's metrics
+could close a link. Log handlers are the program's code too, so the same holds for them.
 """
 
 from __future__ import annotations
@@ -35,22 +35,23 @@ def write(
 
 
 class Callback(Generic[Function]):
-    """One of them, and how often it raised."""
+    """A registered function, and the number of its failures."""
 
     __slots__ = ("call", "failures")
 
     def __init__(self, call: Function) -> None:
-        self.call, self.failures = call, 0
+        self.call = call
+        self.failures = 0
 
     def failed(self, wrong: BaseException) -> None:
-        """Log what it raised: the 1st, 2nd, 4th, 8th … time, since it may be called for each message."""
+        """Log only the 1st, 2nd, 4th, 8th … failure, since the function may be called for each message."""
         self.failures += 1
         if self.failures & (self.failures - 1) == 0:
             write(log, logging.ERROR, "%r raised, for time %d; the node goes on", self.call, self.failures, wrong=wrong)
 
 
 class Callbacks(Generic[Function]):
-    """Those registered for one purpose, in that order. False when there is none. Any thread may add and remove."""
+    """The functions for one purpose, in the order of registration. Any thread may add and remove them."""
 
     def __init__(self) -> None:
         self._each: list[Callback[Function]] = []
@@ -59,10 +60,10 @@ class Callbacks(Generic[Function]):
         return bool(self._each)
 
     def __iter__(self) -> Iterator[Callback[Function]]:
-        return iter(self._each[:])  # one of them may remove itself, or another
+        return iter(self._each[:])  # a copy, since a callback may remove itself or another
 
     def add(self, function: Function) -> Callable[[], None]:
-        """Call it from now on; what is returned removes it, once or more often."""
+        """Register ``function``. Return a function that removes it, and that may be called more than once."""
         added = Callback(function)
         self._each.append(added)
 
@@ -73,8 +74,8 @@ class Callbacks(Generic[Function]):
         return remove
 
     def __call__(self, *values: Any) -> None:
-        for each in self:
+        for callback in self:
             try:
-                each.call(*values)
+                callback.call(*values)
             except Exception as wrong:  # noqa: BLE001 - a program's function may raise anything
-                each.failed(wrong)
+                callback.failed(wrong)

@@ -45,10 +45,10 @@ class ClockSteps:
 
     def __init__(self, wall_ms: int, uptime_ms: int, earlier_runs: History) -> None:
         self._earlier_runs = earlier_runs
-        self._former: list[Era] = []
-        self._pins: dict[str, int] = {}
+        self._former: list[Era] = []  # the eras of this run that have ended
+        self._pins: dict[str, int] = {}  # the shifts that were found since the last step
         self._current = Era(wall_ms, wall_ms)
-        self._offset_ms = wall_ms - uptime_ms
+        self._offset_ms = wall_ms - uptime_ms  # a jump of this difference is a step
         self.was_wrong = earlier_runs.was_wrong
         self.is_changed = False
 

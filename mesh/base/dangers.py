@@ -1,4 +1,4 @@
-"""The one path of operations that destroy data or override a safeguard.
+"""Guards and records the operations that destroy data or override a safeguard.
 
 An operation describes itself as a ``Danger``, and calls ``Dangers.begin`` after its checks and before its first effect.
 It does so inside the node, where calls from programs, clients, commands and the page meet. A command shows the same
@@ -29,12 +29,12 @@ class Danger(Struct, frozen=True):
 
 
 class Dangers:
-    """The path in one run of a node. The audit log sets ``record``, and consensus sets ``voter_groups``."""
+    """The checks for one run of a node. Extensions open later, and then add their parts."""
 
     def __init__(self) -> None:
         self.own_spaces = set(own_names.SPACES)  # extensions add theirs
-        self.record: Callable[[Danger], None] = lambda danger: None
-        self.voter_groups: Callable[[], Sequence[Sequence[Row]]] = tuple
+        self.record: Callable[[Danger], None] = lambda danger: None  # set by the audit log
+        self.voter_groups: Callable[[], Sequence[Sequence[Row]]] = tuple  # set by consensus
 
     def protect(self, space: str) -> None:
         """Raise ``ValueError`` for a space of the mesh itself, also in a private namespace."""
@@ -44,14 +44,17 @@ class Dangers:
             )
 
     def begin(self, danger: Danger) -> None:
-        """Record it first, so that an operation that is interrupted has its entry too. Raises ``ValueError``."""
+        """Check and record an operation before it runs, so that it is logged even if it is interrupted.
+
+        Raises ``ValueError`` if it would change a space of the mesh itself.
+        """
         if "space" in danger.fields:
             self.protect(str(danger.fields["space"]))
         self.record(danger)
 
 
 def broken_lock(name: str, holder: str, token: int) -> Danger:
-    """Ending the lease of another caller."""
+    """Describe the danger of ending another caller's lease."""
     loss = f"{holder} loses its lease on {name!r}. If it still runs, it may work beside the next holder"
     return Danger("lock.broken", {"lock": name, "holder": holder, "token": token}, [loss])
 
@@ -75,8 +78,8 @@ class Removal(Struct, frozen=True):
         )
 
     def losses(self) -> list[str]:
-        """See ``Danger``."""
-        losses = [loss for voters in self.groups if (loss := self._loss_of_voters(voters))]
+        """Return what would be lost, as sentences for the operator."""
+        losses = [loss for loss in map(self._loss_of_voters, self.groups) if loss]
         if lost := [space["name"] for space in self.spaces if self._has_all_copies(space)]:
             losses.append(
                 f"no other member has a complete copy of these spaces, so their data is lost: {', '.join(lost)}. "

@@ -1,4 +1,8 @@
-"""Which component handles which link message: each names its own in ``handles``, and one table joins them."""
+"""Builds the table that routes each class of link message to its handler.
+
+Each component lists its messages in ``handles``. A message with no handler or with two is an error when the table is
+built, and not only when such a message arrives.
+"""
 
 from __future__ import annotations
 
@@ -15,17 +19,17 @@ T = TypeVar("T")
 
 
 def join(*tables: Mapping[type[LinkMessage], T]) -> dict[type[LinkMessage], T]:
-    """One table of all. Raises ``TypeError`` when two handle the same message."""
+    """Merge tables of handlers. Raises ``TypeError`` if two handle the same message."""
     joined: dict[type[LinkMessage], T] = {}
     for table in tables:
-        if double := [each.__name__ for each in table if each in joined]:
+        if double := [kind.__name__ for kind in table if kind in joined]:
             raise TypeError(f"two components handle {', '.join(double)}: remove it from the `handles` of one")
         joined.update(table)
     return joined
 
 
 def check_complete(handled: Iterable[type[LinkMessage]]) -> None:
-    """Raises ``TypeError`` when there is a message that nothing handles."""
+    """Raise ``TypeError`` if some class of message has no handler."""
     handled = set(handled)
-    if missing := [each.__name__ for each in kinds() if each not in handled]:
+    if missing := [kind.__name__ for kind in kinds() if kind not in handled]:
         raise TypeError(f"no component handles {', '.join(missing)}: add it to the `handles` of one")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import overload
 
-SECONDS_MAX = 1e11  # 3,000 years: a longer time is as long
+SECONDS_MAX = 1e11  # about 3,000 years; a longer duration is reduced to this
 
 CALL_S = 30.0  # the default timeout for the call of an agent
 
@@ -26,13 +26,15 @@ def to_seconds(duration: float | timedelta | None) -> float | None:
 def seconds(what: str, given: float | timedelta) -> float:
     """A duration in seconds; a negative one is 0. Raises ``TypeError``, which names it as ``what``."""
     found = to_seconds(given)
-    if not isinstance(found, int | float) or found != found:
+    if not isinstance(found, int | float) or found != found:  # only NaN differs from itself
         raise TypeError(f"{what} is a number of seconds or a timedelta, not {given!r:.80}")
     return min(max(0.0, found), SECONDS_MAX)
 
 
 def positive_seconds(what: str, given: float | timedelta) -> float:
-    """The same for a duration above 0. Raises also ``ValueError``."""
-    if given != given or not (found := seconds(what, given)):
+    """Like ``seconds``, but raise ``ValueError`` unless the duration is above 0."""
+    is_nan = given != given
+    found = 0.0 if is_nan else seconds(what, given)
+    if not found:
         raise ValueError(f"{what} is a number of seconds above 0, or None, not {given!r}")
     return found

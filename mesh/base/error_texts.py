@@ -9,7 +9,7 @@ def summary(error: BaseException) -> str:
     """Its class and its message, as in "ValueError: card declined". A group is followed by the errors in it."""
     text = _headline(error)
     if isinstance(error, BaseExceptionGroup):
-        text += ": " + "; ".join(dict.fromkeys(_headline(each)[:MEMBER_CHARS_MAX] for each in leaves(error)))
+        text += ": " + "; ".join(dict.fromkeys(_headline(inner)[:MEMBER_CHARS_MAX] for inner in leaves(error)))
     return text
 
 
@@ -23,13 +23,14 @@ def message_of(error: object) -> str:
 
 def leaves(error: BaseException) -> list[BaseException]:
     """The errors in a group and in its groups, in order; any other error by itself."""
-    found, pending = [], [error]
+    found = []
+    pending = [error]
     while pending:
-        each = pending.pop()
-        if isinstance(each, BaseExceptionGroup):
-            pending += reversed(each.exceptions)
+        inner = pending.pop()
+        if isinstance(inner, BaseExceptionGroup):
+            pending += reversed(inner.exceptions)
         else:
-            found.append(each)
+            found.append(inner)
     return found
 
 

@@ -24,7 +24,7 @@ EXPECTED = (MeshError, *BUILT_IN)
 
 def to_value(error: Exception) -> list[Any]:
     """``error`` as plain values. Its class becomes the nearest one that a client has too."""
-    known = (each for each in type(error).__mro__ if each.__module__ in MODULES or each in BUILT_IN)
+    known = (base for base in type(error).__mro__ if base.__module__ in MODULES or base in BUILT_IN)
     kind = next(known, MeshError)
     # The text of a ``KeyError`` is only its key.
     text = f"not found: {error.args[0]}" if isinstance(error, KeyError) and len(error.args) == 1 else str(error)
@@ -35,12 +35,13 @@ def from_value(value: list[Any]) -> Exception:
     """The reverse of ``to_value``. A class that this version lacks becomes ``MeshError``."""
     stored, name, text, fields = value
     module = present_path(stored)
+    # The names come from the network, so they must not import or create anything but a known class of error.
     kind = getattr(import_module(module) if module in MODULES else builtins, name, None)
     if not (isinstance(kind, type) and issubclass(kind, Exception) and (module in MODULES or kind in BUILT_IN)):
         kind = MeshError
     error: Exception = kind.__new__(kind)
     error.args = (text,)
-    vars(error).update({field: _typed(each) for field, each in fields.items()})
+    vars(error).update({field: _typed(item) for field, item in fields.items()})
     return error
 
 
@@ -48,7 +49,7 @@ def _plain(value: Any) -> Any:
     if isinstance(value, NodeId):
         return {"node": bytes(value)}
     if isinstance(value, Mapping):
-        return {"pairs": [[_plain(key), _plain(each)] for key, each in value.items()]}
+        return {"pairs": [[_plain(key), _plain(item)] for key, item in value.items()]}
     if isinstance(value, tuple | list):
         return [*map(_plain, value)]
     return value if isinstance(value, str | bytes | int | float) else None
@@ -59,7 +60,7 @@ def _typed(value: Any) -> Any:
         case {"node": bytes(id)}:
             return NodeId(id)
         case {"pairs": pairs}:
-            return {_typed(key): _typed(each) for key, each in pairs}
+            return {_typed(key): _typed(item) for key, item in pairs}
         case list():
             return tuple(map(_typed, value))
     return value

@@ -1,6 +1,6 @@
-"""Errors of a node, its spaces and its messages; those of agents, tasks and blobs stand with them.
+"""The errors of a node, its spaces and its messages. Each extension defines its own.
 
-Each says what happened, what became of the state, and what to do.
+The text of each one states what happened, what became of the state, and what to do.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ NameOf = Callable[[NodeId], str]
 
 
 def names_of(nodes: Sequence[NodeId], name_of: NameOf | None = None) -> str:
-    """Their names, or else their short ids, for the text of an error."""
+    """Join the names of ``nodes``, or else their short ids, for the text of an error."""
     return ", ".join(node.short if name_of is None else name_of(node) for node in nodes) or "none"
 
 
@@ -43,7 +43,10 @@ class SpaceReadOnly(MeshError):
             f"space {space!r} is read-only because writing to disk failed: {reason}{undone}. "
             "Free disk space or repair the directory; the space then becomes writable again"
         )
-        self.space, self.reason, self.first, self.last = space, reason, first, last
+        self.space = space
+        self.reason = reason
+        self.first = first
+        self.last = last
 
 
 def read_only_clone(space: str) -> SpaceReadOnly:
@@ -62,7 +65,10 @@ class SpaceRestoring(SpaceReadOnly, TryAgain):
             f"space {space!r} is being read from disk again, because writes of this node were undone. "
             "Nothing was written. `await space.flush()`, then write again",
         )
-        self.space, self.reason, self.first, self.last = space, "it is being read from disk again", 0, 0
+        self.space = space
+        self.reason = "it is being read from disk again"
+        self.first = 0
+        self.last = 0
 
 
 class BacklogFull(TryAgain):
@@ -73,7 +79,9 @@ class BacklogFull(TryAgain):
             f"space {space!r}: {pending} bytes already wait for the disk (limit {pending_max}). "
             "Nothing was written. `await space.flush()`, then write again"
         )
-        self.space, self.pending, self.pending_max = space, pending, pending_max
+        self.space = space
+        self.pending = pending
+        self.pending_max = pending_max
 
 
 class TransactionSpansAwait(UsageError):
@@ -96,7 +104,8 @@ class TooManySpaces(MeshError):
             f"space {space!r} was not opened: this node already has {spaces_max} spaces, the maximum. "
             "Use one of them, or remove one with `node.drop_space()`"
         )
-        self.space, self.spaces_max = space, spaces_max
+        self.space = space
+        self.spaces_max = spaces_max
 
 
 class AccessDenied(NotPermitted):
@@ -104,7 +113,9 @@ class AccessDenied(NotPermitted):
 
     def __init__(self, caller: str, action: str, remedy: str) -> None:
         super().__init__(f"{caller} may not {action}; nothing was done. {remedy}")
-        self.caller, self.action, self.remedy = caller, action, remedy
+        self.caller = caller
+        self.action = action
+        self.remedy = remedy
 
 
 class SpaceDropped(MeshError):
@@ -129,7 +140,8 @@ class SpaceNotReady(TryAgain, TimeoutError):
             f"space {space!r} is not ready: it waits for {awaited}, "
             "and may lack values. Wait again, or `gossamer retire` a holder that will not return"
         )
-        self.space, self.missing = space, tuple(missing)
+        self.space = space
+        self.missing = tuple(missing)
 
 
 class NotHandedOver(MayHaveHappened, TimeoutError):
@@ -144,12 +156,13 @@ class NotHandedOver(MayHaveHappened, TimeoutError):
         super().__init__(
             f"space {space!r} was not handed over: {why}. This node {fate}; let it run until the keepers are reachable"
         )
-        self.space, self.missing = space, tuple(missing)
+        self.space = space
+        self.missing = tuple(missing)
 
 
 class NotConfirmed(MayHaveHappened, TimeoutError):
     """Too few members confirmed in time that the writes are on their disk. The writes stay on this node, and are
-    still being sent to the others, unless the message says that this node was revoked.
+    still being sent to the others, unless the message states that this node was revoked.
 
     ``having``: the members that confirmed. ``missing``: those that did not, and count. ``needed``: how many have to
     confirm, this node included.
@@ -170,15 +183,17 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
         fate = "The writes stay on this node and are still being sent"
         if not has_disk:
             fate = "The writes are still being sent, but this node has no disk, so they may be lost when it stops"
-        remedy = (
-            "Members refuse this node as revoked, so its writes do not reach them. "
-            "Ask for a new invitation, and use a new data directory"
-            if is_revoked
-            else f"{fate}. Call confirm() again, or use {'a lower level' if machines is None else 'fewer disks'}"
-        )
+        if is_revoked:
+            remedy = (
+                "Members refuse this node as revoked, so its writes do not reach them. "
+                "Ask for a new invitation, and use a new data directory"
+            )
+        else:
+            remedy = f"{fate}. Call confirm() again, or use {'a lower level' if machines is None else 'fewer disks'}"
         count = f"{len(having)} of {needed} required members have it {place} ({names_of(having, name_of)})"
         if machines is not None:
-            count = f"{machines[0]} of {machines[1]} required machines have it on disk"
+            machines_having, machines_needed = machines
+            count = f"{machines_having} of {machines_needed} required machines have it on disk"
             if not missing and is_limited:
                 others = (
                     "no further machine has a holder of this space with a disk. A partial space needs at least as "
@@ -188,8 +203,11 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
             elif not missing:
                 others = "no further machine has a member with a disk (`member.machine` shows the machines)"
         super().__init__(f"space {space!r} was not confirmed at level {level!r}: {count}; {others}. {remedy}")
-        self.space, self.level, self.needed = space, level, needed
-        self.having, self.missing = tuple(having), tuple(missing)
+        self.space = space
+        self.level = level
+        self.needed = needed
+        self.having = tuple(having)
+        self.missing = tuple(missing)
 
 
 class WritesUndone(NotPermitted):
@@ -235,7 +253,9 @@ class DataOfAnotherMesh(UsageError):
             f"the data directory {data} belongs to {whose}, not to {mesh!r}; nothing was changed. "
             f"Start with {f'mesh={owner!r}' if owner else 'its former name'}, or use another data directory"
         )
-        self.data, self.owner, self.mesh = data, owner, mesh
+        self.data = data
+        self.owner = owner
+        self.mesh = mesh
 
 
 class NotAdmitted(NotPermitted):
@@ -245,7 +265,9 @@ class NotAdmitted(NotPermitted):
 
     def __init__(self, reason: str, trouble: str, remedy: str) -> None:
         super().__init__(f"{trouble}; {remedy}")
-        self.reason, self.trouble, self.remedy = reason, trouble, remedy
+        self.reason = reason
+        self.trouble = trouble
+        self.remedy = remedy
 
 
 class BackupError(MeshError):
@@ -253,7 +275,7 @@ class BackupError(MeshError):
 
 
 class UnknownDataFormat(StorageFault):
-    """The file ``path`` says that its data directory has the format ``found``, and this version reads formats up to
+    """The file ``path`` states that its data directory has the format ``found``, and this version reads formats up to
     ``supported``. ``found`` is None if the file is damaged. Nothing was changed."""
 
     def __init__(self, path: str, found: int | None, supported: int) -> None:
@@ -267,7 +289,9 @@ class UnknownDataFormat(StorageFault):
             )
             self.remedy = "upgrade gossamer, or use another data directory"
         super().__init__(f"{self.trouble}; nothing was changed. {self.remedy.capitalize()}")
-        self.path, self.found, self.supported = path, found, supported
+        self.path = path
+        self.found = found
+        self.supported = supported
 
 
 class AnotherLoop(UsageError):
@@ -292,7 +316,8 @@ class AnotherLoop(UsageError):
                 "one `asyncio.run` in a program, and one loop scope for a test and its fixtures"
             )
         super().__init__(text)
-        self.what, self.is_closed = what, is_closed
+        self.what = what
+        self.is_closed = is_closed
 
 
 class CannotListen(MeshError, OSError):
@@ -315,7 +340,8 @@ class AmbiguousName(UsageError):
 
     def __init__(self, name: str, nodes: Sequence[NodeId]) -> None:
         super().__init__(f"several members are named {name!r}: {names_of(nodes)}. Nothing was sent. Use the id of one")
-        self.name, self.nodes = name, tuple(nodes)
+        self.name = name
+        self.nodes = tuple(nodes)
 
 
 class UnknownMember(MeshError):
@@ -327,7 +353,7 @@ class UnknownMember(MeshError):
 
 
 class MemberGone(UnknownMember):
-    """The member ``name`` will not return under its id; ``reason`` says why. Nothing was sent. Use another member."""
+    """The member ``name`` will not return under its id, for ``reason``. Nothing was sent. Use another member."""
 
     def __init__(self, name: str, reason: str) -> None:
         MeshError.__init__(
@@ -335,7 +361,8 @@ class MemberGone(UnknownMember):
             f"{name} will not return under this id: {reason}. Nothing was sent. "
             "Send to another member (`node.members()` lists them)",
         )
-        self.name, self.reason = name, reason
+        self.name = name
+        self.reason = reason
 
 
 class ChainTooLong(UsageError):
@@ -355,7 +382,8 @@ class NotReached(TryAgain):
 
     def __init__(self, node: NodeId, reason: str) -> None:
         super().__init__(f"cannot reach {node.short}: {reason}. Nothing was sent; retrying is safe")
-        self.node, self.reason = node, reason
+        self.node = node
+        self.reason = reason
 
 
 class RequestTimeout(MayHaveHappened, TimeoutError):
@@ -366,24 +394,30 @@ class RequestTimeout(MayHaveHappened, TimeoutError):
             f"{node.short} did not reply to {request!r} within {timeout_s:g} s. Its handler may or may not have run. "
             "Retry only if running it twice is harmless, or give the request a `key`"
         )
-        self.node, self.request, self.timeout_s = node, request, timeout_s
+        self.node = node
+        self.request = request
+        self.timeout_s = timeout_s
 
 
 class NoHandler(MeshError):
     """``node`` has no handler for ``request``, or one for another kind of call: ``instead``. No handler ran."""
 
     def __init__(self, node: NodeId, request: str, instead: str = "") -> None:
-        is_message = request == ON_MESSAGE
-        remedy = f"Register one there with @node.{'on_message' if is_message else f'on({request!r})'}"
-        if request.startswith("mesh/"):
-            remedy += ", or pass the extension that answers it to Node(extensions=…)"
-        super().__init__(
-            f"{request!r} at {node.short} has to be called with {instead}, or by node.call with "
-            f"stream={instead == 'node.stream'}. The handler did not run"
-            if instead
-            else f"{node.short} has no handler for {'messages' if is_message else repr(request)}. {remedy}"
-        )
-        self.node, self.request, self.instead = node, request, instead
+        if instead:
+            text = (
+                f"{request!r} at {node.short} has to be called with {instead}, or by node.call with "
+                f"stream={instead == 'node.stream'}. The handler did not run"
+            )
+        elif request == ON_MESSAGE:
+            text = f"{node.short} has no handler for messages. Register one there with @node.on_message"
+        else:
+            text = f"{node.short} has no handler for {request!r}. Register one there with @node.on({request!r})"
+            if request.startswith("mesh/"):
+                text += ", or pass the extension that answers it to Node(extensions=…)"
+        super().__init__(text)
+        self.node = node
+        self.request = request
+        self.instead = instead
 
 
 _RETRY_WITH_KEY = (
@@ -396,7 +430,8 @@ class AnswerLost(MayHaveHappened):
 
     def __init__(self, node: NodeId, request: str, advice: str = _RETRY_WITH_KEY) -> None:
         super().__init__(f"the link to {node.short} closed before it replied to {request!r}. {advice}")
-        self.node, self.request = node, request
+        self.node = node
+        self.request = request
 
 
 class Busy(TryAgain):
@@ -404,7 +439,8 @@ class Busy(TryAgain):
 
     def __init__(self, node: NodeId, request: str) -> None:
         super().__init__(f"{node.short} is busy: the handler of {request!r} did not run. Retry later; that is safe")
-        self.node, self.request = node, request
+        self.node = node
+        self.request = request
 
 
 class BodyInvalid(UsageError):
@@ -412,7 +448,9 @@ class BodyInvalid(UsageError):
 
     def __init__(self, node: NodeId, request: str, error: str) -> None:
         super().__init__(f"invalid body for {request!r} at {node.short}: {error}. The handler did not run")
-        self.node, self.request, self.error = node, request, error
+        self.node = node
+        self.request = request
+        self.error = error
 
 
 class Expired(TryAgain, TimeoutError):
@@ -422,7 +460,8 @@ class Expired(TryAgain, TimeoutError):
         super().__init__(
             f"message to {node.short} expired after {ttl_s:g} s (ttl): the link was busy. Nothing was sent"
         )
-        self.node, self.ttl_s = node, ttl_s
+        self.node = node
+        self.ttl_s = ttl_s
 
 
 class OutboxFull(TryAgain):
@@ -436,7 +475,9 @@ class OutboxFull(TryAgain):
             "this message was not stored. Send it again later, or give messages a ttl. If the member will not return, "
             "use `node.retire()` or `node.discard_letters()`"
         )
-        self.pending, self.pending_max, self.to = pending, pending_max, to
+        self.pending = pending
+        self.pending_max = pending_max
+        self.to = to
 
 
 class NoSuchLetter(MeshError):
@@ -457,7 +498,8 @@ class PublishFull(TryAgain):
             f"{pending} bytes already wait to be published (limit {pending_max}); this message was not published. "
             "Publish more slowly, or with on_full='wait' or 'drop_oldest'"
         )
-        self.pending, self.pending_max = pending, pending_max
+        self.pending = pending
+        self.pending_max = pending_max
 
 
 class HandlerFailed(MeshError):
@@ -466,7 +508,9 @@ class HandlerFailed(MeshError):
 
     def __init__(self, node: NodeId, request: str, error: str) -> None:
         super().__init__(f"the handler of {request!r} at {node.short} failed: {error}")
-        self.node, self.request, self.error = node, request, error
+        self.node = node
+        self.request = request
+        self.error = error
 
 
 __all__ = [

@@ -14,15 +14,15 @@ def escape(text: str) -> str:
     """
     if text.isascii() and text.isprintable():
         return text
-    return "".join(_shown(each) for each in text)
+    return "".join(_escape_character(character) for character in text)
 
 
 def escape_lines(text: str) -> str:
-    """``text`` of several lines, each safe to show: ``escape``, but for line ends and tabs."""
+    """Like ``escape``, but keep line ends and tabs."""
     return "".join(part if part in {"\n", "\t"} else escape(part) for part in re.split(r"([\n\t])", text))
 
 
-def _shown(character: str) -> str:
+def _escape_character(character: str) -> str:
     if character == " " or not unicodedata.category(character).startswith(("C", "Z")):
         return character
     code = ord(character)

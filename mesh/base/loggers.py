@@ -32,6 +32,8 @@ def _escape(record: logging.LogRecord) -> bool:
         if record.exc_info:  # formatters print ``exc_text`` if it is set
             record.exc_text = escape_lines(logging.Formatter().formatException(record.exc_info))
         text = record.getMessage()
-        if (escaped := escape_lines(text)) != text:
-            record.msg, record.args = escaped, ()
+        escaped = escape_lines(text)
+        if escaped != text:
+            record.msg = escaped
+            record.args = ()
     return True

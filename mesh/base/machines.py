@@ -10,7 +10,7 @@ HASH_BYTES = 6
 
 
 def is_machine(name: object) -> bool:
-    """Whether a machine may be called so."""
+    """Whether ``name`` is a valid name for a machine."""
     return isinstance(name, str) and 0 < len(name) <= MACHINE_CHARS_MAX and name.isprintable() and name == name.strip()
 
 

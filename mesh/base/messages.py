@@ -1,7 +1,7 @@
 """All messages on a link between two nodes, with their fields and limits.
 
-MessagePack arrays with a tag in front, decoded into bounded types (``mesh.base.wire``). Signed frames
-(``transport.frame``) are the other kind of thing on a link; their first byte tells them apart.
+Each is a MessagePack array with a tag in front, and is decoded into a type with bounds (``mesh.base.wire``). A link
+also carries signed frames (``transport.frame``), which have a different first byte.
 
 A new message is a class here with a tag of its own, and a method of the component that handles it, which the component
 names in ``handles`` (``mesh.base.dispatch``).
@@ -36,15 +36,15 @@ FRAGMENT_BYTES = 128 << 10  # of a frame that is relayed
 PATTERNS_MAX = 256  # of one node; with more it asks for all topics
 REPLICAS_MAX = 64  # keepers of one space: each sends its writes to all the others
 PROBE_INTERVAL_MS_MAX = 600_000  # that a peer may ask for
-ABOUT_BYTES_MAX = 4096  # what travels beside a body: ``mesh.messaging.content.metadata``
+ABOUT_BYTES_MAX = 4096  # of the metadata beside a body: see ``mesh.messaging.content.metadata``
 ABOUT = Annotated[bytes, Meta(max_length=ABOUT_BYTES_MAX)]
 
 
 Purpose: TypeAlias = Literal["upkeep", "message", "write"]
 
 
-class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=False):
-    """A part of messages that are lists. It has a tag, and never travels alone."""
+class MessageItem(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=False):
+    """Base class of the items of lists in messages. An item has a tag, but is never sent alone."""
 
 
 class LinkMessage(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=False):
@@ -67,9 +67,9 @@ class ApplicationMessage(LinkMessage, frozen=True):
 
 
 class Rumour(LinkMessage, frozen=True, tag=1):
-    """``member`` is suspect or down at ``incarnation``, says ``accuser``. Alive and left are signed records instead.
+    """``accuser`` reports that ``member`` is suspect or down at ``incarnation``.
 
-    ``record``: the member's signed record, where the receiver may not know it (a new neighbour is told everything).
+    ``record`` is the member's signed record, for a receiver that may lack it, such as a new neighbour.
     """
 
     member: KEY
@@ -81,9 +81,9 @@ class Rumour(LinkMessage, frozen=True, tag=1):
 
 
 class Records(LinkMessage, frozen=True, tag=2):
-    """Members' signed records (``mesh.protocol.swim``), each as its member made it.
+    """Signed records of members (``mesh.protocol.record``), which show that they are alive or have left.
 
-    ``table``: a new neighbour's hash of all members it knows. Who knows the same ones has nothing to tell it.
+    ``table`` is the digest of the sender's member table, on a new link. With equal digests no records are exchanged.
     """
 
     records: Annotated[list[Annotated[bytes, Meta(max_length=4096)]], Meta(max_length=RECORDS_MAX)]
@@ -91,10 +91,10 @@ class Records(LinkMessage, frozen=True, tag=2):
 
 
 class Probe(LinkMessage, frozen=True, tag=3):
-    """Are you there? Answered by ``ProbeAck`` with the same number, at once.
+    """Checks that the receiver is alive. It answers at once with a ``ProbeAck`` of the same number.
 
-    ``is_spare``: I am watched over another link, so this one needs fewer probes. ``interval_min_ms``: leave at least
-    this time between the probes of this link while nothing is wrong.
+    ``is_spare``: the sender is watched over another link, so this one needs fewer probes. ``interval_min_ms``: the
+    least time that the sender wants between probes while nothing is wrong.
     """
 
     number: NUMBER
@@ -103,20 +103,20 @@ class Probe(LinkMessage, frozen=True, tag=3):
 
 
 class ProbeAck(LinkMessage, frozen=True, tag=4):
-    """I am."""
+    """The answer to ``Probe``."""
 
     number: NUMBER
 
 
 class ProbeFor(LinkMessage, frozen=True, tag=5):
-    """Please probe ``target`` for me and tell me by ``ProbeVerdict`` what you saw."""
+    """An indirect probe: asks the receiver to probe ``target``, and to answer with ``ProbeVerdict``."""
 
     number: NUMBER
     target: KEY
 
 
 class ProbeVerdict(LinkMessage, frozen=True, tag=6):
-    """Answer to ``ProbeFor``: the target answered me, my link to it is closed too, or I cannot say (silence)."""
+    """The answer to ``ProbeFor``: the target answered, its link closed lately, it is silent, or it has no link."""
 
     number: NUMBER
     target: KEY
@@ -126,7 +126,7 @@ class ProbeVerdict(LinkMessage, frozen=True, tag=6):
 # -- overlay (hyparview) -------------------------------------------------------------------------------------------
 
 
-class Contact(Entry, frozen=True, tag=10):
+class Contact(MessageItem, frozen=True, tag=10):
     """A member and where it was last reached."""
 
     node: KEY
@@ -134,7 +134,10 @@ class Contact(Entry, frozen=True, tag=10):
 
 
 class Shuffle(LinkMessage, frozen=True, tag=11):
-    """Some members I know; answered in kind. ``is_needed``: I find no replacement for this link, so keep it."""
+    """A sample of the members that the sender knows. Unless it is an ``answer``, the receiver returns its own.
+
+    ``is_needed``: the sender finds no replacement for this link, and asks not to be evicted.
+    """
 
     contacts: Annotated[list[Contact], Meta(max_length=64)]
     answer: bool
@@ -142,32 +145,34 @@ class Shuffle(LinkMessage, frozen=True, tag=11):
 
 
 class Disconnect(LinkMessage, frozen=True, tag=12):
-    """I am about to close this link: ``cause`` is "evicted", "left", "replaced" or "banned". ``witness``: with
-    an eviction, a member whose link I keep. Return if you cannot dial it."""
+    """The sender is about to close this link. ``cause`` is "evicted", "left", "replaced" or "banned".
+
+    An eviction names a ``witness``, whose link stays. The receiver returns if it cannot dial that member.
+    """
 
     cause: Annotated[str, Meta(max_length=16)]
     witness: KEY | None = None
 
 
 class Neighbour(LinkMessage, frozen=True, tag=13):
-    """Make this link on demand one of the overlay. ``answer``: I have done so."""
+    """Asks to make this link on demand a part of the overlay. With ``answer``, it confirms that."""
 
     answer: bool
 
 
 class Release(LinkMessage, frozen=True, tag=14):
-    """I do not need this link on demand, and send nothing more: close it, or answer ``Retain``."""
+    """The sender will no longer use this link on demand. The receiver closes it, or answers ``Retain``."""
 
 
 class Retain(LinkMessage, frozen=True, tag=15):
-    """I still need this link."""
+    """The answer to ``Release`` from a node that still needs the link."""
 
 
 # -- broadcast and repair (plumtree, antientropy) --------------------------------------------------------------------
 
 
-class Have(Entry, frozen=True, tag=20):
-    """Of this stream's log I hold everything up to ``seq``, whose chain head is ``head``."""
+class Have(MessageItem, frozen=True, tag=20):
+    """The sender holds this log up to ``seq``, where its hash chain ends in ``head``."""
 
     stream: STREAM
     origin: ORIGIN
@@ -176,13 +181,13 @@ class Have(Entry, frozen=True, tag=20):
 
 
 class IHave(LinkMessage, frozen=True, tag=21):
-    """What I could send you and did not (lazy push, Plumtree): one entry a log, however many frames."""
+    """Announces frames to a lazy peer (Plumtree). It has one entry for each log that has grown."""
 
     entries: Annotated[list[Have], Meta(max_length=ENTRIES_MAX)]
 
 
 class Graft(LinkMessage, frozen=True, tag=22):
-    """Send me this log from after ``after``, and push its origin's frames to me from now on."""
+    """Requests the frames of this log after ``after``, and makes the sender an eager peer for their origin."""
 
     stream: STREAM
     origin: ORIGIN
@@ -190,15 +195,15 @@ class Graft(LinkMessage, frozen=True, tag=22):
 
 
 class Prune(LinkMessage, frozen=True, tag=23):
-    """I get this origin's frames faster elsewhere: tell me of them by ``IHave`` only."""
+    """Makes the sender a lazy peer for this origin, since another peer delivers its frames sooner."""
 
     origin: ORIGIN
 
 
 class Listen(LinkMessage, frozen=True, tag=33):
-    """Tell me by ``IHave`` what you do not push to me (``on``), or no longer. Off when a link comes up.
+    """Turns ``IHave`` on or off for the frames that are not pushed to the sender. It is off on a new link.
 
-    ``of``: only what this member writes; empty: what anybody does.
+    ``of`` limits it to the writes of one member. Empty bytes mean all members.
     """
 
     on: bool
@@ -206,21 +211,21 @@ class Listen(LinkMessage, frozen=True, tag=33):
 
 
 class Digest(LinkMessage, frozen=True, tag=24):
-    """Hash of all logs I hold, their sequences and chain heads. Unequal: answered by ``Vector``."""
+    """A hash of the heads of the sender's logs. A receiver whose hash differs answers with ``Vector``."""
 
     hash: HASH
     ask: bool  # whether an answer is wanted when they are equal too
 
 
 class Vector(LinkMessage, frozen=True, tag=25):
-    """Logs I hold. ``whole``: all of them, so what is not named I lack; else only what changed since the last one."""
+    """The heads of the sender's logs: all of them if ``whole``, and otherwise some that have changed."""
 
     entries: Annotated[list[Have], Meta(max_length=ENTRIES_MAX)]
     whole: bool
 
 
 class Want(LinkMessage, frozen=True, tag=26):
-    """Send me exactly the frames of this log after ``after`` that you hold (or a snapshot, where you cut it)."""
+    """Requests the frames of this log after ``after``, or a snapshot if the receiver has compacted them."""
 
     stream: STREAM
     origin: ORIGIN
@@ -228,7 +233,7 @@ class Want(LinkMessage, frozen=True, tag=26):
 
 
 class SnapshotPart(LinkMessage, frozen=True, tag=27):
-    """One part of a stream's signed snapshot; ``mesh.state`` says what is in the whole.
+    """One part of a stream's signed snapshot, whose format ``mesh.state`` defines.
 
     With ``blocks_of``, the whole is the answer to a ``BlocksWant`` for the snapshot with that signature.
     """
@@ -245,7 +250,7 @@ class SnapshotPart(LinkMessage, frozen=True, tag=27):
 
 
 class BlocksWant(LinkMessage, frozen=True, tag=39):
-    """Send me these blocks of the snapshot with ``signature``, which you have just sent: a bit for each block."""
+    """Requests blocks of the snapshot with ``signature``, which has just arrived. ``wanted`` has a bit for each."""
 
     stream: STREAM
     signature: Annotated[bytes, Meta(min_length=64, max_length=64)]
@@ -253,15 +258,17 @@ class BlocksWant(LinkMessage, frozen=True, tag=39):
 
 
 class SnapshotPull(LinkMessage, frozen=True, tag=34):
-    """Of ``transfer`` I have room for the first ``parts`` parts, in all; the first ``PARTS_AHEAD`` come unasked."""
+    """Flow control: allows the first ``parts`` parts of ``transfer``. The first ``PARTS_AHEAD`` need no pull."""
 
     transfer: NUMBER
     parts: Annotated[int, Meta(ge=1, le=1 << 17)]
 
 
 class StateHash(LinkMessage, frozen=True, tag=37):
-    """With the logs that ``heads`` stands for, my state of this space has this fingerprint. If yours has another with
-    the same logs, answer in kind."""
+    """The fingerprint of the sender's state of a space, and in ``heads`` that of the logs that produced it.
+
+    A receiver with the same logs and a different state answers with its own.
+    """
 
     lane = Lane.SYNC
     relayed = True
@@ -274,7 +281,7 @@ class StateHash(LinkMessage, frozen=True, tag=37):
 
 
 class StateAsk(LinkMessage, frozen=True, tag=38):
-    """Your state is to replace mine: send it as a snapshot, if your logs still end at ``heads``."""
+    """Requests a snapshot that will replace the sender's state, if the receiver's logs still end at ``heads``."""
 
     lane = Lane.SYNC
     relayed = True
@@ -288,13 +295,13 @@ KEYS = Annotated[list[KEY], Meta(max_length=ENTRIES_MAX)]
 
 
 class Durable(LinkMessage, frozen=True, tag=28):
-    """Logs as far as my disk has them, for confirmation and the stable cut.
+    """How far the sender's disk has these logs. Confirmation and compaction depend on it.
 
-    ``number`` answers ``ConfirmAsk`` of that number; 0 answers ``DurableAsk``. These three also travel sealed, through
-    others, between members that have no link (``Relayed``). ``absent``: members that are away. First those that count
-    for me and that I know from my disk alone, so that I cannot have told of them otherwise: the receiver has to wait
-    for them too. Then some that it knows, perhaps not for how long they have been away.
-    ``non_voters``: those of them with ``keeper=False``.
+    ``number`` is that of the ``ConfirmAsk`` that it answers, or 0 for a ``DurableAsk``.
+
+    ``absent`` lists members that are offline. It begins with those that the sender knows only from its disk, since no
+    record of them is flooded and the receiver has to wait for them too. Some others follow, since the receiver may not
+    know for how long they have been offline. ``non_voters`` are those among them with ``keeper=False``.
     """
 
     relayed = True
@@ -306,7 +313,7 @@ class Durable(LinkMessage, frozen=True, tag=28):
 
 
 class ConfirmAsk(LinkMessage, frozen=True, tag=29):
-    """Tell me by ``Durable`` once your disk has ``origin`` up to ``seq``."""
+    """Asks for a ``Durable`` as soon as the receiver's disk has this log up to ``seq``."""
 
     relayed = True
 
@@ -317,7 +324,7 @@ class ConfirmAsk(LinkMessage, frozen=True, tag=29):
 
 
 class DurableAsk(LinkMessage, frozen=True, tag=32):
-    """I want to fold these logs, and my disk has them so far. Tell me by ``Durable`` how far yours has them."""
+    """Asks for a ``Durable`` for the logs that the sender wants to compact. ``entries`` are its own positions."""
 
     relayed = True
 
@@ -327,16 +334,16 @@ class DurableAsk(LinkMessage, frozen=True, tag=32):
 
 
 class Evidence(LinkMessage, frozen=True, tag=30):
-    """Proof that ``origin`` equivocated: two authentic frames of its log over one sequence."""
+    """Proves that an origin has forked its log: two authentic frames that differ at one sequence number."""
 
     one: Annotated[bytes, Meta(max_length=1 << 19)]
     other: Annotated[bytes, Meta(max_length=1 << 19)]
 
 
 class Gone(LinkMessage, frozen=True, tag=31):
-    """What you asked for of this log begins, here, after ``seq``: the window of recent frames has moved on.
+    """The sender has discarded the requested log up to ``seq``, since it keeps only recent frames.
 
-    Sent on the SYNC lane before the frames that are left. Believed only from whom was asked.
+    It precedes the remaining frames in the SYNC lane. A node accepts it only from the peer that it has asked.
     """
 
     lane = Lane.SYNC
@@ -346,8 +353,8 @@ class Gone(LinkMessage, frozen=True, tag=31):
     seq: SEQ
 
 
-class Had(Entry, frozen=True, tag=35):
-    """Of this topic log I held everything up to ``seq`` already ``ago`` milliseconds before I said so."""
+class Had(MessageItem, frozen=True, tag=35):
+    """The sender already held this topic log up to ``seq`` at the time ``ago`` milliseconds before the message."""
 
     origin: ORIGIN
     seq: SEQ
@@ -355,9 +362,10 @@ class Had(Entry, frozen=True, tag=35):
 
 
 class Past(LinkMessage, frozen=True, tag=36):
-    """Topic logs as I held them of late, for a neighbour that just joined; of one log the newest comes first.
+    """Recent positions of the sender's topic logs, for a neighbour that has just joined.
 
-    ``evicted``: the ends of logs that I no longer serve, for any neighbour.
+    For each log the newest position comes first. ``evicted`` has the ends of the logs that the sender no longer serves,
+    and is for any neighbour.
     """
 
     entries: Annotated[list[Had], Meta(max_length=ENTRIES_MAX)]
@@ -368,8 +376,10 @@ class Past(LinkMessage, frozen=True, tag=36):
 
 
 class Send(ApplicationMessage, frozen=True, tag=40):
-    """An application's message; handled at most once, not answered. ``body`` is MessagePack, ``about`` what travels
-    beside it."""
+    """A program's message, which is handled at most once and not answered.
+
+    ``body`` is MessagePack, and ``about`` is its metadata.
+    """
 
     body: Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]
     about: ABOUT = b""
@@ -385,9 +395,11 @@ class NumberedSend(Send, frozen=True, tag=55):
 
 
 class Request(ApplicationMessage, frozen=True, tag=41):
-    """A question to the handler ``name``; "": a message for the message handler, to be acknowledged with None.
-    ``budget_ms``: how long the asker still waits when this leaves it. ``items``: not 0, its body is a stream, which the
-    asker opens under that number (``StreamOpen`` without a name)."""
+    """A call of the handler ``name``. With an empty name it is a message, which is acknowledged with None.
+
+    ``budget_ms`` is the caller's remaining timeout when it sends this. If ``items`` is not 0, the body is a stream with
+    that number (see ``StreamOpen``).
+    """
 
     number: NUMBER
     name: TEXT
@@ -406,7 +418,7 @@ class Reply(ApplicationMessage, frozen=True, tag=42):
 
 
 class Abandon(ApplicationMessage, frozen=True, tag=43):
-    """I no longer wait for ``number``: cancel its handler."""
+    """The caller no longer waits for the request ``number``, so its handler is cancelled."""
 
     lane = Lane.CONTROL
 
@@ -414,8 +426,10 @@ class Abandon(ApplicationMessage, frozen=True, tag=43):
 
 
 class StreamOpen(ApplicationMessage, frozen=True, tag=44):
-    """A question to the handler ``name`` that has many answers, of which ``credit`` bytes may be sent at first.
-    ``items`` as in ``Request``. Without a name: send me the ``items`` that are the body of your question."""
+    """A call of the handler ``name`` that returns a stream. ``credit`` is the initial window in bytes.
+
+    ``items`` is as in ``Request``. Without a name, it asks a caller for the stream ``items``, the body of its call.
+    """
 
     number: NUMBER
     name: TEXT
@@ -426,7 +440,7 @@ class StreamOpen(ApplicationMessage, frozen=True, tag=44):
 
 
 class StreamItem(ApplicationMessage, frozen=True, tag=45):
-    """One answer to ``StreamOpen``, the ``seq``-th. 0: none, I am still at it."""
+    """The item ``seq`` of a stream, counted from 1. With 0 it is only a heartbeat."""
 
     number: NUMBER
     body: Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]
@@ -434,7 +448,7 @@ class StreamItem(ApplicationMessage, frozen=True, tag=45):
 
 
 class StreamGrant(ApplicationMessage, frozen=True, tag=46):
-    """In all, you may begin items while fewer than ``total`` bytes of them were sent. I have the first ``have``."""
+    """Flow control: an item may begin while fewer than ``total`` bytes were sent. ``have`` items have arrived."""
 
     purpose = "upkeep"
 
@@ -444,7 +458,7 @@ class StreamGrant(ApplicationMessage, frozen=True, tag=46):
 
 
 class StreamEnd(ApplicationMessage, frozen=True, tag=47):
-    """No more answers, there were ``count``; ``error`` and ``body`` as in ``Reply``."""
+    """Ends a stream after ``count`` items. ``error`` and ``body`` are as in ``Reply``."""
 
     number: NUMBER
     error: TEXT
@@ -453,15 +467,15 @@ class StreamEnd(ApplicationMessage, frozen=True, tag=47):
 
 
 class StreamStop(ApplicationMessage, frozen=True, tag=48):
-    """I want no more of it: close its generator."""
+    """The reader wants no more items, so the stream's generator is closed."""
 
     number: NUMBER
 
 
 class Post(ApplicationMessage, frozen=True, tag=49):
-    """A durable message: (sender, ``life``, ``number``) names it for ever. Acknowledged by ``Receipt`` once handled.
+    """A durable message, identified by (sender, ``life``, ``number``). A ``Receipt`` follows once it is handled.
 
-    ``run`` counts the sender's attempts: after a letter that was refused, others of the same attempt are not taken.
+    ``run`` counts the sender's attempts. After refusing one message, the receiver ignores the rest of that attempt.
     """
 
     life: Annotated[bytes, Meta(min_length=8, max_length=8)]
@@ -472,7 +486,10 @@ class Post(ApplicationMessage, frozen=True, tag=49):
 
 
 class Receipt(ApplicationMessage, frozen=True, tag=50):
-    """Letters of ``life`` up to ``number`` are handled, and my disk knows. Or, with an ``error``: this one was not."""
+    """The durable messages of ``life`` up to ``number`` are handled, and that is recorded on disk.
+
+    With an ``error``, the message ``number`` was not handled.
+    """
 
     life: Annotated[bytes, Meta(min_length=8, max_length=8)]
     number: NUMBER
@@ -482,32 +499,30 @@ class Receipt(ApplicationMessage, frozen=True, tag=50):
 
 
 class Relayed(LinkMessage, frozen=True, tag=51):
-    """A sealed message for ``to``, handed from neighbour to neighbour at most ``hops`` times more.
-
-    ``box``: nonce (24 bytes) and XChaCha20-Poly1305 of the encoded message; (sender, number) tells repeats. The rest is
-    for those on the way: before what it goes, behind what, and how long it may wait with each of them (0: for ever).
-    ``flood``: it goes to all neighbours, since no path to ``to`` was known, or the known one has failed.
-    ``run``: an incarnation of ``to``, which ignores the message if it has restarted since (0: any).
-    """
+    """An encrypted message for ``to``, which is forwarded from neighbour to neighbour."""
 
     lane = Lane.DIRECT
     purpose = "message"
 
     to: KEY
     sender: KEY
-    number: NUMBER
-    hops: Annotated[int, Meta(ge=1, le=16)]
+    number: NUMBER  # with ``sender``, it identifies duplicates
+    hops: Annotated[int, Meta(ge=1, le=16)]  # how often it may still be forwarded
+    # A nonce of 24 bytes, and the encoded message under XChaCha20-Poly1305.
     box: Annotated[bytes, Meta(max_length=BODY_BYTES_MAX + 1024)]
-    urgent: bool = False
+    urgent: bool = False  # this and ``low`` are its priority in the queues of the relays
     low: bool = False
-    ttl_ms: NUMBER = 0
-    flood: bool = False
-    run: NUMBER = 0
+    ttl_ms: NUMBER = 0  # how long it may wait at each relay; 0 is no limit
+    flood: bool = False  # it goes to all neighbours, since no path to ``to`` is known or the known one has failed
+    run: NUMBER = 0  # an incarnation of ``to``, which ignores the message if it has restarted since; 0 is any
 
 
 class ArrivalsAsk(ApplicationMessage, frozen=True, tag=53):
-    """Which of my ``Relayed`` with these numbers have you received? I wait for your replies to ``awaited``, and work
-    on your requests ``served``: end those that you do not know."""
+    """Asks which of the sender's ``Relayed`` with these ``numbers`` have arrived.
+
+    The sender waits for replies to the requests ``awaited``, and is handling the requests ``served``. The receiver ends
+    those that it does not know.
+    """
 
     purpose = "upkeep"
 
@@ -517,7 +532,7 @@ class ArrivalsAsk(ApplicationMessage, frozen=True, tag=53):
 
 
 class Arrivals(ApplicationMessage, frozen=True, tag=54):
-    """Answer to ``ArrivalsAsk``. ``missing``: they did not arrive in the last ``memory_ms`` of my ``run``."""
+    """The answer to ``ArrivalsAsk``. Those ``missing`` did not arrive in the last ``memory_ms`` of this ``run``."""
 
     purpose = "upkeep"
 
@@ -548,7 +563,7 @@ class Statements(LinkMessage, frozen=True, tag=70):
 
 
 class Fragment(LinkMessage, frozen=True, tag=80):
-    """One of the ``parts`` of a frame or message that would go over a link, if I had one to you."""
+    """One of the ``parts`` of a frame or message for a member to which the sender has no link."""
 
     lane = Lane.SYNC
     relayed = True
@@ -561,22 +576,22 @@ class Fragment(LinkMessage, frozen=True, tag=80):
 
 
 class Compare(LinkMessage, frozen=True, tag=81):
-    """Tell me by ``Holds`` what you have of this partial space. ``digest``: of my positions. ``is_mutual``: if yours
-    differ, ask me too. ``replicas``: if not 0, the space has that many keepers, and you should be one.
-    ``is_leaving``: I wait until your disk has what I have."""
+    """Asks what the receiver has of this partial space. It answers with ``Holds``."""
 
     relayed = True
 
     stream: STREAM
     number: NUMBER
-    digest: HASH
-    is_mutual: bool
+    digest: HASH  # of the sender's positions
+    is_mutual: bool  # if they differ, the receiver sends a ``Compare`` too
+    # Unless it is 0, the space has this many keepers, and the receiver should be one of them.
     replicas: Annotated[int, Meta(ge=0, le=REPLICAS_MAX)]
-    is_leaving: bool = True  # a sender that does not say must not be kept waiting
+    # The sender waits until the receiver's disk has its data. A sender that omits this must not be kept waiting.
+    is_leaving: bool = True
 
 
-class Position(Entry, frozen=True, tag=82):
-    """I hold this log up to ``seq``, whose chain head is ``head``. My disk has it up to ``saved``."""
+class Position(MessageItem, frozen=True, tag=82):
+    """The sender holds this log up to ``seq``, with the hash ``head``. Its disk has it up to ``saved``."""
 
     origin: ORIGIN
     seq: SEQ
@@ -585,7 +600,7 @@ class Position(Entry, frozen=True, tag=82):
 
 
 class Holds(LinkMessage, frozen=True, tag=83):
-    """Answer to ``Compare``: my positions are the same, or these are some of their ``total``."""
+    """The answer to ``Compare``. Unless ``is_same``, it has some of the sender's ``total`` positions."""
 
     relayed = True
 
@@ -599,19 +614,22 @@ class Holds(LinkMessage, frozen=True, tag=83):
 
 
 class TopicOffer(LinkMessage, frozen=True, tag=84):
-    """My topic log has direct frames up to ``seq``. ``clock``: my monotonic time in ns. Answered by ``TopicFetch``."""
+    """The publisher's topic log has direct frames up to ``seq``. The subscriber answers with ``TopicFetch``."""
 
     lane = Lane.BROADCAST
     relayed = True
 
     origin: ORIGIN
     seq: SEQ
-    clock: NUMBER
+    clock: NUMBER  # the publisher's monotonic time in nanoseconds
 
 
 class TopicFetch(LinkMessage, frozen=True, tag=85):
-    """I have your topic log up to ``after``, and subscribe to these patterns since these times of your clock.
-    ``offered``: the ``seq`` of your last offer; 0: send me one."""
+    """Requests the messages of the publisher's topic log after ``after``.
+
+    ``patterns`` has each subscription with its start by the publisher's clock. ``offered`` is the ``seq`` of the last
+    ``TopicOffer``, or 0 to ask for one.
+    """
 
     relayed = True
 
@@ -622,8 +640,10 @@ class TopicFetch(LinkMessage, frozen=True, tag=85):
 
 
 class TopicResume(LinkMessage, frozen=True, tag=86):
-    """Between ``after`` and ``skip`` nothing is for you. From there to ``lost`` I no longer have the messages. If
-    ``more_after`` is not 0, fetch again when you have the log up to there."""
+    """No message between ``after`` and ``skip`` is for the subscriber. Those from there to ``lost`` are discarded.
+
+    If ``more_after`` is not 0, the subscriber fetches again when it has the log up to there.
+    """
 
     relayed = True
 
@@ -634,18 +654,18 @@ class TopicResume(LinkMessage, frozen=True, tag=86):
     more_after: SEQ
 
 
-# -- what a newer version may say ------------------------------------------------------------------------------------
+# -- messages of newer versions --------------------------------------------------------------------------------------
 
 
 class UnknownKind(LinkMessage, frozen=True, tag=60):
-    """You sent a message of a kind that I do not know. It was not handled; the link goes on."""
+    """Reports that a message was ignored because its kind is unknown. The link stays open."""
 
     kind: NUMBER
 
 
 def kinds(root: type[LinkMessage] = LinkMessage) -> Iterator[type[LinkMessage]]:
-    """Every class of messages, by its definition above."""
-    for each in root.__subclasses__():
-        if each.__struct_config__.tag is not None:
-            yield each
-        yield from kinds(each)
+    """Yield every class of messages that has a tag."""
+    for kind in root.__subclasses__():
+        if kind.__struct_config__.tag is not None:
+            yield kind
+        yield from kinds(kind)

@@ -1,4 +1,4 @@
-"""What a node may be called, in its record and in an invitation."""
+"""The rule for the names of nodes, which member records and invitations share."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ NAME_BYTES_MAX = 64
 
 
 def is_name(name: str) -> bool:
-    """Whether a node may be called so: 1 to 64 UTF-8 bytes, no control characters, no surrounding whitespace."""
+    """Whether ``name`` has 1 to 64 UTF-8 bytes, no control characters, and no surrounding whitespace."""
     try:
         size = len(name.encode())
     except UnicodeEncodeError:  # a lone surrogate has no bytes

@@ -11,8 +11,7 @@ from mesh.transport.errors import Forked
 
 
 def check_home(env: Env, what: str) -> None:
-    """Raise unless the caller may use what lives in ``env``: ``AnotherThread``, ``AnotherLoop``, and ``Forked`` in a
-    forked process. Nothing has happened then."""
+    """Raise ``AnotherThread``, ``AnotherLoop`` or ``Forked`` unless the caller runs where ``env`` was created."""
     match env.elsewhere():
         case "":
             return
@@ -25,7 +24,7 @@ def check_home(env: Env, what: str) -> None:
 
 
 def running_task() -> asyncio.Task[Any] | None:
-    """None in a callback, and outside of an event loop."""
+    """Return the current task, or None in a callback and outside of an event loop."""
     try:
         return asyncio.current_task()
     except RuntimeError:

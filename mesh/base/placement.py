@@ -17,7 +17,7 @@ from typing import Protocol, TypeVar
 from mesh.transport.identity import NodeId
 
 
-class Candidate(Protocol):
+class PlacementMember(Protocol):
     """What the policy reads of a ``Peer``."""
 
     @property
@@ -38,7 +38,7 @@ class Candidate(Protocol):
     def is_keeper(self) -> bool: ...
 
 
-C = TypeVar("C", bound=Candidate)
+C = TypeVar("C", bound=PlacementMember)
 N = TypeVar("N", bound=bytes)
 
 
@@ -84,7 +84,7 @@ def choose(
     return sorted(spread(order, machines), key=lambda node: not has_disk[node])[:count]
 
 
-def tier(member: Candidate) -> tuple[bool, bool]:
+def tier(member: PlacementMember) -> tuple[bool, bool]:
     """Return how good a place ``member`` is for data: a disk counts most, and then that it lacks ``keeper=False``."""
     return member.has_disk, member.keeping == "yes"
 
@@ -104,7 +104,7 @@ def staying(members: Iterable[C]) -> list[C]:
     return [member for member in members if member.is_present and member.status != "stopping"]
 
 
-def successors(me: Candidate, members: Iterable[C], *, keeps_original: bool = False) -> list[C]:
+def successors(me: PlacementMember, members: Iterable[C], *, keeps_original: bool = False) -> list[C]:
     """Return the members to which ``me`` may hand over when it stops. The one most likely to stay comes first.
 
     Nothing moves from a disk to memory: a script that outlives the last server would take it along. So would a laptop

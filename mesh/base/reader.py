@@ -1,7 +1,8 @@
 """Async iterators that receive events of a node or changes of a space.
 
-Who feeds a reader holds it weakly, so that one that is no longer read is forgotten, however its loop ended. But it is
-held while somebody waits for it: a task that nobody keeps would else be collected together with what it waits for.
+The producer refers to its readers weakly, so a reader that the program has abandoned is freed without being closed.
+While a task waits for a reader, the reference is strong. Otherwise a task that the program does not refer to would be
+garbage-collected together with the reader.
 """
 
 from __future__ import annotations
@@ -10,13 +11,14 @@ import asyncio
 import weakref
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
+from operator import call
 from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
 
 
 class Reader(AsyncIterator[T]):
-    """One of ``readers``. A subclass says what is next, and sets ``_filled`` when there is something."""
+    """An iterator that registers with ``readers``. A subclass implements ``_next``, and sets ``_filled`` to wake it."""
 
     _ends_with_node = True  # also in the blocking form
 
@@ -24,12 +26,12 @@ class Reader(AsyncIterator[T]):
         self._readers = readers
         self._filled = asyncio.Event()
         self._is_ended = False
-        self._error: Exception | None = None
+        self._error: Exception | None = None  # raised at the end, in place of ``StopAsyncIteration``
         readers.add(self)
 
     @abstractmethod
     def _next(self) -> T | None:
-        """Take out what comes next; None: nothing does yet."""
+        """Remove and return the next item, or return None if there is none yet."""
 
     async def __anext__(self) -> T:
         while (found := self._next()) is None:
@@ -64,32 +66,31 @@ R = TypeVar("R", bound=Reader[Any])
 
 
 class Readers(Generic[R]):
-    """All readers of one thing, in the order in which they began. False when there is none. ``check`` raises where
-    nothing would ever wake who waits."""
+    """All readers of one producer, in the order of their creation. It is false while there are none."""
 
     def __init__(self, check: Callable[[], object]) -> None:
-        self.check = check
+        self.check = check  # raises if the caller could never be woken, as on another event loop
         self._readers: list[weakref.ref[R]] = []
-        self.awaited: list[R] = []
+        self.awaited: list[R] = []  # strong references to the readers for which a task waits
 
     def __bool__(self) -> bool:
         return bool(self._readers)
 
     def __iter__(self) -> Iterator[R]:
-        return iter([each for held in self._readers if (each := held()) is not None])
+        return iter([reader for reader in map(call, self._readers) if reader is not None])
 
     def add(self, reader: R) -> None:
         self._readers.append(weakref.ref(reader, self._readers.remove))
 
     def remove(self, reader: R) -> None:
-        self._readers[:] = [held for held in self._readers if held() is not reader]
+        self._readers[:] = [reference for reference in self._readers if reference() is not reader]
 
     def end(self) -> None:
         """End all readers."""
-        for each in self:
-            each.end()
+        for reader in self:
+            reader.end()
 
     def fail(self, error: Exception) -> None:
         """End all readers with ``error``."""
-        for each in self:
-            each._fail(error)
+        for reader in self:
+            reader._fail(error)

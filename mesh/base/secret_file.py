@@ -22,6 +22,7 @@ def given_secret(secret: str | bytes | None, path: str | PathLike[str] | None) -
     except OSError as failed:
         remedy = "copy it from another machine of the mesh, or create one with `gossamer secret > FILE`"
         raise type(failed)(failed.errno, f"secret file {path}: {failed.strerror}; {remedy}") from None
-    if len(raw) > FILE_BYTES_MAX or not 0 < len(found := spelled(raw)) <= SECRET_BYTES_MAX:
+    found = spelled(raw)
+    if len(raw) > FILE_BYTES_MAX or not 0 < len(found) <= SECRET_BYTES_MAX:
         raise ValueError(f"secret file {path} must hold 1 to {SECRET_BYTES_MAX} bytes; check that it is the right file")
     return found

@@ -10,7 +10,7 @@ from mesh.transport.identity import ED25519, Suite
 
 
 class SimulatedProcess(Protocol):
-    """``locals`` has what a real process keeps in globals."""
+    """What a node needs of a simulated process. ``locals`` has what a real process keeps in globals."""
 
     suite: Suite
     locals: dict[object, Any]

@@ -1,10 +1,10 @@
-"""Numbers of bytes, for people."""
+"""Formats numbers of bytes for messages and tables."""
 
 from __future__ import annotations
 
 
 def show_size(size: int) -> str:
-    """Such as "1.5 MiB"."""
+    """Return a text such as "1.5 MiB"."""
     for unit, bits in (("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)):
         if size >= 1 << bits:
             return f"{size / (1 << bits):.1f} {unit}"

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from crdt.compat import with_old_settings
 
-FRAME_OPERATIONS = 10  # to take in a frame costs 0.1 ms, as much as to apply so many operations
-OPERATION_BYTES = 4096  # and so many of its bytes count as one more
+FRAME_OPERATIONS = 10  # receiving a frame costs 0.1 ms, as much as applying this many operations
+OPERATION_BYTES = 4096  # this many bytes of a frame count as one more operation
 TURN_NS_MAX = 8_000_000  # no further frame is applied in that turn of the loop: one operation can remove thousands
 
 

@@ -10,11 +10,11 @@ from mesh.base.messages import LinkMessage, kinds
 from mesh.transport.errors import PeerFault
 from mesh.transport.identity import NodeId
 
-_KINDS = {each.__struct_config__.tag: each for each in kinds()}
+_KINDS = {kind.__struct_config__.tag: kind for kind in kinds()}
 
 
 class KindUnknown(Exception):
-    """A well-formed message of a kind this version does not know: nobody's fault, and not handled."""
+    """A message has a kind that this version does not know. Its sender may be newer, so the link stays open."""
 
     def __init__(self, kind: int) -> None:
         super().__init__(f"a link message of the unknown kind {kind}")
@@ -22,7 +22,7 @@ class KindUnknown(Exception):
 
 
 def _plain(value: object) -> bytes:
-    """msgspec knows ``bytes`` but not its kin (``NodeId``, ``Origin``)."""
+    """Encode subclasses of ``bytes``, such as ``NodeId`` and ``Origin``, which msgspec does not accept."""
     if isinstance(value, bytes):
         return bytes(value)
     raise NotImplementedError(f"{type(value).__name__} does not go on a link")
@@ -31,7 +31,7 @@ def _plain(value: object) -> bytes:
 _encoder = msgspec.msgpack.Encoder(enc_hook=_plain)
 _decoder: msgspec.msgpack.Decoder[LinkMessage] = msgspec.msgpack.Decoder(Union[tuple(_KINDS.values())])  # noqa: UP007
 _raws = msgspec.msgpack.Decoder(list[msgspec.Raw])
-_HOPS_AT = 4  # of the array: behind tag, to, sender and number
+_HOPS_AT = 4  # the index of ``Relayed.hops``, after tag, to, sender and number
 
 
 def encode(message: LinkMessage) -> bytes:
@@ -40,19 +40,21 @@ def encode(message: LinkMessage) -> bytes:
 
 
 def decode(peer: NodeId, raw: bytes) -> LinkMessage:
-    """The message in ``raw``. Raises ``KindUnknown``, or ``PeerFault`` when it is none; in time and memory bounded by
-    ``raw``."""
+    """Decode a message from ``peer``, in time and memory that the size of ``raw`` bounds.
+
+    Raises ``KindUnknown``, or ``PeerFault`` if it is malformed.
+    """
     try:
         return _decoder.decode(raw)
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as wrong:
-        # An array whose first entry is a small number: a message, of some kind.
+        # Every message begins with a fixarray (0x91 to 0x9F), whose first element is its tag as a positive fixint.
         if len(raw) > 1 and 0x91 <= raw[0] <= 0x9F and raw[1] < 0x80 and raw[1] not in _KINDS:
             raise KindUnknown(raw[1]) from None
         raise PeerFault(peer, f"a link message must be well formed ({wrong})") from None
 
 
 def with_hops(relayed: bytes, hops: int) -> bytes:
-    """The bytes of a ``Relayed`` with another number of hops; whatever else a newer version put in stays."""
+    """Replace ``hops`` in an encoded ``Relayed``. Fields that a newer version has added are kept."""
     fields = _raws.decode(relayed)
     fields[_HOPS_AT] = msgspec.Raw(_encoder.encode(hops))
     return _encoder.encode(fields)

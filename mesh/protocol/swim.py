@@ -73,7 +73,7 @@ class SwimConfig:
     unlinked_ms: int = 3000
     # `unlinked_ms` applies only up to this many other members. In a larger mesh it is normal to have no link.
     unlinked_members_max: int = 12
-    # Milliseconds for which this node tells peers that ask about a member that its link to that member closed.
+    # Milliseconds for which this node reports a closed link to the peers that ask about that member.
     closed_memory_ms: int = 5000
     # A report that a member is down is not believed if this node heard from it within this many milliseconds, or
     # has not probed its link for half as long.

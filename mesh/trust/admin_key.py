@@ -1,4 +1,4 @@
-"""``AdminKey``: an administrator's key, or the spare key that can replace it."""
+"""Signs invitations and revocations with an administrator's key, and replaces such keys with the spare key."""
 
 from __future__ import annotations
 
@@ -38,9 +38,14 @@ class AdminKey:
     def __init__(self, seed: bytes, chain: Sequence[bytes], suite: Suite = ED25519) -> None:
         trust = Trust(chain[0], suite)
         trust.add(chain)
-        self._identity, self._suite = Identity(seed, suite), suite
-        self.id, self.chain, self.charter, self.charter_id = self._identity.id, chain, chain[0], trust.id
-        self.mesh, self.is_spare = trust.charter.mesh, self.id == trust.root.signer
+        self._identity = Identity(seed, suite)
+        self._suite = suite
+        self.id = self._identity.id
+        self.chain = chain
+        self.charter = chain[0]
+        self.charter_id = trust.id
+        self.mesh = trust.charter.mesh
+        self.is_spare = self.id == trust.root.signer
         if not self.is_spare and self.id not in trust.admins:
             raise ValueError("its mesh has not appointed it")
         self.text = to_text(PREFIX, seed, chain)
@@ -50,7 +55,8 @@ class AdminKey:
         cls, mesh: str, entropy: Entropy, suite: Suite = ED25519, lifetime_ms: int = WEEK_MS
     ) -> tuple[AdminKey, AdminKey]:
         """The administrator's key of a new mesh, and its spare key."""
-        seed, spare = entropy(KEY_BYTES), entropy(KEY_BYTES)
+        seed = entropy(KEY_BYTES)
+        spare = entropy(KEY_BYTES)
         chain = [sign(Identity(spare, suite), b"", Charter(mesh, Identity(seed, suite).id, lifetime_ms))]
         return cls(seed, chain, suite), cls(spare, chain, suite)
 
@@ -93,23 +99,26 @@ class AdminKey:
         """The revocation of one invited key, or of a name with all its invitations so far, also the unused ones.
         ``cut`` returns how far the writes of some keys count."""
         if isinstance(member, str):
-            name, before_ms = member, now_ms
-            tickets = sorted(each for each in trust.invitations if trust.invitation(each).name == name)
+            name = member
+            before_ms = now_ms
+            tickets = sorted(ticket for ticket in trust.invitations if trust.invitation(ticket).name == name)
         elif trust.standings[member].is_replica:
             return self.sign(Revocation(trust.standings[member].name, 0, (member,), cut([member])))
         else:
-            name, before_ms, tickets = trust.standings[member].name, 0, [trust.standings[member].ticket]
-        keys = sorted({key for each in tickets for key in trust.users(each)})
+            name = trust.standings[member].name
+            before_ms = 0  # other invitations for this name stay valid
+            tickets = [trust.standings[member].ticket]
+        keys = sorted({key for ticket in tickets for key in trust.users(ticket)})
         return self.sign(Revocation(name, before_ms, tuple(tickets), cut(keys)))
 
     def revoke_unused(self, name: str, trust: Trust, now_ms: int) -> bytes:
         """The revocation of the invitations for ``name`` so far, except those that ``trust`` knows to be used.
         One for replicas ends too, except for the keys that have used it."""
-        tickets = sorted(each for each in trust.invitations if trust.invitation(each).name == name)
-        shared = [each for each in tickets if isinstance(trust.invitation(each), ReplicaInvitation)]
-        replicas = sorted({key for each in shared for key in trust.users(each)})
-        used = [each for each in tickets if trust.users(each) and each not in shared]
-        unused = tuple(each for each in tickets if each not in used)
+        tickets = sorted(ticket for ticket in trust.invitations if trust.invitation(ticket).name == name)
+        shared = [ticket for ticket in tickets if isinstance(trust.invitation(ticket), ReplicaInvitation)]
+        replicas = sorted({key for ticket in shared for key in trust.users(ticket)})
+        used = [ticket for ticket in tickets if trust.users(ticket) and ticket not in shared]
+        unused = tuple(ticket for ticket in tickets if ticket not in used)
         return self.sign(Revocation(name, now_ms, unused, b"", (*used, *replicas), is_for_unused=True))
 
     def replace_admins(self, trust: Trust, entropy: Entropy) -> tuple[AdminKey, list[bytes]]:
@@ -118,7 +127,7 @@ class AdminKey:
         seed = entropy(KEY_BYTES)
         appointment = self.sign(Appointment(Identity(seed, self._suite).id))
         dismissals = [
-            self.sign(Dismissal(key, tuple(sorted(id for id, each in trust.held.items() if each.signer == key))))
+            self.sign(Dismissal(key, tuple(sorted(id for id, signed in trust.held.items() if signed.signer == key))))
             for key in trust.admins
         ]
         return AdminKey(seed, [self.charter, appointment], self._suite), [appointment, *dismissals]

@@ -1,6 +1,9 @@
 """Cuts: positions in the logs of some keys, up to which their writes count after a right has ended.
 
-cut   a MessagePack map from a key to a map from the hash of a log's name to a sequence number
+Clocks cannot decide which writes came before a revocation, since the revoked node dates its own. So the administrator
+signs positions, and every node keeps the same writes.
+
+A cut is encoded as a MessagePack map from each key to a map from the hash of a log's name to a sequence number.
 """
 
 from __future__ import annotations

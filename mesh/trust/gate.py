@@ -1,4 +1,4 @@
-"""``Gate``: decides in a handshake whether a peer gets a link. It is the only part of trust that reads a clock.
+"""Decides in a handshake whether a peer gets a link. It is the only part of ``mesh.trust`` that reads a clock.
 
 A certificate ends at its date, or when this node has held it for a whole lifetime, whichever is first. The second rule
 needs no wall clock, so a date that a wrong clock has put far ahead keeps no revoked node in.
@@ -35,22 +35,18 @@ REVOCATIONS_MAX = 32  # statements in a credential; its size admits no more
 
 
 class Credential(msgspec.Struct, frozen=True, array_like=True):
-    """What each side shows: its ``chain``, then its certificate with the chain of the issuer.
+    """What each side of a handshake presents, so that a node that has never heard of it can admit it."""
 
-    ``digest``: of all statements that it holds. ``mesh_id``: under which it signs. ``is_settled``: it has had a link
-    to an invited member. ``is_joining``: it is starting, and waits for that. ``revocations``: of the issuers, if none
-    is left. A member that has missed those would refuse all links, and so never hear of them.
-    ``witnesses``: show that it joined in time.
-    """
-
-    chain: Annotated[list[bytes], Meta(max_length=3)]
-    certificate: Annotated[list[bytes], Meta(max_length=4)]
-    digest: HASH
-    mesh_id: HASH
-    is_settled: bool
-    is_joining: bool
+    chain: Annotated[list[bytes], Meta(max_length=3)]  # from the charter to its acceptance
+    certificate: Annotated[list[bytes], Meta(max_length=4)]  # its issuer's chain, then its certificate
+    digest: HASH  # of all statements that it holds
+    mesh_id: HASH  # under which it signs
+    is_settled: bool  # it has had a link to an invited member
+    is_joining: bool  # it is starting, and waits for such a link
+    # The revocations of the issuers, if none is left. A member that has missed them would refuse all links as expired,
+    # and so never receive them.
     revocations: Annotated[list[bytes], Meta(max_length=REVOCATIONS_MAX)] = []
-    witnesses: Annotated[list[bytes], Meta(max_length=WITNESSES_MAX)] = []
+    witnesses: Annotated[list[bytes], Meta(max_length=WITNESSES_MAX)] = []  # they prove that it joined in time
 
 
 read_credential = msgspec.msgpack.Decoder(Credential).decode
@@ -66,12 +62,15 @@ class Gate:
     """Implements ``transport.handshake.Gate`` for one node or client."""
 
     def __init__(self, identity: Identity, trust: Trust, mesh_id: bytes, clock_ms: Callable[[], int]) -> None:
-        self.identity, self.trust, self.charter_id = identity, trust, trust.id
-        self._mesh_id, self._clock_ms = mesh_id, clock_ms
+        self.identity = identity
+        self.trust = trust
+        self.charter_id = trust.id
+        self._mesh_id = mesh_id
+        self._clock_ms = clock_ms
         self.ahead_ms: Callable[[], int] = lambda: 0  # how far this clock is ahead of an issuer's
         self.age_ms: Callable[[NodeId], int] = lambda key: 0  # for how long this node has held its certificate
         self.replica_objection: Callable[[ReplicaInvitation], type[HandshakeError] | None] = lambda invitation: None
-        self.is_settled = False
+        self.is_settled = False  # it has had a link to an invited member
         self.is_joining = False  # it is starting, and waits for its first link ever
         self.local_client: NodeId | None = None  # the key that the control socket hands out
         self.on_refused: Callable[[HandshakeError], None] = ignore
@@ -87,7 +86,8 @@ class Gate:
 
     def left_ms(self, key: NodeId) -> int | None:
         """The time until the certificate of ``key`` ends, or None if it needs none."""
-        if (end_ms := self.trust.end_ms(key)) is None:
+        end_ms = self.trust.end_ms(key)
+        if end_ms is None:
             return None
         return min(end_ms - self.now_ms(), self.trust.charter.lifetime_ms - self.age_ms(key))
 
@@ -96,18 +96,23 @@ class Gate:
         return (self.left_ms(peer) or 0) < 0 and self.identity.id not in self.trust.issuers
 
     def credential(self) -> bytes:
-        trust, me = self.trust, self.identity.id
-        certificate = [*trust.chain(found.signer), found.raw] if (found := trust.certificate(me)) else []
+        """Encode this node's credential. Revocations and witnesses are included as far as they fit."""
+        trust = self.trust
+        me = self.identity.id
+        signed = trust.certificate(me)
+        certificate = [] if signed is None else [*trust.chain(signed.signer), signed.raw]
         shown = Credential(
             trust.chain(me), certificate, trust.digest(), self._mesh_id, self.is_settled, self.is_joining
         )
-        if len(revocations := trust.ends_of_issuers()) <= REVOCATIONS_MAX:
+        revocations = trust.ends_of_issuers()
+        if len(revocations) <= REVOCATIONS_MAX:
             shown = _extended(shown, revocations=revocations)
         for witness in chain_of(trust, me):
             shown = _extended(shown, witnesses=[*shown.witnesses, witness])
         return msgspec.msgpack.encode(shown)
 
     def check(self, peer: NodeId, credential: bytes, *, dialed: bool, is_for_client: bool) -> None:
+        """Raise a ``HandshakeError`` unless ``peer`` may have a link."""
         is_client = is_for_client and not dialed
         if self.trust.is_revoked(peer):
             raise Revoked(peer)
@@ -117,14 +122,17 @@ class Gate:
             shown = read_credential(credential)
         except (msgspec.MsgspecError, RecursionError, ValueError):
             raise BadCertificate(peer) from None
-        claimed = Trust(self.trust.root.raw, self.trust.suite)  # a peer that is refused leaves nothing in ours
+        # The peer's statements go into a separate set, so that a refused peer leaves nothing in this node's.
+        claimed = Trust(self.trust.root.raw, self.trust.suite)
         claimed.add(shown.chain)
-        if (standing := claimed.standing(peer)) is None or standing.is_client != is_client:
+        standing = claimed.standing(peer)
+        if standing is None or standing.is_client != is_client:
             raise BadCertificate(peer) if shown.chain else NotInvited(peer)
         claimed.add([*shown.certificate, *shown.revocations])
-        if (refusal := self._objection(peer, claimed)) is not None:
+        refusal = self._objection(peer, claimed)
+        if refusal is not None:
             raise refusal(peer)
-        if is_client or not is_for_client:  # a client keeps nothing by which it could judge them
+        if is_client or not is_for_client:  # a client stores nothing by which it could judge dates and counts
             self._check_ends(peer, claimed, shown)
             self._check_count(peer, claimed, shown)
         if not is_for_client and shown.mesh_id != self._mesh_id:
@@ -139,8 +147,9 @@ class Gate:
             raise WrongSecret(peer, "both are invited, but they did not begin with the same secret")
 
     def _objection(self, key: NodeId, claimed: Trust) -> type[HandshakeError] | None:
-        """What this node knows against the invitation of ``key``."""
-        trust, ticket = self.trust, claimed.standings[key].ticket
+        """Return the refusal if this node knows that the invitation of ``key`` is revoked or used up."""
+        trust = self.trust
+        ticket = claimed.standings[key].ticket
         if (
             trust.is_revoked(key)
             or trust.cuts(claimed.invitation(ticket), key)
@@ -155,8 +164,9 @@ class Gate:
         return None
 
     def _check_count(self, peer: NodeId, claimed: Trust, shown: Credential) -> None:
-        """A node that is joining does not count: it cannot know that it is not itself the one too many."""
+        """Refuse a replica beyond the number that its invitation allows."""
         invitation = claimed.invitation_of(peer)
+        # A node that is joining does not check this, since it may itself be the one too many.
         if not isinstance(invitation, ReplicaInvitation) or self.is_joining:
             return
         refusal = None if peer in self.trust.users(invitation.ticket) else self.replica_objection(invitation)
@@ -166,6 +176,7 @@ class Gate:
             raise refusal(peer)
 
     def _check_ends(self, peer: NodeId, claimed: Trust, shown: Credential) -> None:
+        """Raise ``Expired`` if ``peer`` used its invitation too late, or if its certificate has ended."""
         certificate = claimed.certificate(peer)
         issuer = certificate.signer if certificate and not self._objection(certificate.signer, claimed) else None
         is_vouched_for = issuer is not None and claimed.is_certified(peer) and not self._is_late(issuer, claimed)
@@ -173,16 +184,19 @@ class Gate:
             raise Expired(peer, "the invitation was not used in time")
         if not self.is_expired(peer) or peer in claimed.issuers:
             return
-        trust, end_ms = self.trust, claimed.end_ms(peer) or 0
+        trust = self.trust
+        end_ms = claimed.end_ms(peer) or 0
         if issuer is not None and end_ms >= self.now_ms() and end_ms > (trust.end_ms(peer) or 0):
-            return
+            return  # it presents a renewal that this node has not received yet
+        # A mesh without issuers needs no certificates. So the peer may still prove that all of them are revoked.
         are_valid = not any(map(trust.is_void, claimed.held.values()))
-        if not are_valid or not all(claimed.cuts(trust.invitation_of(each), each) for each in trust.issuers):
+        if not are_valid or not all(claimed.cuts(trust.invitation_of(key), key) for key in trust.issuers):
             raise Expired(peer, "the certificate has ended")
 
     def _has_joined_unseen(self, peer: NodeId, claimed: Trust, shown: Credential) -> bool:
         """Whether ``peer`` joined in time, while this node was away or had not arrived yet."""
-        trust, me = self.trust, self.identity.id
+        trust = self.trust
+        me = self.identity.id
         invitation = claimed.invitation_of(peer)
         if is_witnessed(trust, peer, invitation.ticket, shown.witnesses):
             return True
@@ -194,10 +208,12 @@ class Gate:
         return is_newcomer and is_mesh and claimed.joined_ms(peer) <= invitation.expires_ms
 
     def _is_late(self, key: NodeId, claimed: Trust) -> bool:
-        """Whether ``key`` first uses its invitation after the end. It can give any date, so it is believed only if no
-        known member was there to hear of it: a newcomer has to admit those that joined long before."""
-        trust, ticket = self.trust, claimed.standings[key].ticket
+        """Whether ``key`` first uses its invitation after that has expired."""
+        trust = self.trust
+        ticket = claimed.standings[key].ticket
         end_ms = claimed.invitation(ticket).expires_ms
         if key in trust.users(ticket) or end_ms >= self.now_ms():
             return False
-        return claimed.joined_ms(key) > end_ms or any(trust.joined_ms(each) <= end_ms for each in trust.standings)
+        # The key can claim any date. A member that joined before the expiry would have heard of it, so the date is
+        # believed only if no such member is known. A newcomer has to admit those that joined long before.
+        return claimed.joined_ms(key) > end_ms or any(trust.joined_ms(member) <= end_ms for member in trust.standings)

@@ -1,4 +1,4 @@
-"""``Invite``: the line that ``gossamer invite`` prints."""
+"""The invitation that ``gossamer invite`` prints. It has all that a new node needs to prove its membership."""
 
 from __future__ import annotations
 
@@ -16,13 +16,17 @@ class Invite:
     """The secret key of a ticket, and the statements from the charter to its invitation. Raises ``ValueError``."""
 
     def __init__(self, seed: bytes, chain: Sequence[bytes], suite: Suite = ED25519) -> None:
-        trust, last = Trust(chain[0], suite), parse(chain[-1])
+        trust = Trust(chain[0], suite)
+        last = parse(chain[-1])
         trust.add(chain)
         self.ticket = Identity(seed, suite)
         invitation = last.statement
         if last.id not in trust.held or not isinstance(invitation, Invitation) or invitation.ticket != self.ticket.id:
             raise ValueError("it was altered after the administrator signed it")
-        self.invitation, self.chain, self.charter, self.mesh = invitation, chain, chain[0], trust.charter.mesh
+        self.invitation = invitation
+        self.chain = chain
+        self.charter = chain[0]
+        self.mesh = trust.charter.mesh
         self.is_for_replicas = isinstance(invitation, ReplicaInvitation)
         self.text = to_text(PREFIX, seed, chain)
         self._charter_id = trust.id

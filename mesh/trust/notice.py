@@ -1,6 +1,6 @@
-"""``Notice``: an administrator's word that a statement with a cut is about to be signed.
+"""An administrator's signed announcement that a statement with a cut will follow.
 
-It is no statement: it is not stored, and has no part in which writes count. Its bytes are laid out like one.
+A notice is encoded like a statement. But it is not stored, and does not affect which writes count.
 """
 
 from __future__ import annotations
@@ -30,8 +30,10 @@ class Notice(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def read(cls, raw: bytes, trust: Trust) -> Notice | None:
-        """None unless a present administrator's key has signed it."""
-        signer, signature, body = raw[:KEY_BYTES], raw[KEY_BYTES:_BODY_AT], raw[_BODY_AT:]
+        """Decode a notice. Return None unless a current administrator's key has signed it."""
+        signer = raw[:KEY_BYTES]
+        signature = raw[KEY_BYTES:_BODY_AT]
+        body = raw[_BODY_AT:]
         if signer not in trust.admins or not verify(trust.suite, signer, PURPOSE, trust.id, body, signature):
             return None
         return msgspec.msgpack.decode(body, type=cls)
@@ -44,4 +46,7 @@ class Notice(msgspec.Struct, frozen=True, array_like=True):
             return trust.is_mixed and (author not in trust.standings or trust.standings[author].role == "reader")
         if author not in self.keys or trust.is_revoked(author):
             return False
-        return not self.grants or not {each.id for each in trust.grants_so_far(author) if each.cuts} >= {*self.grants}
+        if not self.grants:
+            return True
+        withdrawn = {right.id for right in trust.grants_so_far(author) if right.cuts}
+        return not withdrawn.issuperset(self.grants)

@@ -46,22 +46,28 @@ class Need(NamedTuple):
         is_inside = self.kind in ("capability", "task") and self.namespace not in (None, "default")
         return f"{verb} the {self.kind} {self.name!r}" + (f" of the namespace {self.namespace!r}" if is_inside else "")
 
-    def denial(self, who: object, found: Standing | None, trust: Trust) -> AccessDenied:
+    def denial(self, who: object, standing: Standing | None, trust: Trust) -> AccessDenied:
         """The error for a caller that lacks it."""
-        if found is None:
+        if standing is None:
             return AccessDenied(str(who), self.action, "Its invitation is not known here")
         revoked = "It was revoked: ask for a new invitation, and use a new data directory"
-        return AccessDenied(found.name, self.action, revoked if found.is_revoked else self._remedy(found, trust))
+        return AccessDenied(
+            standing.name, self.action, revoked if standing.is_revoked else self._remedy(standing, trust)
+        )
 
-    def _remedy(self, found: Standing, trust: Trust) -> str:
-        """The least that an administrator has to give."""
-        caller, is_own = found.name, self.kind == "space" and is_own_space(self.name)
+    def _remedy(self, standing: Standing, trust: Trust) -> str:
+        """Return the command that gives the caller the smallest sufficient right."""
+        caller = standing.name
+        is_own = self.kind == "space" and is_own_space(self.name)
         if self.kind is None or (is_own and self.namespace not in trust.private):
             return f"It needs the role {self.role}: gossamer invite {shlex.quote(caller)} --role {self.role} --key FILE"
-        kind, name = self.kind, self.name
-        if self.namespace and (is_own or not trust.permits(found, "namespace", self.namespace, "read", None)):
-            kind, name = "namespace", self.namespace
-        exact = "".join(f"[{each}]" if each in "*?[" else each for each in name)
+        kind = self.kind
+        name = self.name
+        if self.namespace and (is_own or not trust.permits(standing, "namespace", self.namespace, "read", None)):
+            kind = "namespace"
+            name = self.namespace
+        # A grant takes a pattern, so wildcards in the name are escaped.
+        exact = "".join(f"[{character}]" if character in "*?[" else character for character in name)
         words = [caller, f"--{kind}", exact, *(["--read-only"] if self.access == "read" else [])]
         return f"It needs a grant: gossamer grant give {shlex.join(words)} --key FILE"
 
@@ -76,7 +82,7 @@ def private_name(request: str, namespace: str) -> str:
 
 @lru_cache(4096)
 def request_need(name: str) -> Need:
-    """For the request or stream ``name``, or for a message if that is empty."""
+    """Return the right that the request or stream ``name`` needs. An empty name stands for a message."""
     if name in FOR_ADMINS:
         return Need(None, FOR_ADMINS[name], role="admin")
     if name.startswith("mesh/"):
@@ -95,9 +101,10 @@ def space_need(title: str, access: Access = "write") -> Need:
 
 
 def topic_need(topic: str, private: Collection[str]) -> Need:
-    """For a message on ``topic``, or for a broadcast if that is empty. The name of a namespace may contain dots."""
+    """Return the right that publishing on ``topic`` needs. An empty topic stands for a broadcast."""
     if not topic:
         return MESSAGE
     first, dot, _ = topic.partition(".")
-    inside = (each for each in private if topic.startswith(f"{each}."))
+    # The name of a namespace may contain dots, so the longest private one that matches counts.
+    inside = (namespace for namespace in private if topic.startswith(f"{namespace}."))
     return Need("topic", topic, max(inside, key=len, default=first if dot else None))

@@ -1,4 +1,7 @@
-"""Who is inside a private namespace, and who keeps data. ``None`` stands for all namespaces that are not private."""
+"""Decides which nodes may read, write and keep the data of a private namespace.
+
+As a namespace, ``None`` stands for all those that are not private.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ def of_space(trust: Trust, title: str) -> str | None:
 
 def of_topic(trust: Trust, topic: str) -> str | None:
     """The private namespace in which a topic lies."""
-    return max((each for each in trust.private if topic.startswith(f"{each}.")), key=len, default=None)
+    return max((name for name in trust.private if topic.startswith(f"{name}.")), key=len, default=None)
 
 
 def may_read(trust: Trust, key: NodeId, namespace: str) -> bool:
@@ -23,7 +26,7 @@ def may_read(trust: Trust, key: NodeId, namespace: str) -> bool:
 
 
 def may_write(trust: Trust, key: NodeId, namespace: str | None) -> bool:
-    """Whether the word of ``key`` counts for records, blobs and agents."""
+    """Whether records, blobs and agents from ``key`` are accepted."""
     if namespace is None and trust.is_mixed:
         return trust.is_member(key)
     return may_keep(trust, key, namespace)
@@ -32,7 +35,8 @@ def may_write(trust: Trust, key: NodeId, namespace: str | None) -> bool:
 def may_keep(trust: Trust, key: NodeId, namespace: str | None) -> bool:
     """Whether ``key`` gets new copies. A reader gets none even while the former secret is valid, so that its copies
     have moved when that ends."""
-    if (standing := trust.standing(key)) is None:
+    standing = trust.standing(key)
+    if standing is None:
         return namespace is None and trust.is_mixed
     if standing.is_revoked or standing.role == "reader":
         return False
@@ -51,17 +55,18 @@ class Insiders:
 
     def __init__(self, trust: Trust) -> None:
         self._trust = trust
-        self._known: dict[str, tuple[int, frozenset[NodeId]]] = {}
+        self._known: dict[str, tuple[int, frozenset[NodeId]]] = {}  # by namespace, with their ``Trust.version``
 
     def of(self, namespace: str) -> frozenset[NodeId]:
-        trust, known = self._trust, self._known.get(namespace)
-        if known is None or known[0] != trust.version:
-            nodes = (key for key, each in trust.standings.items() if not each.is_client)
-            known = self._known[namespace] = (
-                trust.version,
-                frozenset(it for it in nodes if may_read(trust, it, namespace)),
-            )
-        return known[1]
+        trust = self._trust
+        if namespace in self._known:
+            version, insiders = self._known[namespace]
+            if version == trust.version:
+                return insiders
+        nodes = (key for key, standing in trust.standings.items() if not standing.is_client)
+        insiders = frozenset(node for node in nodes if may_read(trust, node, namespace))
+        self._known[namespace] = (trust.version, insiders)
+        return insiders
 
     def of_space(self, title: str) -> frozenset[NodeId] | None:
         """None if the space is not private."""

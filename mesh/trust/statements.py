@@ -78,7 +78,7 @@ class Invitation(_Statement, frozen=True, tag=4):
 
     @property
     def rank(self) -> tuple[int, int, bytes]:
-        """Of several that one key has used, the highest counts."""
+        """Orders the invitations that one key has used. The highest one counts."""
         return ROLES.index(self.role), self.issued_ms, self.ticket
 
     def node_name(self, given: str) -> str:
@@ -255,6 +255,7 @@ def parse(raw: bytes) -> Signed:
     except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
         raise ValueError(f"not a valid statement: {wrong}") from None
     is_short = isinstance(statement, Charter | Appointment | Invitation | Acceptance | Certificate | Witness)
-    if len(raw) > (limit := CREDENTIAL_BYTES_MAX if is_short else STATEMENT_BYTES_MAX):
+    limit = CREDENTIAL_BYTES_MAX if is_short else STATEMENT_BYTES_MAX
+    if len(raw) > limit:
         raise ValueError(f"this kind of statement may have {limit} bytes, and this one has {len(raw)}")
     return Signed(fingerprint(raw[:KEY_BYTES], raw[_BODY_AT:]), NodeId(raw[:KEY_BYTES]), statement, raw)

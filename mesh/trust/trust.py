@@ -1,4 +1,4 @@
-"""``Trust``: the statements that a node holds, and what follows from them.
+"""Derives the members of a mesh and their rights from signed statements, so that all nodes agree without a server.
 
 Law: names, roles, rights and revocations are a function of the set of statements. They depend on no clock, and not on
 the order of arrival, provided that a statement comes with or after those that it depends on.
@@ -44,18 +44,18 @@ REPLICA_KEYS_MAX = 1000  # that one invitation for replicas admits in its life: 
 
 
 class Standing(Struct, frozen=True):
-    """What an invited key is. ``cuts`` has the cut of each of its revocations. Replicas share their ``name``."""
+    """The name and role of an invited key. Replicas share their ``name``."""
 
     key: NodeId
     name: str
     role: Role
-    ticket: bytes
-    cuts: tuple[bytes, ...]
+    ticket: bytes  # identifies the invitation that counts
+    cuts: tuple[bytes, ...]  # the cut of each of its revocations
     is_replica: bool = False
 
     @property
     def label(self) -> str:
-        """Names it in a message."""
+        """Its name for messages, with its short id if replicas share the name."""
         return f"{self.name} ({self.key.short})" if self.is_replica else self.name
 
     @property
@@ -78,7 +78,7 @@ class Right(Struct, frozen=True):
 
 
 class Trust:
-    """See the module. ``had_secret``: the mesh began with a secret. Raises ``ValueError`` if ``charter`` is none.
+    """The statements that a node holds, with indexes for queries. Raises ``ValueError`` if ``charter`` is invalid.
 
     Only an administrator can make the set grow without a limit: an invitation has a bounded number of acceptances,
     an acceptance one witness, and a key one certificate of each issuer.
@@ -88,25 +88,29 @@ class Trust:
         self.root = root = parse(charter)
         if not isinstance(root.statement, Charter) or not root.is_authentic(suite, b""):
             raise ValueError("the charter of the mesh is not authentic")
-        self.id, self.charter, self.suite, self.had_secret = root.id, root.statement, suite, had_secret
-        self.version = 0
-        self.on_change = Callbacks[Callable[[list[Signed]], object]]()
+        self.id = root.id  # every other statement is signed for this id
+        self.charter = root.statement
+        self.suite = suite
+        self.had_secret = had_secret  # the mesh began with a secret
+        self.version = 0  # counts the changes, for caches
+        self.on_change = Callbacks[Callable[[list[Signed]], object]]()  # receive the statements that were added
         self.on_shut_out = Callbacks[Callable[[], object]]()  # members begin or cease to refuse this node as revoked
         self._clear()
 
     def _clear(self) -> None:
         self.held: dict[bytes, Signed] = {self.id: self.root}  # by id
         self.standings: dict[NodeId, Standing] = {}
-        self.issuers: set[NodeId] = set()
-        self.private: set[str] = set()
+        self.issuers: set[NodeId] = set()  # the nodes with the role admin, which renew certificates
+        self.private: set[str] = set()  # the private namespaces
         self.private_drops: dict[str, int] = {}  # by space: see ``Privacy``
         self.privacy_cuts: dict[str, list[bytes]] = {}  # by namespace
-        self.closures: list[bytes] = []
-        self._admins: dict[bytes, Signed] = {self.charter.admin: self.root}
-        self._kept: dict[bytes, frozenset[bytes]] = {}  # by dismissed key
+        self.closures: list[bytes] = []  # the cut of each ``Closure``
+        self._admins: dict[bytes, Signed] = {self.charter.admin: self.root}  # the appointment of each key
+        # The ids of the statements of each dismissed key that still count.
+        self._kept: dict[bytes, frozenset[bytes]] = {}
         self.invitations: dict[bytes, Signed] = {}  # by ticket
         self._uses: dict[bytes, dict[NodeId, Signed]] = {}  # acceptances, by ticket
-        self._tickets: dict[NodeId, set[bytes]] = {}
+        self._tickets: dict[NodeId, set[bytes]] = {}  # the invitations that each key has accepted
         self._certificates: dict[bytes, dict[NodeId, Signed]] = {}  # by key and issuer
         self._witnesses: dict[bytes, dict[NodeId, Signed]] = {}  # by ticket and key
         self._revocations: dict[str, list[Revocation]] = {}  # by name
@@ -130,18 +134,19 @@ class Trust:
         return self.standings.get(key)
 
     def is_revoked(self, key: NodeId) -> bool:
-        return (found := self.standings.get(key)) is not None and found.is_revoked
+        standing = self.standings.get(key)
+        return standing is not None and standing.is_revoked
 
     def is_member(self, key: NodeId) -> bool:
-        found = self.standings.get(key)
-        return self.is_mixed if found is None else not found.cuts
+        standing = self.standings.get(key)
+        return self.is_mixed if standing is None else not standing.cuts
 
     def may_be_called(self, key: NodeId, name: str) -> bool:
         """Whether the invited node ``key`` may appear as ``name``. A replica cannot take the name of another member."""
         invitation = self.invitation_of(key)
         if name == invitation.name:
             return True
-        is_taken = any(each.name == name and not each.is_revoked for each in self.standings.values())
+        is_taken = any(other.name == name and not other.is_revoked for other in self.standings.values())
         return invitation.node_name(name) == name and not is_taken
 
     def allows(
@@ -151,76 +156,81 @@ class Trust:
         return self.permits(self.standings.get(key), kind, name, access, namespace)
 
     def named(self, name: str) -> Standing:
-        """The standing of a caller that has only a name: that of the member so called, or else that of a reader."""
-        valid = (each for each in self.standings.values() if each.name == name and not each.is_revoked)
-        cuts = tuple(each.cut for each in self._revocations.get(name, ()) if not each.is_for_unused)
+        """Return the standing of a caller that has no key: that of the member with this name, or else a reader's."""
+        valid = (standing for standing in self.standings.values() if standing.name == name and not standing.is_revoked)
+        cuts = tuple(revocation.cut for revocation in self._revocations.get(name, ()) if not revocation.is_for_unused)
         unknown = Standing(self.root.signer, name, "reader", b"", cuts)
-        return max(valid, key=lambda each: (ROLES.index(each.role), each.key), default=unknown)
+        return max(valid, key=lambda standing: (ROLES.index(standing.role), standing.key), default=unknown)
 
-    def permits(self, found: Standing | None, kind: Kind, name: str, access: Access, namespace: str | None) -> bool:
-        """``allows``, for a standing."""
+    def permits(self, standing: Standing | None, kind: Kind, name: str, access: Access, namespace: str | None) -> bool:
+        """Like ``allows``, for a standing. None stands for a key that is not invited."""
         is_public = (name if kind == "namespace" else namespace) not in self.private
-        if found is None:
+        if standing is None:
             return is_public and self.is_mixed
-        if found.cuts:
+        if standing.cuts:
             return False
-        if found.role == "admin" or (is_public and (found.role == "writer" or access == "read" or self.is_mixed)):
+        if standing.role == "admin" or (is_public and (standing.role == "writer" or access == "read" or self.is_mixed)):
             return True
-        if namespace and not is_public and not self.permits(found, "namespace", namespace, "read", None):
+        if namespace and not is_public and not self.permits(standing, "namespace", namespace, "read", None):
             return False  # a pattern such as "*" for spaces must not reach into a private namespace
-        return any(not it.cuts and it.grant.covers(kind, name, access, namespace) for it in self.rights(found.name))
+        return any(
+            not right.cuts and right.grant.covers(kind, name, access, namespace) for right in self.rights(standing.name)
+        )
 
     def grants(self, key: NodeId) -> tuple[Right, ...]:
         """The ``rights`` of the name that ``key`` has."""
-        return () if (found := self.standings.get(key)) is None else self.rights(found.name)
+        standing = self.standings.get(key)
+        return () if standing is None else self.rights(standing.name)
 
     def names(self, key: NodeId) -> list[str]:
         """The name that ``key`` has, and those of its other invitations."""
-        return sorted({self.invitation(each).name for each in self._tickets.get(key, ())})
+        return sorted({self.invitation(ticket).name for ticket in self._tickets.get(key, ())})
 
     def keys(self, name: str) -> list[NodeId]:
         """The keys that have or had ``name``."""
-        return sorted(each for each in self.standings if name in self.names(each))
+        return sorted(key for key in self.standings if name in self.names(key))
 
     def grants_so_far(self, key: NodeId) -> list[Right]:
         """The ``rights`` of all its ``names``: what it wrote under them outlasts a change of name."""
-        return [each for name in self.names(key) for each in self.rights(name)]
+        return [right for name in self.names(key) for right in self.rights(name)]
 
     def was_granted(
         self, key: NodeId, kind: Kind, name: str, access: Access = "write", namespace: str | None = None
     ) -> bool:
         """Whether a grant gives that to ``key``, or did before a withdrawal or a change of name."""
-        return any(each.grant.covers(kind, name, access, namespace) for each in self.grants_so_far(key))
+        return any(right.grant.covers(kind, name, access, namespace) for right in self.grants_so_far(key))
 
     def rights(self, name: str) -> tuple[Right, ...]:
         """The grants for the member ``name``, also the withdrawn ones."""
         if name in self._grants and name not in self._rights:
-            given, ends = self._grants[name], self._withdrawals_of(name)
+            given = self._grants[name]
+            withdrawals = self._withdrawals_of(name)
 
             def right(id: bytes) -> Right:
-                """Its own withdrawals go first, or each later one could lower the cut of an old grant."""
                 own = self._withdrawals.get(id, [])
-                others = [it for it in ends if it.includes(given[it.grant], given[id])]
-                until_ms = min((each.before_ms for each in (*own, *others)), default=NEVER_MS)
-                return Right(id, given[id], tuple(sorted(each.cut for each in own or others)), until_ms)
+                others = [other for other in withdrawals if other.includes(given[other.grant], given[id])]
+                until_ms = min((withdrawal.before_ms for withdrawal in (*own, *others)), default=NEVER_MS)
+                # Its own withdrawals take precedence. Otherwise each later one could lower the cut of an old grant.
+                cuts = sorted(withdrawal.cut for withdrawal in own or others)
+                return Right(id, given[id], tuple(cuts), until_ms)
 
             self._rights[name] = tuple(map(right, sorted(given)))
         return self._rights.get(name, ())
 
     def next_grant_ms(self, name: str, now_ms: int) -> int:
         """The date for a new grant or withdrawal of ``name``: after all its grants, and before no withdrawal."""
-        given = (each.grant.at_ms + 1 for each in self.rights(name))
-        return max([now_ms, *given, *(each.before_ms for each in self._withdrawals_of(name))])
+        given = (right.grant.at_ms + 1 for right in self.rights(name))
+        return max([now_ms, *given, *(withdrawal.before_ms for withdrawal in self._withdrawals_of(name))])
 
     def _withdrawals_of(self, name: str) -> list[Withdrawal]:
-        return [each for id in self._grants.get(name, ()) for each in self._withdrawals.get(id, ())]
+        return [withdrawal for id in self._grants.get(name, ()) for withdrawal in self._withdrawals.get(id, ())]
 
     # -- invitations and certificates --------------------------------------------------------------------------------
 
     @property
     def admins(self) -> list[NodeId]:
         """The administrator's keys that are not dismissed."""
-        return sorted(NodeId(each) for each in self._admins if each not in self._kept)
+        return sorted(NodeId(key) for key in self._admins if key not in self._kept)
 
     def invitation(self, ticket: bytes) -> Invitation:
         """The invitation behind a ``Standing``."""
@@ -231,104 +241,122 @@ class Trust:
         return self.invitation(self.standings[key].ticket)
 
     def users(self, ticket: bytes) -> list[NodeId]:
-        """The keys that have accepted an invitation: its replicas, or those that used it on both sides of a cut."""
+        """Return the keys that have accepted an invitation. Only replicas or a partition make them several."""
         return sorted(self._uses.get(ticket, ()))
 
     def joined_ms(self, key: NodeId) -> int:
-        """When an invited key accepted its invitation, by its own word."""
+        """Return when an invited key claims to have accepted its invitation, but no time before that was issued."""
         ticket = self.standings[key].ticket
         return max(cast(Acceptance, self._uses[ticket][key].statement).at_ms, self.invitation(ticket).issued_ms)
 
     def cuts(self, invitation: Invitation, key: NodeId | None = None) -> list[bytes]:
         """The cut of each revocation that ends ``invitation`` for ``key``, or for a new key."""
-        return [each.cut for each in self._revocations.get(invitation.name, ()) if each.ends(invitation, key)]
+        return [
+            revocation.cut
+            for revocation in self._revocations.get(invitation.name, ())
+            if revocation.ends(invitation, key)
+        ]
 
     def is_void(self, signed: Signed) -> bool:
-        """Whether it has ended with the administrator's key that signed it."""
+        """Whether the signer was dismissed, and the dismissal does not keep this statement."""
         return signed.signer in self._kept and signed.id not in self._kept[signed.signer]
 
     def certificate(self, key: NodeId) -> Signed | None:
         """The certificate of ``key`` that lasts longest, among those of present issuers."""
-        valid = (each for issuer, each in self._certificates.get(key, {}).items() if issuer in self.issuers)
+        valid = (signed for issuer, signed in self._certificates.get(key, {}).items() if issuer in self.issuers)
         return max(valid, key=_by_end, default=None)
 
     def witness(self, key: NodeId) -> Signed | None:
         """The ``Witness`` for the present invitation of ``key``."""
-        found = self.standings.get(key)
-        return None if found is None else self._witnesses.get(found.ticket, {}).get(key)
+        standing = self.standings.get(key)
+        return None if standing is None else self._witnesses.get(standing.ticket, {}).get(key)
 
     def is_certified(self, key: NodeId) -> bool:
         """Whether the ``certificate`` of ``key`` is for its present invitation."""
-        found = self.certificate(key)
-        return found is not None and cast(Certificate, found.statement).ticket == self.standings[key].ticket
+        certificate = self.certificate(key)
+        return certificate is not None and cast(Certificate, certificate.statement).ticket == self.standings[key].ticket
 
     def end_ms(self, key: NodeId) -> int | None:
         """When the links of ``key`` end, unless it is renewed. None for an issuer, and in a mesh without one."""
         if not self.issuers or key in self.issuers or key not in self.standings:
             return None
-        if (certificate := self.certificate(key)) is not None:
-            return _by_end(certificate)[0]
+        certificate = self.certificate(key)
+        if certificate is not None:
+            return cast(Certificate, certificate.statement).end_ms
+        # Without a certificate, a key has one lifetime from the moment at which it could first have got one.
         joined_ms = min(self.joined_ms(key), self.invitation_of(key).expires_ms)
         return max(joined_ms, min(map(self.joined_ms, self.issuers))) + self.charter.lifetime_ms
 
     def ends_of_issuers(self) -> list[bytes]:
         """The revocations of all issuers, and the appointments of their signers. Empty while an issuer is left."""
-        names = {each.name for each in self.standings.values() if each.role == "admin" and not each.is_client}
+        names = {other.name for other in self.standings.values() if other.role == "admin" and not other.is_client}
         if self.issuers or not names:
             return []
-        ends = [it for it in self.held.values() if isinstance(it.statement, Revocation) and it.statement.name in names]
-        return sorted({it.raw for each in ends for it in (self._admins[each.signer], each) if it is not self.root})
+        statements = set()
+        for signed in self.held.values():
+            if isinstance(signed.statement, Revocation) and signed.statement.name in names:
+                appointment = self._admins[signed.signer]
+                statements |= {appointment.raw, signed.raw}
+        return sorted(statements - {self.root.raw})
 
     def describe(self, key: NodeId) -> dict[str, Any]:
         """The role of ``key`` and the end of its certificate, as plain values."""
-        role, is_revoked = found.role if (found := self.standings.get(key)) else None, self.is_revoked(key)
+        standing = self.standings.get(key)
+        role = None if standing is None else standing.role
+        is_revoked = self.is_revoked(key)
         return {"role": role, "revoked": is_revoked, "ends_ms": None if is_revoked else self.end_ms(key)}
 
     def chain(self, key: NodeId) -> list[bytes]:
         """The statements that lead from the charter to the standing of ``key``."""
-        if (found := self.standings.get(key)) is None:
+        standing = self.standings.get(key)
+        if standing is None:
             return []
-        invitation = self.invitations[found.ticket]
-        links = (self._admins[invitation.signer], invitation, self._uses[found.ticket][key])
-        return [each.raw for each in links if each is not self.root]
+        invitation = self.invitations[standing.ticket]
+        links = (self._admins[invitation.signer], invitation, self._uses[standing.ticket][key])
+        return [signed.raw for signed in links if signed is not self.root]
 
     # -- the set -----------------------------------------------------------------------------------------------------
 
     def statements(self) -> list[bytes]:
-        """All of them, each behind those that it depends on. The first is the charter."""
-        return [each.raw for each in sorted(self.held.values(), key=lambda each: each.order)]
+        """Return all statements, each after those that it depends on. The first is the charter."""
+        return [signed.raw for signed in sorted(self.held.values(), key=lambda signed: signed.order)]
 
     def digest(self) -> bytes:
-        """Equal on nodes that hold the same statements."""
+        """Return a hash that is equal on nodes that hold the same statements."""
         return fingerprint(*sorted(self.held))
 
     def add(self, statements: Iterable[bytes]) -> list[Signed]:
-        """Take those that are new, authentic, and signed by a key that may do so. Returns them."""
+        """Store and return the statements that are new, authentic, and signed by a key that may sign them."""
         parsed = []
         for raw in statements:
             with suppress(ValueError):  # it may be of a newer version
                 parsed.append(parse(raw))
-        added = [
-            each
-            for each in sorted(parsed, key=lambda each: each.order)
-            if each.id not in self.held and each.is_authentic(self.suite, self.id) and self._take(each)
-        ]
-        if any(isinstance(each.statement, Dismissal) for each in added):
-            before = sorted(self.held.values(), key=lambda each: each.order)
+        added = []
+        for signed in sorted(parsed, key=lambda signed: signed.order):
+            is_acceptable = signed.id not in self.held and signed.is_authentic(self.suite, self.id)
+            if is_acceptable and self._take(signed):
+                added.append(signed)
+        if any(isinstance(signed.statement, Dismissal) for signed in added):
+            # A dismissal voids statements that were applied before, and all that depend on them. Replaying the set
+            # gives the same result as if the dismissal had arrived first.
+            before = sorted(self.held.values(), key=lambda signed: signed.order)
             self._clear()
-            for each in before:
-                self._take(each)
-        if added := [each for each in added if each.id in self.held]:
+            for signed in before:
+                self._take(signed)
+        added = [signed for signed in added if signed.id in self.held]
+        if added:
             self.version += 1
             self.on_change(added)
         return added
 
     def _take(self, signed: Signed) -> bool:
-        if is_taken := self._is_authorized(signed) and self._apply(signed):
-            self.held[signed.id] = signed
-        return is_taken
+        if not self._is_authorized(signed) or not self._apply(signed):
+            return False
+        self.held[signed.id] = signed
+        return True
 
     def _is_authorized(self, signed: Signed) -> bool:
+        """Whether the signer may make this kind of statement. ``statements.py`` has the hierarchy."""
         signer = signed.signer
         match signed.statement:
             case Appointment() | Dismissal():
@@ -344,20 +372,21 @@ class Trust:
                 return signer in self._admins and not self.is_void(signed)
 
     def _apply(self, signed: Signed) -> bool:
-        """False if it adds nothing to what is held."""
+        """Add a statement to the indexes. Return False if it adds nothing to what is held."""
         match statement := signed.statement:
             case Charter():
                 return False
             case Appointment(key):
                 self._admins.setdefault(key, signed)
             case Dismissal(key, keeps):
+                # The intersection makes the order of several dismissals irrelevant.
                 self._kept[key] = self._kept.get(key, frozenset(keeps)).intersection(keeps)
             case Invitation():
                 return self.invitations.setdefault(statement.ticket, signed) is signed
             case Revocation():
                 self._revocations.setdefault(statement.name, []).append(statement)
                 for member, tickets in self._tickets.items():
-                    if any(self.invitation(each).name == statement.name for each in tickets):
+                    if any(self.invitation(ticket).name == statement.name for ticket in tickets):
                         self._update(member)
             case Acceptance(key):
                 return self._accept(NodeId(key), signed)
@@ -398,7 +427,9 @@ class Trust:
     def _replace(
         self, among: dict[NodeId, Signed], key: NodeId, signed: Signed, rank: Callable[[Signed], tuple[int, bytes]]
     ) -> bool:
-        if (former := among.get(key)) is not None:
+        """Keep only the statement with the highest ``rank`` for ``key``. Return whether that is ``signed``."""
+        former = among.get(key)
+        if former is not None:
             if rank(former) >= rank(signed):
                 return False
             del self.held[former.id]
@@ -406,13 +437,14 @@ class Trust:
         return True
 
     def _update(self, key: NodeId) -> None:
-        """Of several invitations the highest role counts, since a lower one would undo writes without a cut."""
-        invitations = [self.invitation(each) for each in self._tickets[key]]
-        best = max(invitations, key=lambda each: each.rank)
-        cuts = tuple(sorted({cut for each in invitations for cut in self.cuts(each, key)}))
+        """Compute the standing of ``key`` again."""
+        invitations = [self.invitation(ticket) for ticket in self._tickets[key]]
+        # The highest role counts, since a lower one would undo writes without a cut.
+        best = max(invitations, key=lambda invitation: invitation.rank)
+        cuts = tuple(sorted({cut for invitation in invitations for cut in self.cuts(invitation, key)}))
         is_replica = isinstance(best, ReplicaInvitation)
-        self.standings[key] = found = Standing(key, best.name, best.role, best.ticket, cuts, is_replica)
-        if found.role == "admin" and not found.is_revoked and not found.is_client:
+        self.standings[key] = standing = Standing(key, best.name, best.role, best.ticket, cuts, is_replica)
+        if standing.role == "admin" and not standing.is_revoked and not standing.is_client:
             self.issuers.add(key)
         else:
             self.issuers.discard(key)

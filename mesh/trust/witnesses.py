@@ -28,9 +28,12 @@ def better_witness(trust: Trust, me: NodeId, peer: NodeId) -> Witness | None:
 def chain_of(trust: Trust, key: NodeId) -> list[bytes]:
     """Return the witness of ``key``, that of its signer, and so on."""
     chain: list[bytes] = []
-    while len(chain) < WITNESSES_MAX and (found := trust.witness(key)) and found.raw not in chain:
-        chain.append(found.raw)
-        key = found.signer
+    while len(chain) < WITNESSES_MAX:
+        witness = trust.witness(key)
+        if witness is None or witness.raw in chain:  # two members may be each other's witness
+            break
+        chain.append(witness.raw)
+        key = witness.signer
     return chain
 
 
@@ -48,7 +51,8 @@ def is_witnessed(trust: Trust, key: NodeId, ticket: bytes, chain: Sequence[bytes
         if position == 0 and witness.ticket != ticket:
             return False
         subject = signed.signer
-        if (standing := trust.standing(subject)) is not None:
+        standing = trust.standing(subject)
+        if standing is not None:
             # A member cannot vouch for its own further invitation.
             return key != subject and not standing.is_revoked and not standing.is_client
     return False

@@ -29,7 +29,7 @@ HIDDEN = "***"
 _ALIASES = {"postgres": "postgresql", "rabbitmq": "amqp", "valkey": "redis", "zk": "zookeeper", "sqlite3": "sqlite"}
 _ALIASES |= {f"postgresql+{client}": "postgresql" for client in ("asyncpg", "psycopg", "psycopg2", "pg8000")}
 _ALIASES |= {"postgres+asyncpg": "postgresql", "sqlite+aiosqlite": "sqlite", "redis+socket": "redis+unix"}
-_WITH_TLS = {f"{each}s": each for each in ("amqp", "consul", "etcd", "kafka", "redis", "valkey", "zookeeper", "zk")}
+_WITH_TLS = {f"{name}s": name for name in ("amqp", "consul", "etcd", "kafka", "redis", "valkey", "zookeeper", "zk")}
 _SECRET_OPTION = re.compile(r"(password|passwd|secret|token)$", re.IGNORECASE)
 
 _URL = re.compile(
@@ -72,7 +72,9 @@ class Url:
         """Raises ``InvalidUrl``. It reads no file."""
         if not isinstance(text, str):
             raise TypeError(f"the URL of a server must be str, not {type(text).__name__}")
-        if (parts := _URL.fullmatch(text := text.strip().removeprefix("jdbc:"))) is None or not text.isprintable():
+        text = text.strip().removeprefix("jdbc:")
+        parts = _URL.fullmatch(text)
+        if parts is None or not text.isprintable():
             raise InvalidUrl("the URL of a server is malformed", f"Write {FORM}")
         typed = parts["scheme"].lower()
         scheme = _WITH_TLS.get(typed, typed)
@@ -87,7 +89,7 @@ class Url:
         asks_for_tls = _flag(scheme, "tls", options.pop("tls", "true" if scheme == "mongodb+srv" else "false"))
         return cls(
             scheme,
-            tuple(dict.fromkeys(_host(scheme, each, at) for at, each in hosts)),
+            tuple(dict.fromkeys(_host(scheme, host, at) for at, host in hosts)),
             unquote(parts["path"] or ""),
             user=unquote(parts["user"] or ""),
             has_tls=asks_for_tls or typed in _WITH_TLS or "cacert" in files or "cert" in files,
@@ -201,7 +203,9 @@ class Url:
         """
         if self.password_file is not None:
             found = _read_password(self.password_file)
-        elif not (found := self._password or os.environ.get(self.password_variable, "")) and self.password_env:
+        else:
+            found = self._password or os.environ.get(self.password_variable, "")
+        if not found and self.password_env:
             raise AdapterError(f"the variable {self.password_env} has no password", "Set it, or check password_env=")
         self._seen.add(found)
         return found or None
@@ -234,8 +238,10 @@ class Url:
     def hide(self, text: str) -> str:
         """``text`` without the passwords of this URL. Errors of client libraries may quote them."""
         options = (value for name, value in self.options.items() if _SECRET_OPTION.search(name))
-        for each in sorted(set(_spellings({self._password, *self._seen, *options} - {""})), key=len, reverse=True):
-            text = text.replace(each, HIDDEN)
+        spellings = set(_spellings({self._password, *self._seen, *options} - {""}))
+        # The longest goes first. Hiding a password that is a part of another would leave the rest of that one visible.
+        for spelling in sorted(spellings, key=len, reverse=True):
+            text = text.replace(spelling, HIDDEN)
         return text
 
 
@@ -249,12 +255,14 @@ def without_passwords(text: str, environment: MutableMapping[str, str]) -> str:
     URL then names. Raises ``InvalidUrl``."""
 
     def move(found: re.Match[str]) -> str:
-        if not (password := Url.parse(found[0])._password):
+        password = Url.parse(found[0])._password
+        if not password:
             return found[0]
-        variable = next(name for at in count(1) if (name := f"GOSSAMER_URL_PASSWORD_{at}") not in environment)
+        names = (f"GOSSAMER_URL_PASSWORD_{number}" for number in count(1))
+        variable = next(name for name in names if name not in environment)
         environment[variable] = password
         start, _, query = found[0].partition("?")
-        kept = (each for each in query.split("&") if each.partition("=")[0] not in ("", "password", "password_env"))
+        kept = (pair for pair in query.split("&") if pair.partition("=")[0] not in ("", "password", "password_env"))
         start = re.sub(r"(://[^/:]*):[^/]*@", r"\1@", start, count=1)
         return f"{start}?{'&'.join((*kept, f'password_env={variable}'))}"
 
@@ -282,14 +290,15 @@ def _shown(host: str, port: int | None) -> str:
 
 
 def _spellings(passwords: Iterable[str]) -> Iterable[str]:
-    for each in passwords:
-        raw = each.encode(errors="surrogateescape")
-        yield from (each, quote(raw), quote(raw, safe=""), repr(each)[1:-1], repr(raw)[2:-1])
+    for password in passwords:
+        raw = password.encode(errors="surrogateescape")
+        yield from (password, quote(raw), quote(raw, safe=""), repr(password)[1:-1], repr(raw)[2:-1])
 
 
 def _host(scheme: str, text: str, position: int) -> tuple[str, int | None]:
     if socket := re.fullmatch(r"(%2[Ff][^:]*)(?::([0-9]{1,5}))?", text):
-        return unquote(socket[1]), int(socket[2]) if socket[2] else None
+        path, port = socket.groups()
+        return unquote(path), int(port) if port else None
     found = _ADDRESS.fullmatch(text.strip().lower())
     if found is None or not 0 < int(found["port"] or 1) < 65536:
         raise _invalid(scheme, f"has an invalid address at position {position}", "Write HOST, HOST:PORT or [IPV6]:PORT")
