@@ -12,6 +12,10 @@ __all__ = ["modules_named"]
 
 @cache
 def modules_named(name: str) -> list[ModuleType]:
-    """The module ``name`` in each folder that has one: "scenarios", "taps", "programs" or "idle"."""
-    folders = [folder for extension in INSTALLED if find_spec(folder := f"{__name__}.{extension}")]
-    return [import_module(module) for folder in folders if find_spec(module := f"{folder}.{name}")]
+    """Import the module ``name`` from each folder that has one: "scenarios", "taps", "programs" or "idle"."""
+    modules = []
+    for extension in INSTALLED:
+        folder = f"{__name__}.{extension}"
+        if find_spec(folder) and find_spec(f"{folder}.{name}"):
+            modules.append(import_module(f"{folder}.{name}"))
+    return modules

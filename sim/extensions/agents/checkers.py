@@ -1,4 +1,4 @@
-"""What must hold of agents: all nodes list those that are there, no call is answered twice, no quota is exceeded."""
+"""Checks that the directory of agents is accurate, that no call runs twice, and that no quota is exceeded."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from sim.base.verdict import Violated
 
 
 def is_directory_right(world: Any) -> bool:
-    """Whether every node lists the agents of all nodes that answer, and of no others, as ready for calls."""
-    here = [each for each in world.nodes if each.is_member]
-    names = {each.name for each in here}
-    return all({found.node.name for found in each.node.agents() if found.is_callable} == names for each in here)
+    """Whether every member lists exactly the agents of the responsive members as callable."""
+    members = [member for member in world.nodes if member.is_member]
+    names = {member.name for member in members}
+    return all({agent.node.name for agent in member.node.agents() if agent.is_callable} == names for member in members)
 
 
-class Once:
-    """Calls by name: each runs at most once, and is answered at most once, by a run."""
+class AtMostOnce:
+    """Checks that each named call runs at most once, and is answered at most once and only if it ran."""
 
     def __init__(self) -> None:
         self.runs: Counter[str] = Counter()
@@ -35,17 +35,19 @@ class Once:
             raise Violated(f"the call {call} was answered {self.answers[call]} times, and ran {self.runs[call]} times")
 
 
-class Spent:
-    """What all nodes together took of one quota of ``limit`` units: in any ``per`` seconds, or ever."""
+class QuotaChecker:
+    """Checks that all nodes together take at most ``limit`` units, in total or in any ``per`` seconds."""
 
     def __init__(self, world: Any, limit: int, per: float | None = None) -> None:
-        self._world, self.limit, self._per = world, limit, per
-        self._taken: deque[float] = deque()
+        self._world = world
+        self.limit = limit
+        self._per = per
+        self._taken: deque[float] = deque()  # when each unit that still counts was taken
         self.total = 0
-        self.held: Counter[str] = Counter()  # by the process that holds them: they end with it
+        self.held: Counter[str] = Counter()  # by process, since its end frees them
 
     def take(self) -> None:
-        """One unit was taken just now."""
+        """Record that one unit was taken now."""
         self.total += 1
         self._taken.append(self._world.now)
         while self._per is not None and self._taken[0] <= self._world.now - self._per:
@@ -56,7 +58,7 @@ class Spent:
 
     @contextmanager
     def holding(self, process: str) -> Iterator[None]:
-        """One unit is held for the block, on a process that may end meanwhile."""
+        """Record that ``process`` holds one unit during this block."""
         self.held[process] += 1
         self.total += 1
         if sum(self.held.values()) > self.limit:

@@ -1,4 +1,4 @@
-"""The agents of a simulated node: see ``sim/program.py``."""
+"""Lets the simulator list the agents of a node, and detach them from it."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The safety properties of Raft (Ongaro 2014, figure 3.2), checked on the servers of one group after every step.
 
-The checker remembers all entries that it has seen, so a look at a server costs only what has changed there.
+The checker remembers all entries that it has seen, so checking a server costs only as much as has changed there.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from mesh.extensions.consensus.raft.wire import Config, Entry, ServerId
 from sim.base.verdict import Violated
 
 
-class _Link(NamedTuple):
+class _KnownEntry(NamedTuple):
     """An entry, and what its index and term imply."""
 
     entry: Entry
@@ -24,15 +24,16 @@ class _Link(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Seen:
-    """A server at the last look."""
+class _ServerState:
+    """The state of a server at its last check."""
 
     raft: Raft
     state: tuple[object, ...] = ()
     term: int = 0
     commit: int = 0
     is_leader: bool = False
-    last: tuple[int, int] = (0, 0)
+    last_index: int = 0
+    last_term: int = 0
 
 
 def shown(server: ServerId) -> str:
@@ -40,15 +41,15 @@ def shown(server: ServerId) -> str:
 
 
 class RaftInvariants:
-    """``check`` raises ``Violated``. ``committed`` has the term of each entry that a server took as committed."""
+    """Checks the servers of one group. Call ``check`` with each after every step; it raises ``Violated``."""
 
     def __init__(self) -> None:
-        self.leaders: dict[int, ServerId] = {}
-        self.committed: dict[int, int] = {}
-        self.commit = 0
-        self._links: dict[tuple[int, int], _Link] = {}
+        self.leaders: dict[int, ServerId] = {}  # by term
+        self.committed: dict[int, int] = {}  # the term of each committed entry, by index
+        self.commit = 0  # the highest commit index of any server
+        self._entries: dict[tuple[int, int], _KnownEntry] = {}  # by index and term
         self._commits: list[tuple[int, int]] = []  # a term, and an index that was committed in it or before; both rise
-        self._seen: dict[ServerId, _Seen] = {}
+        self._seen: dict[ServerId, _ServerState] = {}
 
     def check(self, raft: Raft) -> None:
         log = raft.log
@@ -56,20 +57,28 @@ class RaftInvariants:
         state = (raft.term, raft.role, raft.commit, last, log.base, log.config)
         seen = self._seen.get(raft.me)
         if seen is None or seen.raft is not raft:
-            seen = self._seen[raft.me] = _Seen(raft)
+            # A restart creates a new ``Raft``, whose commit index may be lower.
+            seen = _ServerState(raft)
+            self._seen[raft.me] = seen
         elif seen.state == state:
             return
-        name, is_leader = shown(raft.me), raft.role is Role.LEADER
+        name = shown(raft.me)
+        is_leader = raft.role is Role.LEADER
         if raft.term < seen.term or raft.commit < seen.commit:
             raise Violated(f"the term or the commit index of {name} fell")
         if is_leader and self.leaders.setdefault(raft.term, raft.me) != raft.me:
             raise Violated(f"election safety: {name} and {shown(self.leaders[raft.term])} both lead term {raft.term}")
-        is_extended = self._has(raft, *seen.last)
+        is_extended = self._has(raft, seen.last_index, seen.last_term)
         if is_leader and seen.is_leader and raft.term == seen.term and not is_extended:
-            raise Violated(f"leader append-only: {name} removed its entry {seen.last[0]}")
-        self._check_log(raft, seen.last[0] if is_extended else 0)
+            raise Violated(f"leader append-only: {name} removed its entry {seen.last_index}")
+        self._check_log(raft, seen.last_index if is_extended else 0)
         self._check_commit(raft, seen.commit if is_extended else 0)
-        seen.state, seen.term, seen.commit, seen.is_leader, seen.last = state, raft.term, raft.commit, is_leader, last
+        seen.state = state
+        seen.term = raft.term
+        seen.commit = raft.commit
+        seen.is_leader = is_leader
+        seen.last_index = log.last_index
+        seen.last_term = log.last_term
         if is_leader:
             self._check_complete(raft)
 
@@ -78,19 +87,22 @@ class RaftInvariants:
         return index < raft.log.base or raft.log.term_at(index) == term
 
     def _check_log(self, raft: Raft, after: int) -> None:
-        log, name = raft.log, shown(raft.me)
+        log = raft.log
+        name = shown(raft.me)
         snapshot = log.snapshot
-        known = self._links.get((snapshot.index, snapshot.term))
+        known = self._entries.get((snapshot.index, snapshot.term))
         if known is not None and known.config != snapshot.config:
             raise Violated(f"the snapshot of {name} has {snapshot.config}, but its entries give {known.config}")
         for entry in log.between(max(after, log.base), log.last_index):
             prev_term = log.term_at(entry.index - 1)
             assert prev_term is not None
-            before = self._links.get((entry.index - 1, prev_term))
-            link = _Link(entry, prev_term, entry.config or (before or snapshot).config)
-            if self._links.setdefault((entry.index, entry.term), link)[:2] != link[:2]:
+            before = self._entries.get((entry.index - 1, prev_term))
+            current = _KnownEntry(entry, prev_term, entry.config or (before or snapshot).config)
+            first = self._entries.setdefault((entry.index, entry.term), current)
+            # If each entry has the same content and predecessor on all servers, the logs match by induction.
+            if first.entry != entry or first.prev_term != prev_term:
                 raise Violated(f"log matching: {name} has another log than others up to {entry}")
-        config = self._links.get((log.last_index, log.last_term), snapshot).config
+        config = self._entries.get((log.last_index, log.last_term), snapshot).config
         if raft.config != config:
             raise Violated(f"{name} uses {raft.config}, but its log gives {config}")
 
@@ -104,11 +116,12 @@ class RaftInvariants:
                 )
         if raft.commit > self.commit:
             self.commit = raft.commit
-            self._commits.append((max(raft.term, self._commits[-1][0] if self._commits else 0), raft.commit))
+            previous_term, _ = self._commits[-1] if self._commits else (0, 0)
+            self._commits.append((max(raft.term, previous_term), raft.commit))
 
     def _check_complete(self, leader: Raft) -> None:
         if count := bisect_right(self._commits, (leader.term, self.commit)):
-            index = self._commits[count - 1][1]
+            _, index = self._commits[count - 1]
             if not self._has(leader, index, self.committed[index]):
                 raise Violated(
                     f"leader completeness: {shown(leader.me)} leads term {leader.term} without committed entry {index}"

@@ -24,7 +24,9 @@ class FencedResource:
     """What a lock protects. It refuses a token that is older than one that it has seen."""
 
     def __init__(self) -> None:
-        self.token = self.value = self.increments = 0
+        self.token = 0  # the highest that it has seen
+        self.value = 0
+        self.increments = 0  # exceeds ``value`` if an update was lost
         self._lease: Any = None  # the last that was granted
 
     def enter(self, lease: Any) -> None:
@@ -46,45 +48,53 @@ class ConsensusUsers:
     def __init__(self, world: World) -> None:
         self.history: list[Operation | None] = []
         self.resource = FencedResource()
-        self._world, self._values = world, count(1)
+        self._world = world
+        self._values = count(1)
         world.on_start.append(self._begin)
-        for each in world.nodes:
-            self._begin(each)
+        for member in world.nodes:
+            self._begin(member)
 
     def _begin(self, member: SimNode[Any]) -> None:
         self._world.start_in(member, self._use_key(member))
         self._world.start_in(member, self._use_lock(member))
 
     async def _use_key(self, member: SimNode[Any]) -> None:
-        rng, loop = self._world.seed.stream(f"keys/{member.name}/{member.machine.epoch}"), self._world.loop
+        rng = self._world.seed.stream(f"keys/{member.name}/{member.machine.epoch}")
+        loop = self._world.loop
         keys = member.node.kv("history", timeout=TIMEOUT_S)
-        seen: tuple[int | None, int] = (None, 0)  # the last value, and its version
+        seen_value: int | None = None
+        seen_version = 0
         while True:
             await asyncio.sleep(rng.random())
             # No value is written twice, so to compare versions is to compare values.
             value = next(self._values)
-            what = rng.choice((("read",), ("read",), ("write", value), ("cas", seen[0], value)))
-            number, operation, result = len(self.history), Operation(loop.now, what), None
+            what = rng.choice((("read",), ("read",), ("write", value), ("cas", seen_value, value)))
+            kind = what[0]
+            number = len(self.history)
+            operation = Operation(loop.now, what)
             self.history.append(operation)  # without an end, in case the node crashes
             try:
-                if what[0] == "read":
+                if kind == "read":
                     entry = await keys.entry("key")
-                    seen = (None, 0) if entry is None else (entry.value, entry.version)
-                    result = seen[0]
+                    seen_value = None if entry is None else entry.value
+                    seen_version = 0 if entry is None else entry.version
+                    result = seen_value
                 else:
-                    seen = (value, await keys.put("key", value, if_version=seen[1] if what[0] == "cas" else None))
+                    seen_version = await keys.put("key", value, if_version=seen_version if kind == "cas" else None)
+                    seen_value = value
                     result = True
             except VersionMismatch:
                 result = False
             except NoQuorum as error:
                 self._world.sometimes(error.may_take_effect, "the outcome of a write was unknown")
                 if not error.may_take_effect:
-                    self.history[number] = None  # if it has an effect all the same, no order explains that
+                    self.history[number] = None  # if it takes effect anyway, the history will not be linearizable
                 continue
             self.history[number] = replace(operation, result=result, end=loop.now)
 
     async def _use_lock(self, member: SimNode[Any]) -> None:
-        rng, resource = self._world.seed.stream(f"lock/{member.name}/{member.machine.epoch}"), self.resource
+        rng = self._world.seed.stream(f"lock/{member.name}/{member.machine.epoch}")
+        resource = self.resource
         while True:
             await asyncio.sleep(3 * rng.random())
             with suppress(NoQuorum, LockTimeout, LeaseLost):
@@ -94,11 +104,13 @@ class ConsensusUsers:
                         value = resource.value
                         await asyncio.sleep(rng.random() / 2)
                         if resource.accepts(lease.token):
-                            resource.value, resource.increments = value + 1, resource.increments + 1
+                            resource.value = value + 1
+                            resource.increments += 1
                         self._world.sometimes(resource.token > lease.token, "the resource refused an old token")
 
     def check(self) -> None:
-        if (answer := linearizable([each for each in self.history if each is not None])) is not Answer.YES:
+        answer = linearizable([operation for operation in self.history if operation is not None])
+        if answer is not Answer.YES:
             raise Violated(f"the history of the key is {answer.value}")
         if self.resource.value != self.resource.increments:
             raise Violated(f"{self.resource.increments} increments under the lock gave {self.resource.value}")

@@ -1,6 +1,4 @@
-"""Laws of tasks: each ends once, its epochs only rise, each has one owner, events have no holes, and of
-all answers to a question one counts.
-"""
+"""Checks the history of a task: it ends once, each epoch has one owner, and one answer to a question counts."""
 
 from __future__ import annotations
 
@@ -18,24 +16,27 @@ ENDS = frozenset({"completed", "failed", "canceled", "rejected"})
 
 
 def check_events(id: str, events: Sequence[TaskEvent]) -> None:
-    """All events of a task that has ended, as they were read."""
-    if [each.seq for each in events] != [*range(1, len(events) + 1)]:
-        raise Violated(f"the events of {id} have holes: {[each.seq for each in events]}")
-    epochs = [each.epoch for each in events]
+    """Check the complete list of events of a task that has ended."""
+    if [event.seq for event in events] != [*range(1, len(events) + 1)]:
+        raise Violated(f"the events of {id} have holes: {[event.seq for event in events]}")
+    epochs = [event.epoch for event in events]
     if epochs != sorted(epochs):
         raise Violated(f"the epochs of {id} do not rise: {epochs}")
     owners: defaultdict[int, set[str]] = defaultdict(set)
-    for each in events:
-        owners[each.epoch].add(each.node)
+    for event in events:
+        owners[event.epoch].add(event.node)
     if any(len(nodes) > 1 for nodes in owners.values()):
         raise Violated(f"{id} had two owners in one epoch: {dict(owners)}")
-    if [each.seq for each in events if each.state in ENDS] != [len(events)]:
-        raise Violated(f"{id} did not end once, with its last event: {[each.state for each in events]}")
+    if [event.seq for event in events if event.state in ENDS] != [len(events)]:
+        raise Violated(f"{id} did not end once, with its last event: {[event.state for event in events]}")
 
 
 def check_answers(id: str, acknowledged: Sequence[Any], unknown: Sequence[Any], used: Sequence[Any]) -> None:
-    """The answers to one question: those for which ``answer`` has returned, those whose fate is unknown to their
-    callers, and those with which a ``once`` ran."""
+    """Check the answers to one question.
+
+    ``acknowledged`` has those for which ``answer`` returned, ``unknown`` those that were not definitely refused, and
+    ``used`` those with which a ``once`` ran.
+    """
     if len(used) > 1:
         raise Violated(f"the `once` of {id} ran {len(used)} times")
     if len(acknowledged) > 1:
@@ -45,7 +46,7 @@ def check_answers(id: str, acknowledged: Sequence[Any], unknown: Sequence[Any], 
 
 
 def check_ended(world: World, task: TaskHandle, within: float) -> list[TaskEvent]:
-    """The events of a task that has to end within that many seconds."""
+    """Wait at most ``within`` seconds for the task to end. Check its events, and return them."""
     events = list[Any]()
 
     async def read() -> None:

@@ -49,11 +49,19 @@ class Survived:
 
 
 def survives(
-    task: Callable[..., Any], arguments: Any = None, *, answers: Mapping[str, Any] | None = None, nodes: int = 3,
-    seed: int = 0, within: float = 86_400.0, same: Callable[[Any, Any], object] = eq,
-    faults: Sequence[Fault] = ("kill", "cut", "freeze"), agents: Sequence[Agent] = (), caller: str | None = None,
+    task: Callable[..., Any],
+    arguments: Any = None,
+    *,
+    answers: Mapping[str, Any] | None = None,
+    nodes: int = 3,
+    seed: int = 0,
+    within: float = 86_400.0,
+    same: Callable[[Any, Any], object] = eq,
+    faults: Sequence[Fault] = ("kill", "cut", "freeze"),
+    agents: Sequence[Agent] = (),
+    caller: str | None = None,
     signals: Sequence[tuple[str, Any]] = (),
-) -> Survived:  # fmt: skip
+) -> Survived:
     """Check that ``task``, a function with ``@agent.task``, returns the same result when its node fails.
 
     The task runs once without faults. Then it runs again for each of ``faults``, during and after each call of its
@@ -78,74 +86,77 @@ def survives(
     arguments to a call, as after ``uuid4()`` outside of steps.
     """
     __tracebackhide__ = True
-    agent, made = getattr(task, "task", (None, None))
-    if agent is None or made is None:
+    agent, definition = getattr(task, "task", (None, None))
+    if agent is None or definition is None:
         raise TypeError(f"{task!r} is no task: give a function that has the decorator @agent.task")
-    if unknown := [each for each in faults if each not in FAULTS]:
+    if unknown := [fault for fault in faults if fault not in FAULTS]:
         raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
-    others = tuple(each for each in agents if each is not agent)
-    trial = _Trial(task, agent, made, arguments, answers or {}, nodes, seed, within, others, caller, signals)
+    others = tuple(other for other in agents if other is not agent)
+    trial = _Trial(task, agent, definition, arguments, answers or {}, nodes, seed, within, others, caller, signals)
     state = ModuleState(task)
-    wanted = trial.run(watch=state.compare)
-    if wanted.state == "rejected":
-        raise Violated(f"{made.name!r} does not take these arguments: {wanted.result}")
-    if not wanted.points:
-        raise Violated(f"this function of {made.name!r} did not run, so no fault was tested: {wanted.result!r}")
-    if wanted.state == "failed":
-        warnings.warn(f"{made.name!r} fails also without a fault: {wanted.result}", stacklevel=2)
+    baseline = trial.run(watch=state.compare)
+    if baseline.state == "rejected":
+        raise Violated(f"{definition.name!r} does not take these arguments: {baseline.result}")
+    if not baseline.points:
+        raise Violated(f"this function of {definition.name!r} did not run, so no fault was tested: {baseline.result!r}")
+    if baseline.state == "failed":
+        warnings.warn(f"{definition.name!r} fails also without a fault: {baseline.result}", stacklevel=2)
     if state.changed:
         warnings.warn(
-            f"{made.name!r} changes the global {', '.join(sorted(state.changed))}. Here all nodes share it, but a real "
-            "restart loses it: return what later steps need from the step",
+            f"{definition.name!r} changes the global {', '.join(sorted(state.changed))}. Here all nodes share it, "
+            "but a real restart loses it: return what later steps need from the step",
             stacklevel=2,
         )
     varying: dict[str, None] = {}
     for fault in faults:
-        for number, point in enumerate(wanted.points):
-            found, case = trial.run(fault, number), f"{made.name!r} with its node {FAULTS[fault]} {point}"
-            if not found.is_uncertain and not same(wanted.result, found.result):
-                raise Violated(f"{case} came to {found.result!r}, undisturbed to {wanted.result!r}")
-            varying |= dict.fromkeys(found.varying)
-            if found.skipped:
+        for number, point in enumerate(baseline.points):
+            outcome = trial.run(fault, number)
+            case = f"{definition.name!r} with its node {FAULTS[fault]} {point}"
+            if not outcome.is_uncertain and not same(baseline.result, outcome.result):
+                raise Violated(f"{case} came to {outcome.result!r}, undisturbed to {baseline.result!r}")
+            varying |= dict.fromkeys(outcome.varying)
+            if outcome.skipped:
                 raise Violated(
-                    f"{case} took another path on replay: it did not call {found.skipped[0]!r} again. What decides its "
-                    "path must come from its arguments or from a step, not from a clock, a random number or its node"
+                    f"{case} took another path on replay: it did not call {outcome.skipped[0]!r} again. "
+                    "What decides its path must come from its arguments or from a step, not from a clock, "
+                    "a random number or its node"
                 )
-            for error, skipped in found.errors:
+            for error, skipped in outcome.errors:
                 # The next attempt may hide this. In a cut or a freeze, code outside of steps may rightly fail.
-                if fault == "kill" and skipped and not found.is_uncertain and error not in dict(wanted.errors):
+                if fault == "kill" and skipped and not outcome.is_uncertain and error not in dict(baseline.errors):
                     raise Violated(f"{case} took another path on replay: it raised {error} before {skipped[0]!r}")
     if varying:
         # This is no error, since an argument such as a time for a log may rightly vary.
         warnings.warn(
-            f"a replay of {made.name!r} gives {', '.join(varying):.500} other arguments than the first run. Take what "
-            "varies from a step, `ctx.now()` or `ctx.uuid()`",
+            f"a replay of {definition.name!r} gives {', '.join(varying):.500} other arguments than the first run. "
+            "Take what varies from a step, `ctx.now()` or `ctx.uuid()`",
             stacklevel=2,
         )
-    return Survived(wanted.result, *(len(wanted.points) * (each in faults) for each in FAULTS))
+    runs = {fault: len(baseline.points) if fault in faults else 0 for fault in FAULTS}
+    return Survived(baseline.result, kills=runs["kill"], cuts=runs["cut"], freezes=runs["freeze"])
 
 
-def _patient() -> NodeConfig:
-    """Nodes that probe each other seldom: hours pass sooner, and a kill is noticed at once nevertheless."""
+def _slow_probing() -> NodeConfig:
+    """Return a configuration with rare probes. Long waits then simulate faster, and a kill is still noticed at once."""
     swim = SwimConfig(prober=ProberConfig(quiet_ms=PROBE_MS), tick_ms=PROBE_MS)
     return NodeConfig(stack=StackConfig(swim=swim), addresses_interval_s=PROBE_MS / 1000)
 
 
-class _Outcome(NamedTuple):
-    """``result``: what was raised is one too. ``skipped``: recorded operations that a replay did not reach."""
+class _TrialOutcome(NamedTuple):
+    """What one run of the task has shown."""
 
     state: str
-    result: Any
-    points: list[str]
-    is_uncertain: bool
-    skipped: list[str]
+    result: Any  # or the text of the task's error
+    points: list[str]  # the moments at which a fault can be injected
+    is_uncertain: bool  # whether a ``once`` raised ``Uncertain``
+    skipped: list[str]  # the recorded operations that a replay did not reach
     varying: Sequence[str] = ()  # the calls that got other arguments in a replay
-    errors: Sequence[tuple[str, list[str]]] = ()  # see ``_Observer``
+    errors: Sequence[tuple[str, list[str]]] = ()  # as in ``_ContextObserver``
 
 
 @dataclass(slots=True)
-class _Observer:
-    """Watches the calls that a function makes of its context. ``points``: the moments for a fault so far."""
+class _ContextObserver:
+    """Watches a function's calls of its ``TaskContext``. Each call gives *points* at which a fault can be injected."""
 
     on_point: Callable[[int], object]
     points: list[str] = field(default_factory=list)
@@ -158,14 +169,14 @@ class _Observer:
     errors: list[tuple[str, list[str]]] = field(default_factory=list)
 
     @contextmanager
-    def watching(self, agent: Agent, made: TaskFunction) -> Iterator[None]:
+    def watching(self, agent: Agent, definition: TaskFunction) -> Iterator[None]:
         """In this block the nodes of ``agent`` run the function through this observer."""
         from mesh import TaskContext
         from mesh.core import function_threads as threads
         from mesh.extensions.tasks.execution.context import status_of
 
         def begin(named: dict[str, Any]) -> Callable[[Exception], None]:
-            """Observe one run of the function, and return what notes its error."""
+            """Observe one run of the function, and return a callback that records its error."""
             context = next((value for value in named.values() if isinstance(value, TaskContext)), None)
             if context is None:
                 self._reach("at its start")
@@ -180,7 +191,7 @@ class _Observer:
         def call_plain(**named: Any) -> Any:
             on_error = begin(named)
             try:
-                return made.call(**named)
+                return definition.call(**named)
             except Exception as error:
                 on_error(error)
                 raise
@@ -188,17 +199,17 @@ class _Observer:
         async def call(**named: Any) -> Any:
             on_error = begin(named)
             try:
-                return await made.call(**named)
+                return await definition.call(**named)
             except Exception as error:
                 on_error(error)
                 raise
 
-        at = agent.tasks.index(made)
-        agent.tasks[at] = replace(made, call=call if threads.is_async(made.call) else call_plain)
+        at = agent.tasks.index(definition)
+        agent.tasks[at] = replace(definition, call=call if threads.is_async(definition.call) else call_plain)
         try:
             yield
         finally:
-            agent.tasks[at] = made
+            agent.tasks[at] = definition
 
     def _reach(self, point: str) -> None:
         self.points.append(point)
@@ -207,18 +218,22 @@ class _Observer:
     def _wrap(self, context: TaskContext, owner: tuple[int, str]) -> None:
         from mesh.extensions.tasks.execution.attempt import STEP
 
-        called, replayed = self.called.setdefault(owner, set()), self.replayed.setdefault(owner, [])
+        called = self.called.setdefault(owner, set())
+        replayed = self.replayed.setdefault(owner, [])
 
         def wrapped(kind: str, method: Callable[..., Any]) -> Callable[..., Any]:
             def describe(*arguments: Any, **named: Any) -> str:
                 what = f"a {kind}"
                 if kind == "checkpoint":
-                    for each in self.replayed.values():
-                        each.clear()
+                    for names in self.replayed.values():
+                        names.clear()
                 elif kind not in ("sleep", "receive"):
-                    name = kind in ("ask", "submit") and named.get("name")
-                    name = name or (arguments[0] if arguments else named["question"])
-                    name = name.task[1].name if hasattr(name, "task") else name
+                    name: Any = named.get("name") if kind in ("ask", "submit") else None
+                    if not name:
+                        name = arguments[0] if arguments else named["question"]
+                    if hasattr(name, "task"):  # a child was submitted by its function
+                        _, definition = name.task
+                        name = definition.name
                     what = f"{kind}({name!r})"
                     # A name that has failed may be used again, and the calls in a step may differ from try to try.
                     if name not in called and STEP.get() is None:
@@ -230,10 +245,10 @@ class _Observer:
 
             return self._observed(context._loop, method, describe)
 
-        def wrap(thing: T, *kinds: str) -> T:
+        def wrap(target: T, *kinds: str) -> T:
             for kind in kinds:
-                setattr(thing, kind, wrapped(kind, getattr(thing, kind)))
-            return thing
+                setattr(target, kind, wrapped(kind, getattr(target, kind)))
+            return target
 
         options = wrap(context, "step", "once", "ask", "receive", "sleep", "checkpoint", "submit").options
         setattr(context, "options", lambda **named: wrap(options(**named), "step", "once"))  # noqa: B010
@@ -247,7 +262,7 @@ class _Observer:
     def _observed(
         self, loop: asyncio.AbstractEventLoop, method: Callable[..., Any], describe: Callable[..., str]
     ) -> Callable[..., Any]:
-        """``method`` with a point during and after each call. It blocks in a plain function, as the original does."""
+        """Wrap ``method`` with a point during and after each call. In a plain function it blocks, like the original."""
         from mesh.core.blocking import live_object
 
         def with_points(value: Any, what: str) -> Any:
@@ -257,13 +272,15 @@ class _Observer:
             return value
 
         async def call_async(*arguments: Any, **named: Any) -> Any:
-            with self._points(loop, what := describe(*arguments, **named)):
+            what = describe(*arguments, **named)
+            with self._points(loop, what):
                 return with_points(await method(*arguments, **named), what)
 
         def call(*arguments: Any, **named: Any) -> Any:
             if asyncio._get_running_loop() is loop:
                 return call_async(*arguments, **named)
-            with self._points(loop, what := describe(*arguments, **named)):
+            what = describe(*arguments, **named)
+            with self._points(loop, what):
                 return with_points(method(*arguments, **named), what)
 
         return call
@@ -284,18 +301,19 @@ class _Observer:
         self._reach(f"after {what}")
 
     def skipped(self, last: tuple[int, str], recorded: set[str]) -> list[str]:
-        """What earlier owners have recorded, and the ``last`` one did not call."""
-        earlier = [name for owner, names in self.replayed.items() if owner[0] < last[0] for name in names]
-        return [each for each in earlier if each in recorded and each not in self.called.get(last, earlier)]
+        """Return the calls that earlier owners have recorded, and that the ``last`` one did not repeat."""
+        last_epoch, _ = last
+        earlier = [name for (epoch, _), names in self.replayed.items() if epoch < last_epoch for name in names]
+        return [name for name in earlier if name in recorded and name not in self.called.get(last, earlier)]
 
 
 @dataclass(frozen=True, slots=True)
 class _Trial:
-    """What is run again and again."""
+    """A task with its inputs, which ``survives`` runs once for each fault and point."""
 
     function: Callable[..., Any]
     agent: Agent
-    made: TaskFunction
+    definition: TaskFunction
     arguments: Any
     answers: Mapping[str, Any]
     nodes: int
@@ -305,8 +323,10 @@ class _Trial:
     caller: str | None
     signals: Sequence[tuple[str, Any]]
 
-    def run(self, fault: Fault | None = None, point: int = -1, watch: Callable[[], None] = lambda: None) -> _Outcome:
-        """One run, in which the owner has ``fault`` at the point of that number. Each point calls ``watch``."""
+    def run(
+        self, fault: Fault | None = None, point: int = -1, watch: Callable[[], None] = lambda: None
+    ) -> _TrialOutcome:
+        """Run the task, and inject ``fault`` into its owner at the point of that number. Each point calls ``watch``."""
         from mesh import MeshError
         from mesh.extensions.tasks.journal.errors import UnfitValue
 
@@ -323,20 +343,20 @@ class _Trial:
             await reached.wait()
             await self._inject(world, victim[0], fault)
 
-        observer = _Observer(on_point)
-        with observer.watching(self.agent, self.made), self._world() as world:
-            asker, *workers = world.nodes
-            for each in workers:
-                self._add_agents(each)
+        observer = _ContextObserver(on_point)
+        with observer.watching(self.agent, self.definition), self._world() as world:
+            submitter, *workers = world.nodes
+            for worker in workers:
+                self._add_agents(worker)
             world.run_for(SETTLE_S)
             injecting = world.start(inject())
-            submit = asker.node.submit(self.function, self.arguments, returns=Any)
+            submit = submitter.node.submit(self.function, self.arguments, returns=Any)
             try:
                 task = world.run(submit)
-            except UnfitValue as wrong:
+            except UnfitValue as error:
                 injecting.cancel()
-                return _Outcome("rejected", str(wrong), [], False, [])
-            following = world.start(self._follow(asker, task, observer, is_disturbed=fault is not None))
+                return _TrialOutcome("rejected", str(error), [], False, [])
+            following = world.start(self._follow(submitter, task, observer, is_disturbed=fault is not None))
             world.run(self._until_done(task, following), within=self.within + UNANSWERED_S)
             try:
                 result: object = world.run(task.result())
@@ -346,56 +366,63 @@ class _Trial:
             for injected in world.faults:
                 injected.asked = False  # the task may end before a fault has had any effect
             status = task.known
-            if fault is None and status.state == "failed" and (server := world.loop.kernels.resolver.last_name):
+            if fault is None and status.state == "failed" and world.loop.kernels.resolver.last_name:
+                server = world.loop.kernels.resolver.last_name
                 raise NotSimulated(
-                    f"{self.made.name!r} needs the server {server}, which the world of survives() does not have: "
+                    f"{self.definition.name!r} needs the server {server}, which the world of survives() does not have: "
                     f"replace that call in the test. The task ended with {result}"
                 )
             skipped = observer.skipped(status.epoch, {*status.outcomes, *status.begun, *status.questions})
             # In a cut, both sides may run a step, and pass different results on.
             varying = observer.varying if fault == "kill" else []
-            return _Outcome(
+            return _TrialOutcome(
                 status.state, result, [*observer.points], observer.is_uncertain, skipped, varying, observer.errors
             )
 
     @contextmanager
     def _world(self) -> Iterator[World]:
         """A world whose nodes have the rights that the agents need. The first one submits the task."""
-        private = sorted({each.namespace for each in (self.agent, *self.others) if each.private})
+        private = sorted({agent.namespace for agent in (self.agent, *self.others) if agent.private})
         names = [f"n{number + 1}" for number in range(self.nodes + 1)]
         if self.caller:
-            names = [self.caller, *(each for each in names if each != self.caller)][: len(names)]
+            names = [self.caller, *(name for name in names if name != self.caller)][: len(names)]
         with World(self.seed, order="fifo", invited=bool(private or self.caller), skip_idle=True) as world:
-            for node in world.spawn(names=names, config=_patient()):
+            for node in world.spawn(names=names, config=_slow_probing()):
                 for namespace in private:
                     world.grant(node.name, "namespace", namespace, at=node)
                     world.make_private(namespace, at=node)
             yield world
 
     async def _until_done(self, task: TaskHandle, following: asyncio.Task[None]) -> None:
-        """Raises ``Violated`` for a task that does not end."""
-        loop, seen = asyncio.get_running_loop(), -1
+        """Wait for the task's end. Raises ``Violated`` if it is stuck, and ``NotReached`` after the time limit."""
+        loop = asyncio.get_running_loop()
+        seen = -1  # the task's sequence number at the previous check
         deadline = loop.time() + self.within
         pause_s = UNANSWERED_S
-        while not (await asyncio.wait([following], timeout=min(pause_s, deadline - loop.time())))[0]:
+        while True:
+            done, _ = await asyncio.wait([following], timeout=min(pause_s, deadline - loop.time()))
+            if done:
+                break
             status = task.known
             if status.call_records.hold:
-                raise Violated(f"{self.made.name!r} does not end: {status.call_records.hold}")
+                raise Violated(f"{self.definition.name!r} does not end: {status.call_records.hold}")
             asked = [question for question in status.asking if not status.origin_of(question.name)]
-            is_unanswered = asked and status.next_ms is None and not any(each.until_ms for each in asked)
+            is_unanswered = asked and status.next_ms is None and not any(question.until_ms for question in asked)
             is_over = loop.time() >= deadline - 0.001
             if is_unanswered and (status.seq == seen or (is_over and pause_s > UNANSWERED_S)):
-                raise Violated(f"{self.made.name!r} asks {asked[0].name!r}, and `answers` has only {[*self.answers]}")
+                raise Violated(
+                    f"{self.definition.name!r} asks {asked[0].name!r}, and `answers` has only {[*self.answers]}"
+                )
             if is_over:
-                raise NotReached(f"{self.made.name!r} is {status.state} after {self.within:g} s; raise `within=`")
+                raise NotReached(f"{self.definition.name!r} is {status.state} after {self.within:g} s; raise `within=`")
             seen = status.seq
-            # Each look ends a jump over idle time.
+            # Check less and less often, since each check interrupts the skipping of idle time.
             pause_s = UNANSWERED_S if is_unanswered else 4 * pause_s
         following.result()
 
     async def _inject(self, world: World, node: SimNode, fault: Fault | None) -> None:
         if fault != "kill":
-            others = [each for each in world.nodes if each is not node]
+            others = [other for other in world.nodes if other is not node]
             with node.pause() if fault == "freeze" else world.partition([node], others):
                 await asyncio.sleep(OUTAGE_S)
             return
@@ -407,10 +434,12 @@ class _Trial:
             self._add_agents(node)
 
     def _add_agents(self, node: SimNode) -> None:
-        for each in (self.agent, *self.others):
-            node.node.add(each)
+        for agent in (self.agent, *self.others):
+            node.node.add(agent)
 
-    async def _follow(self, asker: SimNode, task: TaskHandle, observer: _Observer, *, is_disturbed: bool) -> None:
+    async def _follow(
+        self, submitter: SimNode, task: TaskHandle, observer: _ContextObserver, *, is_disturbed: bool
+    ) -> None:
         """Answer its questions and those of its children, and return when its end is final."""
         from mesh import AlreadyAnswered, KeepersUnreachable, NotAsked
 
@@ -428,14 +457,15 @@ class _Trial:
                             with suppress(*ignored):
                                 await task.answer(self.answers[asked], question=event.text)
                         observer.is_uncertain |= task.known.parent is not None and ": Uncertain: " in event.text
-                        for id in (each.id for each in task.known.children if each.id not in children):
-                            children[id] = asyncio.ensure_future(self._follow_child(asker, id, observer))
-                    if (status := await task.refresh()).is_over and not status.is_provisional:
+                        for id in (child.id for child in task.known.children if child.id not in children):
+                            children[id] = asyncio.ensure_future(self._follow_child(submitter, id, observer))
+                    status = await task.refresh()
+                    if status.is_over and not status.is_provisional:
                         return
                 await asyncio.sleep(SETTLE_S)
         finally:
-            for each in children.values():
-                each.cancel()
+            for follower in children.values():
+                follower.cancel()
 
     async def _send_signals(self, task: TaskHandle) -> None:
         from mesh import TaskOver
@@ -444,8 +474,8 @@ class _Trial:
             for number, (name, value) in enumerate(self.signals):
                 await task.signal(name, value, key=str(number))
 
-    async def _follow_child(self, asker: SimNode, id: str, observer: _Observer) -> None:
+    async def _follow_child(self, submitter: SimNode, id: str, observer: _ContextObserver) -> None:
         from mesh import UnknownTask
 
         with suppress(UnknownTask):  # it may be removed before its parent has ended
-            await self._follow(asker, asker.node.task(id), observer, is_disturbed=True)
+            await self._follow(submitter, submitter.node.task(id), observer, is_disturbed=True)

@@ -1,4 +1,4 @@
-"""Agents on every node, called from every node, while nodes are cut off, killed and restarted."""
+"""Tests calls between the agents of all nodes, while nodes are cut off, crash and restart."""
 
 from __future__ import annotations
 
@@ -13,12 +13,15 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-CALLERS, UNITS, LISTED_WITHIN_S, ROUNDS = 3, 60, 5.0, 3
+CALLERS = 3  # per node
+UNITS = 60
+LISTED_WITHIN_S = 5.0
+ROUNDS = 3
 RUNS: Counter[str] = Counter()  # of calls that must not run twice
 
 
 def worker(name: str, **options: Any) -> Node:
-    """A node with an agent, as every restart makes it anew."""
+    """Create a node whose agent has one idempotent capability, and one that must not run twice."""
     agent = Agent("worker", max_concurrency=8)
 
     @agent.capability("double", idempotent=True)
@@ -27,10 +30,10 @@ def worker(name: str, **options: Any) -> Node:
         return 2 * number
 
     @agent.capability("book")
-    async def book(seat: str) -> str:
-        RUNS[seat] += 1
+    async def book(slot: str) -> str:
+        RUNS[slot] += 1
         await asyncio.sleep(0.02)
-        return seat
+        return slot
 
     node = Node(name, secret="the secret of a world", **options)
     node.add(agent)
@@ -39,75 +42,81 @@ def worker(name: str, **options: Any) -> Node:
 
 @scenario(nodes=5, program=worker, seeds=range(20))
 def agents(world: World) -> None:
-    """Calls that may be repeated are answered as long as one provider is in reach; others run once at most; a quota is
-    never exceeded; and everybody lists who is there."""
+    """Under partitions, crashes and restarts, a call that is not idempotent runs at most once, a quota is never
+    exceeded, and the directory of agents becomes accurate again."""
     RUNS.clear()
     world.run_until(everybody_sees_everybody, within=10.0)
     world.nodes[0].node.namespace().quota("units").grant(UNITS)
-    story, answered, refused, taken = world.seed.stream("story"), Counter[str](), Counter[str](), 0
+    scenario_rng = world.seed.stream("story")
+    answered = Counter[str]()
+    refused = Counter[str]()
+    taken = 0
     is_over = False
 
     async def call(node: SimNode, number: int) -> None:
         nonlocal taken
-        rng, epoch, at = world.seed.stream(f"client/{node.name}/{number}"), number, 0
+        rng = world.seed.stream(f"client/{node.name}/{number}")
+        count = 0
         quota = node.node.namespace().quota("units")
         while not is_over:
-            at += 1
-            seat = f"{node.name}.{epoch}.{at}"
+            count += 1
+            slot = f"{node.name}.{number}.{count}"
             try:
                 match rng.choice(("double", "double", "book", "units")):
                     case "double":
-                        if await node.node.call("double", at, timeout=20.0) != 2 * at:
-                            raise Violated(f"2 x {at} is something else")
+                        if await node.node.call("double", count, timeout=20.0) != 2 * count:
+                            raise Violated(f"2 x {count} is something else")
                         answered["double"] += 1
                     case "book":
-                        await node.node.call("book", seat, timeout=20.0)
-                        answered[seat] += 1
+                        await node.node.call("book", slot, timeout=20.0)
+                        answered[slot] += 1
                     case "units":
                         await quota.take()
                         taken += 1
             except QuotaExceeded:
                 refused["quota"] += 1
-            except MeshError as wrong:
-                refused[type(wrong).__name__] += 1
+            except MeshError as error:
+                refused[type(error).__name__] += 1
             await asyncio.sleep(rng.random() * 0.5)
 
     def begin(node: SimNode, epoch: int) -> None:
-        for each in range(CALLERS):
-            world.start_in(node, call(node, epoch * CALLERS + each))
+        for caller in range(CALLERS):
+            world.start_in(node, call(node, epoch * CALLERS + caller))
 
     def is_listed() -> bool:
-        """Whether every node lists the agents of all the others, and of nobody else, as ready for calls."""
-        here = [each for each in world.nodes if each.answers]
-        names = {each.name for each in here}
-        return all({found.node.name for found in each.node.agents() if found.is_callable} == names for each in here)
+        """Whether every responsive node lists exactly the agents of the responsive nodes as callable."""
+        members = [member for member in world.nodes if member.answers]
+        names = {member.name for member in members}
+        return all(
+            {agent.node.name for agent in member.node.agents() if agent.is_callable} == names for member in members
+        )
 
-    for each in world.nodes:
-        begin(each, 0)
+    for member in world.nodes:
+        begin(member, 0)
     for epoch in range(1, ROUNDS + 1):
-        world.run_for(story.random() * 3.0)
-        one, other, *rest = story.sample(list(world.nodes), 5)
+        world.run_for(scenario_rng.random() * 3.0)
+        one, other, *rest = scenario_rng.sample(list(world.nodes), 5)
         with world.partition([one, other], rest):
-            world.run_for(3.0 + story.random() * 8.0)
+            world.run_for(3.0 + scenario_rng.random() * 8.0)
         world.run_until(everybody_sees_everybody, within=15.0)
         world.run_until(is_listed, within=LISTED_WITHIN_S)
         one.crash("drawn")
         world.run_until(is_listed, within=LISTED_WITHIN_S)
-        world.run_for(story.random() * 3.0)
+        world.run_for(scenario_rng.random() * 3.0)
         one.restart()
         begin(one, epoch)
         world.run_until(everybody_sees_everybody, within=15.0)
         world.run_until(is_listed, within=LISTED_WITHIN_S)
     lost = refused["AnswerLost"]
-    for epoch, each in enumerate(world.nodes, ROUNDS + 1):  # a new version is rolled out, node by node
-        each.stop()
+    for epoch, member in enumerate(world.nodes, ROUNDS + 1):  # a new version is rolled out, node by node
+        member.stop()
         world.run_for(1.0)
-        each.restart()
-        begin(each, epoch)
+        member.restart()
+        begin(member, epoch)
         world.run_until(everybody_sees_everybody, within=15.0)
     is_over = True
     world.run_for(25.0)
-    if twice := [seat for seat, runs in RUNS.items() if runs > 1]:
+    if twice := [slot for slot, runs in RUNS.items() if runs > 1]:
         raise Violated(f"calls that must not be repeated ran twice: {twice[:5]}")
     if taken > UNITS:
         raise Violated(f"{taken} units of {UNITS} were taken")

@@ -1,4 +1,4 @@
-"""Many callers at once, and few agents."""
+"""Tests load balancing and concurrency limits, with more callers than the agents can serve at once."""
 
 from __future__ import annotations
 
@@ -8,29 +8,32 @@ from typing import Any
 
 from mesh import Agent, MeshError, Node, ProvidersBusy
 from sim.base.verdict import Violated
-from sim.extensions.agents.checkers import Once, is_directory_right
+from sim.extensions.agents.checkers import AtMostOnce, is_directory_right
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-AT_ONCE, CALLERS, CALLS = 8, 25, 8  # calls that an agent takes; callers on each node, and calls of each
-ONCE: list[Once] = []  # the checker of the run
+AT_ONCE = 8  # the concurrency limit of an agent
+CALLERS = 25  # per node
+CALLS = 8  # per caller
+ONCE: list[AtMostOnce] = []  # the checker of the run
 
 
 def clerk(name: str, **options: Any) -> Node:
-    """A node with an agent that takes few calls at once."""
-    agent, at_work = Agent("clerk", max_concurrency=AT_ONCE), 0
+    """Create a node whose agent checks its own concurrency limit."""
+    agent = Agent("clerk", max_concurrency=AT_ONCE)
+    running = 0
 
     async def work() -> None:
-        nonlocal at_work
-        at_work += 1
-        if at_work > AT_ONCE:
-            raise Violated(f"an agent that takes {AT_ONCE} calls has {at_work}")
+        nonlocal running
+        running += 1
+        if running > AT_ONCE:
+            raise Violated(f"an agent that takes {AT_ONCE} calls has {running}")
         try:
             await asyncio.sleep(0.04)
         finally:
-            at_work -= 1
+            running -= 1
 
     @agent.capability("double", idempotent=True)
     async def double(number: int) -> list[Any]:
@@ -38,10 +41,10 @@ def clerk(name: str, **options: Any) -> Node:
         return [2 * number, name]
 
     @agent.capability("book")
-    async def book(seat: str) -> str:
-        ONCE[-1].ran(seat)
+    async def book(slot: str) -> str:
+        ONCE[-1].ran(slot)
         await work()
-        return seat
+        return slot
 
     node = Node(name, secret="the secret of a world", **options)
     node.add(agent)
@@ -50,19 +53,24 @@ def clerk(name: str, **options: Any) -> Node:
 
 @scenario(nodes=5, program=clerk, seeds=range(20))
 def crowd(world: World) -> None:
-    """A hundred callers are all answered though a node is killed, no call twice, and no agent gets most of them."""
-    once = Once()
+    """A hundred callers share five agents, and one is killed. Every idempotent call succeeds, no other call runs
+    twice, and no agent gets most of the load."""
+    once = AtMostOnce()
     ONCE[:] = [once]
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_until(is_directory_right, within=5.0)
-    shares, lost, refusals, waiting = Counter[str](), Counter[str](), 0, set[str]()
+    shares = Counter[str]()  # answered calls, by node
+    lost = Counter[str]()  # failed calls, by error
+    refusals = 0
+    waiting: set[str] = set()  # the callers that have not finished
 
-    async def call(node: SimNode, who: str) -> None:
+    async def call(node: SimNode, caller: str) -> None:
         nonlocal refusals
-        rng = world.seed.stream(f"caller/{who}")
+        rng = world.seed.stream(f"caller/{caller}")
         for number in range(CALLS):
             await asyncio.sleep(rng.random() * 0.1)
-            is_double, seat = rng.random() < 0.7, f"{who}.{number}"
+            is_double = rng.random() < 0.7
+            slot = f"{caller}.{number}"
             while True:
                 try:
                     if is_double:
@@ -71,32 +79,33 @@ def crowd(world: World) -> None:
                             raise Violated(f"2 x {number} is {doubled}")
                         shares[name] += 1
                     else:
-                        await node.node.call("book", seat)
-                        once.answered(seat)
+                        await node.node.call("book", slot)
+                        once.answered(slot)
                     break
                 except ProvidersBusy:  # nothing ran
                     refusals += 1
                     await asyncio.sleep(0.01 + rng.random() * 0.1)
-                except MeshError as wrong:
+                except MeshError as error:
                     if is_double:
                         raise Violated(
-                            f"a call that may be repeated failed: {type(wrong).__name__}: {wrong}"
-                        ) from wrong
-                    lost[type(wrong).__name__] += 1
+                            f"a call that may be repeated failed: {type(error).__name__}: {error}"
+                        ) from error
+                    lost[type(error).__name__] += 1
                     break
-        waiting.discard(who)
+        waiting.discard(caller)
 
     victim, *callers = world.seed.stream("story").sample(list(world.nodes), 5)
     calls = []
     for node in callers:
         for number in range(CALLERS):
-            waiting.add(who := f"{node.name}.{number}")
-            calls.append(world.start_in(node, call(node, who)))
+            caller = f"{node.name}.{number}"
+            waiting.add(caller)
+            calls.append(world.start_in(node, call(node, caller)))
     world.run_for(0.1 + world.seed.stream("story/when").random() * 0.5)
     victim.kill()
-    world.run_until(lambda: not waiting or any(each.done() and each.exception() for each in calls), within=60.0)
-    for each in calls:
-        each.result()
+    world.run_until(lambda: not waiting or any(task.done() and task.exception() for task in calls), within=60.0)
+    for task in calls:
+        task.result()
     total = sum(shares.values())
     if max(shares.values()) > 0.5 * total:
         raise Violated(f"one agent of five got most of the calls: {dict(shares)}")

@@ -1,4 +1,4 @@
-"""An hour of calls by capability while something is wrong most of the time: nearly none may fail."""
+"""Tests the availability of agents over an hour in which some fault is active most of the time."""
 
 from __future__ import annotations
 
@@ -13,17 +13,20 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-HOUR_S, CALL_EVERY_S, CALLERS = 3600.0, 0.5, 2
+HOUR_S = 3600.0
+CALL_EVERY_S = 0.5
+CALLERS = 2
 FAILED_MAX = 0.001  # of all calls
 
 
 @scenario(nodes=6, program=worker, seeds=range(1))
 def hour(world: World) -> None:
-    """Nodes die, hang and return, cables are cut and networks lose packets for an hour: of the calls that may be
-    repeated, at most one in a thousand fails."""
+    """In an hour of crashes, pauses, partitions and packet loss, at most one idempotent call in a thousand fails."""
     world.run_until(everybody_sees_everybody, within=10.0)
     client, *workers = world.nodes
-    rng, outcomes, is_over = world.seed.stream("story"), Counter[str](), False
+    rng = world.seed.stream("story")
+    outcomes = Counter[str]()
+    is_over = False
 
     async def call(number: int) -> None:
         while not is_over:
@@ -34,19 +37,19 @@ def hour(world: World) -> None:
                 outcomes[type(failed).__name__] += 1
             await asyncio.sleep(CALL_EVERY_S)
 
-    def trouble(hit: SimNode, others: list[SimNode]) -> None:
+    def inject_fault(victim: SimNode, others: list[SimNode]) -> None:
         length = 2.0 + 18.0 * rng.random()
         kind = rng.choice(("crash", "pause", "cut", "loss", "latency"))
         match kind:
             case "crash":
-                hit.crash("drawn")
+                victim.crash("drawn")
                 world.run_for(length)
-                hit.restart()
+                victim.restart()
             case "pause":
-                hit.pause(length)
+                victim.pause(length)
                 world.run_for(length)
             case "cut":
-                with world.partition([hit, others[0]], [client, *others[1:]]):
+                with world.partition([victim, others[0]], [client, *others[1:]]):
                     world.run_for(length)
             case "loss":
                 with world.loss(0.1):
@@ -55,13 +58,13 @@ def hour(world: World) -> None:
                 with world.latency(0.2):
                     world.run_for(length)
 
-    for each in range(CALLERS):
-        world.start_in(client, call(each * 1_000_000))
+    for caller in range(CALLERS):
+        world.start_in(client, call(caller * 1_000_000))
     until = world.now + HOUR_S
     while world.now < until:
         world.run_for(10.0 * rng.random())
-        hit, *others = rng.sample(workers, len(workers))
-        trouble(hit, others)
+        victim, *others = rng.sample(workers, len(workers))
+        inject_fault(victim, others)
     is_over = True
     world.run_for(35.0)
     calls = outcomes.total()

@@ -1,6 +1,6 @@
-"""Blobs under kills, cuts, orderly stops, damaged and full disks, and wrong clocks.
+"""Tests blobs under kills, partitions, orderly stops, damaged and full disks, and wrong clocks.
 
-The oracle knows only what the calls returned, and counts copies by searching the simulated disks for the data.
+The checks use only what the calls returned, and count copies by searching the simulated disks for the data.
 """
 
 from __future__ import annotations
@@ -21,24 +21,25 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-ROUNDS, CALLS = 5, 4
+ROUNDS = 5
+CALLS = 4  # at a time
 SIZES = (40, 3000, 3000, CHUNK_BYTES + 40, 2 * CHUNK_BYTES + 40)
 SAMPLE_BYTES = 16  # of each part, by which it is found on a disk
 SMALL = NodeConfig(state=StateConfig(blob_bytes_max=2 * CHUNK_BYTES))
 DAY_S = 86_400.0
 SETTLED_WITHIN_S = 150.0  # a scrub begins after a minute, and so does a sweep
 SCRUBBED_S = 65.0  # after a start
-LATE_S = 20.0  # by which a blob may outlast its time
+LATE_S = 20.0  # how long a blob may remain after it has expired
 
 
 @dataclass
-class Blob:
-    """What the oracle knows of some data. ``until``: the world's time up to which it has to be there."""
+class ExpectedBlob:
+    """The state that a blob should have, according to the results of the calls."""
 
     data: bytes
     ref: str = ""
     copies: int = 0
-    until: float = 0.0
+    until: float = 0.0  # the simulated time at which it expires
     state: Literal["stored", "deleted", "unknown"] = "unknown"
     may_outlast: bool = False  # a put with an unknown outcome may have asked for longer, or all headers were lost
 
@@ -48,58 +49,68 @@ class Blob:
         return [self.data[at : at + SAMPLE_BYTES] for at in range(0, len(self.data), CHUNK_BYTES)]
 
 
-class Run:
+class BlobWorkload:
     """The calls, the faults and the checks of one seed."""
 
     def __init__(self, world: World[Any]) -> None:
-        self.world, self.rng = world, world.seed.stream("blobs")
-        self.blobs: list[Blob] = []
-        self.has_wrong_clocks = self.has_jumped = False
+        self.world = world
+        self.rng = world.seed.stream("blobs")
+        self.blobs: list[ExpectedBlob] = []
+        self.has_wrong_clocks = False
+        self.has_jumped = False  # after a jump of a clock, expired blobs are allowed to remain
 
     @property
     def running(self) -> list[SimNode[Any]]:
         """The nodes that answer."""
-        return [each for each in self.world.nodes if each.answers]
+        return [node for node in self.world.nodes if node.answers]
 
     # -- calls -------------------------------------------------------------------------------------------------------
 
     def call(self, *, is_cut: bool = False) -> None:
         """Put new data, put some again and delete some, at the same time on random nodes."""
         chosen = self.rng.sample(self.blobs, min(CALLS // 2, len(self.blobs)))
-        new = [Blob(self.rng.randbytes(self.rng.choice(SIZES))) for _ in range(CALLS - len(chosen))]
+        new = [ExpectedBlob(self.rng.randbytes(self.rng.choice(SIZES))) for _ in range(CALLS - len(chosen))]
         self.blobs += new
         calls = []
         for blob in chosen + new:
-            node, is_delete = self.rng.choice(self.running), blob.state == "stored" and self.rng.random() < 0.6
+            node = self.rng.choice(self.running)
+            is_delete = blob.state == "stored" and self.rng.random() < 0.6
             work = self._delete(node, blob) if is_delete else self._put(node, blob, is_cut)
             calls.append(self.world.start_in(node, work))
-        self.world.run_until(lambda: all(each.done() for each in calls), within=120.0)
+        self.world.run_until(lambda: all(call.done() for call in calls), within=120.0)
 
-    async def _put(self, node: SimNode[Any], blob: Blob, is_cut: bool) -> None:
-        copies, keep = self.rng.choice((2, 2, 3)), self.rng.choice((None, None, 40.0, 4000.0))
-        began, was, is_new = self.world.now, blob.state, not blob.copies
+    async def _put(self, node: SimNode[Any], blob: ExpectedBlob, is_cut: bool) -> None:
+        copies = self.rng.choice((2, 2, 3))
+        keep = self.rng.choice((None, None, 40.0, 4000.0))
+        began = self.world.now
+        was = blob.state
+        is_new = not blob.copies
         try:
             ref = await node.node.blobs.put(blob.data, copies, keep=keep)
         except MeshError:
             if not is_cut:
                 raise
-            blob.state, blob.copies = "unknown", copies
+            blob.state = "unknown"
+            blob.copies = copies
             return
         until = began + (keep or math.inf)
-        if was == "stored" and self._is_due(blob):
+        if was == "stored" and self._must_exist(blob):
             blob.until = max(blob.until, until)
         else:
-            blob.ref, blob.copies, blob.until, blob.state = str(ref), copies, until, "stored"
+            blob.ref = str(ref)
+            blob.copies = copies
+            blob.until = until
+            blob.state = "stored"
         blob.may_outlast |= was == "unknown" and not is_new
         if was == "deleted" and is_cut and self.has_wrong_clocks:
             blob.state = "unknown"  # only the clocks order a put and a tombstone that it cannot reach
         self.world.sometimes(was == "deleted", "a deleted blob is put again")
 
-    async def _delete(self, node: SimNode[Any], blob: Blob) -> None:
+    async def _delete(self, node: SimNode[Any], blob: ExpectedBlob) -> None:
         with suppress(KeepersUnreachable):  # no copy was reached, so nothing has changed
             if await node.node.blobs.delete(blob.ref):
                 blob.state = "deleted"
-            elif self._is_due(blob):
+            elif self._must_exist(blob):
                 raise Violated(f"delete at {node.name} found nothing of {blob.ref}")
 
     # -- faults ------------------------------------------------------------------------------------------------------
@@ -107,23 +118,24 @@ class Run:
     def kill(self) -> None:
         """One node crashes, and may lose its disk."""
         victim = self.rng.choice(self.running)
-        self.rng.choice((victim.kill, victim.crash, lambda: victim.crash("wiped")))()
+        fail = self.rng.choice((victim.kill, victim.crash, lambda: victim.crash("wiped")))
+        fail()
         self.world.run_for(self.rng.choice((0.0, 20.0)))
         self.read()
         self.call()
         victim.restart()
 
     def cut(self) -> None:
-        """Both sides of a cut put and delete."""
+        """Both sides of a partition put and delete."""
         nodes = self.rng.sample(self.running, len(self.running))
         with self.world.partition(nodes[:2], nodes[2:]):
             self.world.run_for(self.rng.choice((1.0, 8.0, 20.0)))
             self.call(is_cut=True)
 
     def stop(self) -> None:
-        """Most nodes stop in order, at once or with short pauses. One with room stays."""
-        stays = self.rng.choice(self.world.nodes[:-1])
-        others = [each for each in self.running if each is not stays]
+        """Most nodes stop cleanly, at once or with short pauses. One with enough free space stays."""
+        stays = self.rng.choice(self.world.nodes[:-1])  # the last node has the small limit
+        others = [node for node in self.running if node is not stays]
         leaving = self.rng.sample(others, len(others) - self.rng.randrange(2))
         spread_s = self.rng.choice((0.0, 0.01, 0.5))
 
@@ -131,27 +143,27 @@ class Run:
             await asyncio.sleep(after_s)
             await node.node.stop()
 
-        stops = [self.world.start_in(each, leave(each, spread_s * self.rng.random())) for each in leaving]
-        self.world.run_until(lambda: all(each.done() for each in stops), within=30.0)
-        for each in leaving:
-            each.exit()
+        stops = [self.world.start_in(node, leave(node, spread_s * self.rng.random())) for node in leaving]
+        self.world.run_until(lambda: all(stop.done() for stop in stops), within=30.0)
+        for node in leaving:
+            node.exit()
         self.read()
         self.call()
-        for each in leaving:
-            each.restart()
+        for node in leaving:
+            node.restart()
 
     def rot(self) -> None:
-        """All disks lose records of blobs, headers too, but never the last sound copy of a part."""
-        sound = self._count_copies()
+        """All disks lose records of blobs, headers too, but never the last intact copy of a part."""
+        intact = self._count_copies()
         samples = [sample for blob in self.blobs for sample in blob.samples]
         for node in self.running:
             values = {key: raw for _, key, raw in node.machine.disk.intact() if b"mesh.blobs" in key}
 
             def spare(table: str, key: bytes, values: dict[bytes, bytes] = values) -> bool:
-                held = [each for each in samples if each in values.get(key, b"")]
-                if key not in values or self.rng.random() < 0.6 or any(sound[each] < 2 for each in held):
+                held = [sample for sample in samples if sample in values.get(key, b"")]
+                if key not in values or self.rng.random() < 0.6 or any(intact[sample] < 2 for sample in held):
                     return True
-                sound.subtract(held)
+                intact.subtract(held)
                 return False
 
             node.rot(10_000, spare)
@@ -176,7 +188,8 @@ class Run:
 
     def jump(self) -> None:
         """One clock jumps by a day, and back."""
-        self.has_jumped = self.has_wrong_clocks = True
+        self.has_jumped = True
+        self.has_wrong_clocks = True
         with self.rng.choice(self.running).skew(self.rng.choice((-DAY_S, DAY_S))):
             self.world.run_for(5.0)
             self.settle()
@@ -185,76 +198,83 @@ class Run:
 
     # -- checks ------------------------------------------------------------------------------------------------------
 
-    def _is_due(self, blob: Blob) -> bool:
+    def _must_exist(self, blob: ExpectedBlob) -> bool:
         return blob.state == "stored" and self.world.now < blob.until - LATE_S / 2
 
-    def _is_gone(self, blob: Blob) -> bool:
+    def _must_be_absent(self, blob: ExpectedBlob) -> bool:
         is_over = blob.state == "stored" and self.world.now > blob.until + LATE_S
         return blob.state == "deleted" or (is_over and not self.has_jumped and not blob.may_outlast)
 
     def read(self) -> None:
-        """Each stored blob can be read, and no deleted or expired one."""
+        """Check that each stored blob can be read, and no deleted or expired one."""
         for blob in self.blobs:
             node = self.rng.choice(self.running)
-            if not self._is_due(blob) and not self._is_gone(blob):
+            if not self._must_exist(blob) and not self._must_be_absent(blob):
                 continue
             try:
                 data = self.world.run_in(node, node.node.blobs.get(blob.ref))
             except MeshError as failed:
-                if self._is_due(blob) or (
-                    self._is_gone(blob) and not isinstance(failed, UnknownBlob | KeepersUnreachable)
+                if self._must_exist(blob) or (
+                    self._must_be_absent(blob) and not isinstance(failed, UnknownBlob | KeepersUnreachable)
                 ):
                     raise Violated(f"{node.name} cannot read {blob.ref}, which is {blob.state}: {failed}") from failed
             else:
-                if self._is_gone(blob) or data != blob.data:
+                if self._must_be_absent(blob) or data != blob.data:
                     raise Violated(f"{node.name} read {blob.ref}, which is deleted, expired or other data")
 
     def _count_copies(self) -> Counter[bytes]:
-        """On how many running nodes each part is sound."""
+        """Count for each part the running nodes that have an intact copy."""
         samples = [sample for blob in self.blobs for sample in blob.samples]
         found = Counter[bytes]()
         for node in self.running:
             heads = b"".join(raw[:1000] for _, key, raw in node.machine.disk.intact() if b"mesh.blobs" in key)
-            found.update(each for each in samples if each in heads)
+            found.update(sample for sample in samples if sample in heads)
         return found
 
     def _unsettled(self) -> str:
         found = self._count_copies()
         for blob in self.blobs:
-            counts = [found[each] for each in blob.samples]
-            if (self._is_due(blob) and min(counts) < blob.copies) or (blob.state == "deleted" and counts[-1]):
+            counts = [found[sample] for sample in blob.samples]
+            if (self._must_exist(blob) and min(counts) < blob.copies) or (blob.state == "deleted" and counts[-1]):
                 return f"{blob.ref} is {blob.state} with {blob.copies} copies, and its parts are on {counts} disks"
         return ""
 
     def settle(self) -> None:
-        """Each blob gets all its copies, and a deleted one leaves the disks."""
+        """Wait until each blob has all its copies, and the deleted ones have left the disks."""
         self.world.run_until(everybody_sees_everybody, within=60.0)
         self.world.run_for(5.0)
         began = self.world.now
-        while wrong := self._unsettled():
+        while problem := self._unsettled():
             if self.world.now > began + SETTLED_WITHIN_S:
-                raise Violated(wrong)
+                raise Violated(problem)
             self.world.run_for(3.0)
 
 
 @scenario(nodes=5, seeds=range(10))
 def blobs(world: World) -> None:
-    """A blob that was put can be read until it is deleted or its time is over, and then stays away. It gets all its
-    copies back after each fault."""
+    """A blob can be read until it is deleted or expires, and never reappears. It regains all its copies after each
+    fault."""
     world.spawn(1, config=SMALL)
-    run = Run(world)
-    if run.rng.random() < 0.5:
-        run.has_wrong_clocks = True
-        for node, offset in zip(run.rng.sample(world.nodes, 2), (-DAY_S, DAY_S), strict=True):
+    workload = BlobWorkload(world)
+    if workload.rng.random() < 0.5:
+        workload.has_wrong_clocks = True
+        for node, offset in zip(workload.rng.sample(world.nodes, 2), (-DAY_S, DAY_S), strict=True):
             node.skew(offset)
-    run.settle()
-    run.call()
-    faults: list[Callable[[], None]] = [run.kill, run.cut, run.stop, run.rot, run.full_disk, run.jump]
-    for fault in run.rng.choices(faults, k=ROUNDS):
-        run.settle()
+    workload.settle()
+    workload.call()
+    faults: list[Callable[[], None]] = [
+        workload.kill,
+        workload.cut,
+        workload.stop,
+        workload.rot,
+        workload.full_disk,
+        workload.jump,
+    ]
+    for fault in workload.rng.choices(faults, k=ROUNDS):
+        workload.settle()
         world.note(f"round {fault.__name__}")
         fault()
-        run.settle()
-        run.read()
-    states = Counter(each.state for each in run.blobs)
+        workload.settle()
+        workload.read()
+    states = Counter(blob.state for blob in workload.blobs)
     world.found(f"{states['stored']} blobs stored, {states['deleted']} deleted")

@@ -1,4 +1,4 @@
-"""Blobs that a few members keep for all, while members crash, join and are cut off from each other."""
+"""Tests that blobs move to their keepers while members crash, join and are partitioned."""
 
 from __future__ import annotations
 

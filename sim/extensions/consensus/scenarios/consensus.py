@@ -1,4 +1,4 @@
-"""Voters, keys and locks on real nodes. Raft's invariants are checked after every step."""
+"""Tests voters, keys and locks on real nodes. Raft's invariants are checked after every step."""
 
 from __future__ import annotations
 
@@ -29,26 +29,27 @@ ROUNDS = 3
 CHAOS_S = 8.0
 
 
-class Voters:
+class CheckedGroup:
     """Founds a group on the first three nodes, and checks it."""
 
     def __init__(self, world: World) -> None:
-        self.world, self.invariants = world, RaftInvariants()
+        self.world = world
+        self.invariants = RaftInvariants()
         self.members = world.nodes[:3]
         world.run_until(everybody_sees_everybody, within=10.0)
         self._groups: dict[SimNode[Any], Group] = {}
         world.on_start.append(self._watch)
-        for each in world.nodes:
-            self._watch(each)
+        for node in world.nodes:
+            self._watch(node)
         world.on_step.append(self._check)
-        world.run_in(world.nodes[0], world.nodes[0].node.voters.found(*(each.name for each in self.members)))
+        world.run_in(world.nodes[0], world.nodes[0].node.voters.found(*(node.name for node in self.members)))
         self.demand_progress(world.nodes[-1])
 
     def _watch(self, member: SimNode[Any]) -> None:
         assert member.process is not None
         self._groups[member] = member.process.context.copy().run(lambda: ConsensusExtension.of(member.node).group)
 
-    def core(self, member: SimNode[Any]) -> Raft | None:
+    def raft_of(self, member: SimNode[Any]) -> Raft | None:
         replica = self._groups[member].replica
         return replica.raft if replica is not None and replica.is_active and member.answers else None
 
@@ -58,13 +59,17 @@ class Voters:
                 self.invariants.check(group.replica.raft)
 
     def leader(self) -> SimNode[Any]:
+        def is_leader(member: SimNode[Any]) -> bool:
+            raft = self.raft_of(member)
+            return raft is not None and raft.role is Role.LEADER
+
         def leaders() -> list[SimNode[Any]]:
-            return [each for each in self.members if (raft := self.core(each)) and raft.role is Role.LEADER]
+            return [member for member in self.members if is_leader(member)]
 
         self.world.run_until(leaders, within=PROGRESS_S)
         return leaders()[0]
 
-    def insist(self, member: SimNode[Any], call: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    def retry(self, member: SimNode[Any], call: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Repeat ``call`` until a majority has answered. Raises ``NotReached`` after ``PROGRESS_S``."""
 
         async def repeat() -> None:
@@ -77,22 +82,27 @@ class Voters:
         self.world.run_in(member, repeat(), within=PROGRESS_S)
 
     def demand_progress(self, member: SimNode[Any], value: bytes = b"") -> None:
-        self.insist(member, lambda: member.node.kv("progress").put("key", value))
+        self.retry(member, lambda: member.node.kv("progress").put("key", value))
 
     def demand_caught_up(self, member: SimNode[Any]) -> None:
         commit = self.invariants.commit
-        self.world.run_until(lambda: (raft := self.core(member)) and raft.applied >= commit, within=PROGRESS_S)
+
+        def has_caught_up() -> bool:
+            raft = self.raft_of(member)
+            return raft is not None and raft.applied >= commit
+
+        self.world.run_until(has_caught_up, within=PROGRESS_S)
 
     def replace(self, old: SimNode[Any], new: SimNode[Any], by: SimNode[Any]) -> None:
         self.world.run_until(everybody_sees_everybody, within=PROGRESS_S)
-        self.insist(by, lambda: by.node.voters.replace(old.name, new.name))
-        self.members = [new if each is old else each for each in self.members]
+        self.retry(by, lambda: by.node.voters.replace(old.name, new.name))
+        self.members = [new if node is old else node for node in self.members]
 
 
-def _inject(voters: Voters, kind: str, victim: SimNode[Any]) -> list[Fault]:
-    """Begin a fault that leaves a majority able to talk."""
+def _inject(voters: CheckedGroup, kind: str, victim: SimNode[Any]) -> list[Fault]:
+    """Inject a fault that leaves a majority connected."""
     world = voters.world
-    others = [each for each in world.nodes if each is not victim]
+    others = [node for node in world.nodes if node is not victim]
     match kind:
         case "crash":
             slow = victim.slow_disk(0.2)  # so that the power fails during a write
@@ -120,10 +130,10 @@ MINORITY_FAULTS = ("crash", "kill", "freeze", "cut", "cannot send", "cannot rece
 OTHER_FAULTS = ("no majority", "power cut", "lost disk", "backup", "new voter", "snapshot")
 
 
-def _without_majority(voters: Voters, member: SimNode[Any]) -> None:
+def _without_majority(voters: CheckedGroup, member: SimNode[Any]) -> None:
     world = voters.world
-    with world.partition(*([each] for each in world.nodes)):
-        world.run_for(0.5)  # what was on its way
+    with world.partition(*([node] for node in world.nodes)):
+        world.run_for(0.5)  # messages in flight may still commit an entry
         commit = voters.invariants.commit
         keys = member.node.kv("progress", timeout=1.0)
         for is_write in (True, False):
@@ -137,20 +147,21 @@ def _without_majority(voters: Voters, member: SimNode[Any]) -> None:
 @scenario(nodes=4, seeds=range(10))
 def consensus(world: World) -> None:
     """Keys stay linearizable and a lock has one holder under crashes, cuts, freezes, wrong clocks, lost disks and
-    changes of the voters. A majority that can talk makes progress, and a minority makes none."""
-    voters, rng = Voters(world), world.seed.stream("consensus")
+    changes of the voters. A connected majority makes progress, and a minority makes none."""
+    voters = CheckedGroup(world)
+    rng = world.seed.stream("consensus")
     users = ConsensusUsers(world)
     for _ in range(ROUNDS):
         world.run_for(rng.random())
         victim = voters.leader() if rng.random() < 0.7 else rng.choice(voters.members)
-        other = rng.choice([each for each in world.nodes if each is not victim])
+        other = rng.choice([node for node in world.nodes if node is not victim])
         kind = rng.choice(MINORITY_FAULTS + OTHER_FAULTS)
         world.note(f"consensus: {kind} of {victim.name}")
         match kind:
             case "no majority":
                 _without_majority(voters, victim)
             case "power cut":
-                for fault in [each.crash() for each in world.nodes]:
+                for fault in [node.crash() for node in world.nodes]:
                     fault.remove()
             case "lost disk":
                 victim.crash("wiped").remove()
@@ -163,7 +174,7 @@ def consensus(world: World) -> None:
                 crash.remove()
                 voters.replace(victim, victim, other)
             case "new voter":
-                voters.replace(victim, next(each for each in world.nodes if each not in voters.members), other)
+                voters.replace(victim, next(node for node in world.nodes if node not in voters.members), other)
             case "snapshot":
                 with world.partition([victim]):
                     for _ in range(24):  # enough to compact the log
@@ -177,8 +188,8 @@ def consensus(world: World) -> None:
                     fault.asked = False  # an idle voter may not have used its disk or its clock
                     fault.remove()
         voters.demand_progress(victim)
-    for each in voters.members:
-        voters.demand_caught_up(each)
+    for node in voters.members:
+        voters.demand_caught_up(node)
     users.check()
     world.sometimes(len(voters.invariants.leaders) > 1, "the leader changed")
 
@@ -186,7 +197,8 @@ def consensus(world: World) -> None:
 @scenario(nodes=4, seeds=range(10))
 def consensus_chaos(world: World) -> None:
     """Keys stay linearizable and a lock has one holder while faults overlap. Afterwards all members make progress."""
-    voters, rng = Voters(world), world.seed.stream("consensus")
+    voters = CheckedGroup(world)
+    rng = world.seed.stream("consensus")
     users = ConsensusUsers(world)
 
     async def write(member: SimNode[Any]) -> None:
@@ -200,29 +212,30 @@ def consensus_chaos(world: World) -> None:
         world.start_in(member, write(member))
 
     world.on_start.append(begin)
-    for each in world.nodes:
-        begin(each)
+    for node in world.nodes:
+        begin(node)
     # One voter may lose its disk. With dead machines or damaged records beside that, a majority could be lost for good.
     classes = [kind for kind in CORE if kind not in ("death", "rot")]
     nemesis = Nemesis(world, draw_plan(world, CHAOS_S, classes, aimed=False))
     nemesis.run(CHAOS_S)
     nemesis.end()
-    for each in world.nodes:
-        voters.demand_progress(each)
-    for each in list(voters.members):
-        if each.name in world.forgetful:
-            voters.replace(each, each, each)
-        voters.demand_caught_up(each)
+    for node in world.nodes:
+        voters.demand_progress(node)
+    for node in list(voters.members):
+        if node.name in world.forgetful:
+            voters.replace(node, node, node)
+        voters.demand_caught_up(node)
     users.check()
 
 
 @scenario(nodes=4, seeds=range(10))
 def lease_expires_in_the_queue(world: World) -> None:
-    """A caller's lease expires while it waits for a lock, and a third caller takes the lock. The old news that the lock
-    was free does not make the caller a second holder (Jepsen's report on etcd 3.4.3)."""
-    Voters(world)
+    """A caller's lease expires while it waits for a lock, and a third caller takes the lock. The stale notice that the
+    lock was free does not make the caller a second holder (Jepsen's report on etcd 3.4.3)."""
+    CheckedGroup(world)
     first, third, _, waiter = world.nodes
-    resource, holders = FencedResource(), []
+    resource = FencedResource()
+    holders = []
 
     async def hold(member: SimNode[Any], seconds: float) -> None:
         async with member.node.lock("resource", ttl=1.5) as lease:
@@ -235,7 +248,7 @@ def lease_expires_in_the_queue(world: World) -> None:
     for member, seconds in ((first, 1.0), (waiter, 0.1), (third, 4.0)):
         world.start_in(member, hold(member, seconds))
         world.run_for(0.3)
-    with waiter.pause():  # the first one releases meanwhile, and the news waits for the frozen one
+    with waiter.pause():  # the first holder releases meanwhile, and the notice is queued for the waiter
         world.run_until(lambda: third in holders, within=5.0)
     world.run_until(lambda: waiter in holders, within=PROGRESS_S)
     if holders != [first, third, waiter]:

@@ -1,4 +1,4 @@
-"""A private namespace under faults, while outsiders with altered code relay its traffic and ask for all of it."""
+"""Tests a private namespace under faults, while outsiders with altered code relay its traffic and request its data."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ from sim.world import World
 NAMESPACE = "hr"
 SPACE = "pay"
 ROUNDS = 4
-CAPABILITY, TASK, QUOTA = mark("capability"), mark("task"), mark("quota")
+CAPABILITY = mark("capability")
+TASK = mark("task")
+QUOTA = mark("quota")
 
 
 def sign(world: World, at: SimNode, *statements: Statement) -> None:
@@ -43,7 +45,7 @@ def withdraw(world: World, at: SimNode, name: str) -> None:
         return at.inside.spaces.cuts.of_keys(trust.keys(name))
 
     ends = world.run_in(at, cut())
-    sign(world, at, *(Withdrawal(each.id, ends) for each in trust.rights(name)))
+    sign(world, at, *(Withdrawal(right.id, ends) for right in trust.rights(name)))
 
 
 def clerk() -> Agent:
@@ -56,7 +58,8 @@ def clerk() -> Agent:
     @agent.task(TASK)
     async def work(ctx: TaskContext, number: int, text: str) -> str:
         await ctx.step("note", asyncio.sleep, 1.0, mark("step", number))
-        return await (await ctx.submit("part", {"number": number}))  # type: ignore[no-any-return]
+        child = await ctx.submit("part", {"number": number})
+        return await child  # type: ignore[no-any-return]
 
     @agent.task("part")
     async def part(ctx: TaskContext, number: int) -> str:
@@ -70,11 +73,12 @@ def clerk() -> Agent:
 
 
 def pry(world: World, node: SimNode) -> None:
-    """Alter a running node so that it believes to have every right. It then asks for what an honest one would not."""
-    trust, own = node.inside.trust, node.inside.trust.permits
+    """Make a running node believe that it has every right, so that it requests what an honest one would not."""
+    trust = node.inside.trust
+    permits = trust.permits
 
     async def alter() -> None:
-        trust.permits = lambda found, *rest: (found is not None and found.name == node.name) or own(found, *rest)
+        trust.permits = lambda found, *rest: (found is not None and found.name == node.name) or permits(found, *rest)
         trust.version += 1
         trust.on_change([trust.root])
 
@@ -85,43 +89,48 @@ class Office:
     """Four members work in the namespace, and one of them is removed. ``spy`` and ``guest`` never have the right."""
 
     def __init__(self, world: World, *, is_private: bool) -> None:
-        self.world, self.tap, self._story = world, Wiretap(world), world.seed.stream("story")
+        self.world = world
+        self.tap = Wiretap(world)
+        self._rng = world.seed.stream("story")
         self.inside = [self._spawn(name) for name in ("ann", "ben", "cal", "dan")]
         self.outside = [self._spawn("spy"), self._spawn("guest", "reader")]
-        self.tasks: dict[int, str] = {}
-        self.blobs: dict[int, str] = {}
+        self.tasks: dict[int, str] = {}  # ids by round
+        self.blobs: dict[int, str] = {}  # references by round
         self._settle()
-        sign(world, self.inside[0], *(grant(each.name) for each in self.inside), *[Privacy(NAMESPACE)] * is_private)
+        statements: list[Statement] = [grant(member.name) for member in self.inside]
+        if is_private:
+            statements.append(Privacy(NAMESPACE))
+        sign(world, self.inside[0], *statements)
         world.run_for(1.0)
-        for each in self.inside:
-            self._employ(each)
-        for each in self.outside:
-            self._listen(each)
+        for member in self.inside:
+            self._add_agent(member)
+        for member in self.outside:
+            self._listen(member)
         self.inside[0].node.namespace(NAMESPACE).quota(QUOTA).grant(100)
-        world.run_until(lambda: all(len(each.node.agents()) == 4 for each in self.inside))
+        world.run_until(lambda: all(len(member.node.agents()) == 4 for member in self.inside))
 
     def _spawn(self, name: str, role: Any = "writer") -> SimNode:
         return self.world.spawn(names=[name], invite=self.world.invite(name, role))[0]
 
-    def _employ(self, node: SimNode) -> None:
+    def _add_agent(self, node: SimNode) -> None:
         async def add() -> None:
             node.node.add(clerk())
 
         self.world.run_in(node, add())
 
     def _settle(self) -> None:
-        nodes = [each for each in self.world.nodes if not self.inside[0].inside.trust.is_revoked(each.node.id)]
+        nodes = [member for member in self.world.nodes if not self.inside[0].inside.trust.is_revoked(member.node.id)]
 
         def alive(node: SimNode) -> int:
-            return sum(each.state == "alive" for each in node.node.members()) if node.answers else 0
+            return sum(member.state == "alive" for member in node.node.members()) if node.answers else 0
 
-        self.world.run_until(lambda: all(alive(each) == len(nodes) for each in nodes), within=60.0)
+        self.world.run_until(lambda: all(alive(member) == len(nodes) for member in nodes), within=60.0)
 
     def _listen(self, node: SimNode) -> None:
         async def read() -> None:
             async with node.node.subscribe("**") as messages:
-                async for each in messages:
-                    self.tap.search(node.name, repr(each).encode())
+                async for message in messages:
+                    self.tap.search(node.name, repr(message).encode())
 
         pry(self.world, node)
         self.world.start_in(node, read())
@@ -157,62 +166,68 @@ class Office:
             ask(node.tasks),
             ask(ListTraces().answer, node),
             ask(AgentMetrics().answer, node),
-            *(ask(node.request, each.node.id, "mesh/load") for each in self.inside),
+            *(ask(node.request, member.node.id, "mesh/load") for member in self.inside),
             *(ask(node.task(id).refresh) for id in self.tasks.values()),
             *(ask(blobs.get, ref) for ref in self.blobs.values() for blobs in (team.blobs, node.blobs)),
         )
 
     def round(self, number: int) -> None:
         """One member works during a fault of another, and then the outsiders ask."""
-        world, story = self.world, self._story
-        worker, victim = story.sample(self.inside, 2)
+        world = self.world
+        rng = self._rng
+        worker, victim = rng.sample(self.inside, 2)
         fault: Fault | None = None
-        match kind := story.choice(["relay", "cut", "kill", "stop"]):
+        kind = rng.choice(["relay", "cut", "kill", "stop"])
+        match kind:
             case "relay":
-                fault = world.partition([worker], [each for each in self.inside if each is not worker])
+                fault = world.partition([worker], [member for member in self.inside if member is not worker])
             case "cut":
                 side = [victim, self.outside[0]]
-                fault = world.partition(side, [each for each in world.nodes if each not in side])
+                fault = world.partition(side, [member for member in world.nodes if member not in side])
             case "kill":
                 fault = victim.kill()
             case _:
                 victim.stop()
-        world.run_for(story.choice([0.01, 6.0]))
+        world.run_for(rng.choice([0.01, 6.0]))
         world.run_in(worker, self._work(worker.node, number))
-        world.run_for(story.choice([2.0, 8.0]))
-        (victim.restart if fault is None else fault.remove)()
+        world.run_for(rng.choice([2.0, 8.0]))
+        if fault is None:
+            victim.restart()
+        else:
+            fault.remove()
         self._settle()
         if kind in ("kill", "stop"):
-            self._employ(victim)
+            self._add_agent(victim)
         world.run_for(3.0)
-        for each in self.outside:
-            world.run_in(each, self._ask_for_all(each.node))
+        for member in self.outside:
+            world.run_in(member, self._ask_for_all(member.node))
 
     def remove(self) -> SimNode:
-        """Withdraw the grant of one member, or revoke it. It does not care."""
-        world, removed = self.world, self.inside.pop()
+        """Withdraw the grant of one member, or revoke it. Its code is altered to ignore that."""
+        world = self.world
+        removed = self.inside.pop()
         self.check_work()
         self._listen(removed)
-        if self._story.random() < 0.7:
+        if self._rng.random() < 0.7:
             withdraw(world, self.inside[0], removed.name)
         else:
             world.revoke(removed.name, at=self.inside[0])
-        world.run_until(lambda: len({each.inside.trust.digest() for each in self.inside}) == 1)
+        world.run_until(lambda: len({member.inside.trust.digest() for member in self.inside}) == 1)
         self.outside.append(removed)
         return removed
 
     def check_work(self) -> None:
-        """Each member inside can read all that was acknowledged."""
+        """Check that each member inside can read all that was acknowledged."""
         world = self.world
-        spaces = [each.node.namespace(NAMESPACE).space(SPACE) for each in self.inside]
+        spaces = [member.node.namespace(NAMESPACE).space(SPACE) for member in self.inside]
         written = {mark("key", number) for number in self.tasks}
-        world.run_until(lambda: all(written <= {*each.live_keys()} for each in spaces), within=60.0)
-        for each in self.inside:
+        world.run_until(lambda: all(written <= {*space.live_keys()} for space in spaces), within=60.0)
+        for member in self.inside:
             for number, id in self.tasks.items():
-                if world.run_in(each, each.node.task(id).result(), within=120.0) != mark("result", number):
-                    raise Violated(f"{each.name} reads another result of the task {number}")
+                if world.run_in(member, member.node.task(id).result(), within=120.0) != mark("result", number):
+                    raise Violated(f"{member.name} reads another result of the task {number}")
             for ref in self.blobs.values():
-                world.run_in(each, each.node.namespace(NAMESPACE).blobs.get(ref))
+                world.run_in(member, member.node.namespace(NAMESPACE).blobs.get(ref))
 
 
 @scenario(seeds=range(20))
@@ -226,7 +241,7 @@ def private_namespace(world: World) -> None:
     for number in range(ROUNDS // 2, ROUNDS):
         office.round(number)
     office.check_work()
-    for each in office.outside:
-        if leaked := office.tap.kinds(each.name, since=ROUNDS // 2 if each is removed else 0):
-            raise Violated(f"{each.name} has got these kinds of private values: {', '.join(sorted(leaked))}")
+    for member in office.outside:
+        if leaked := office.tap.kinds(member.name, since=ROUNDS // 2 if member is removed else 0):
+            raise Violated(f"{member.name} has got these kinds of private values: {', '.join(sorted(leaked))}")
     world.found(f"{len(office.tasks)} tasks and {len(office.blobs)} blobs stayed private")

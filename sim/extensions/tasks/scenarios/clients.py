@@ -16,7 +16,8 @@ from sim.scenario import scenario
 from sim.world import World
 
 SECRET = "the secret of a world"
-ORDERS, ROUNDS = 5, 4  # of each client; of faults
+ORDERS = 5  # per client
+ROUNDS = 4  # of faults
 PAID: Counter[str] = Counter()  # by order
 TASKS: dict[str, set[str]] = {}  # the ids of the tasks that began, by order
 
@@ -52,8 +53,9 @@ def clients(world: World) -> None:
     and in order, and results and blobs are whole. No client becomes a member."""
     PAID.clear()
     TASKS.clear()
-    members, story = [*world.nodes], world.seed.stream("story")
-    world.run_until(lambda: all(len(each.node.agents()) == len(members) for each in members))
+    members = [*world.nodes]
+    rng = world.seed.stream("story")
+    world.run_until(lambda: all(len(member.node.agents()) == len(members) for member in members))
 
     def program(name: str, env: Any, data: Any) -> Client:
         return Client(members[0].node.addresses, secret=SECRET, name=name, env=env, timeout=30.0)
@@ -61,7 +63,8 @@ def clients(world: World) -> None:
     async def buy(client: Client, order: str, amount: int) -> None:
         data = order.encode() * 100_000
         ref = await client.blobs.put(data, 3)
-        task, numbers = await client.submit("order", {"order": order, "ref": str(ref)}), []
+        task = await client.submit("order", {"order": order, "ref": str(ref)})
+        numbers = []
         async for event in task.events():
             numbers.append(event.seq)
             if event.question and event.state == "waiting_input" and task.question:
@@ -78,12 +81,12 @@ def clients(world: World) -> None:
             await buy(client, f"{name}/{number}", number)
 
     users = world.spawn(names=["ann", "ben", "cal"], program=program)
-    buying = [world.start_in(each, shop_at(each.node, each.name)) for each in users]
+    buying = [world.start_in(user, shop_at(user.node, user.name)) for user in users]
     for _ in range(ROUNDS):
-        world.run_for(story.choice([0.001, 0.01, 0.05, 1.0]) * (1 + story.random()))
-        victim = story.choice([each for each in members if _has_clients(each.node)] or members)
+        world.run_for(rng.choice([0.001, 0.01, 0.05, 1.0]) * (1 + rng.random()))
+        victim = rng.choice([member for member in members if _has_clients(member.node)] or members)
         fault: Fault | None = None
-        match story.choice(["kill", "freeze", "cut", "stop"]):
+        match rng.choice(["kill", "freeze", "cut", "stop"]):
             case "kill":
                 fault = victim.kill()
             case "freeze":
@@ -92,14 +95,16 @@ def clients(world: World) -> None:
                 fault = world.partition([victim])
             case _:
                 victim.stop()
-        world.run_for(story.choice([1.0, 8.0]))
+        world.run_for(rng.choice([1.0, 8.0]))
         if fault is None:
             victim.restart()
         else:
             fault.remove()
-        world.run_until(lambda: all(_sees(each, len(members)) for each in members), within=30.0)
-    world.run_until(lambda: all(each.done() for each in buying), within=180.0)
-    if strangers := {each.name for node in members for each in node.node.members()} - {each.name for each in members}:
+        world.run_until(lambda: all(_sees(member, len(members)) for member in members), within=30.0)
+    world.run_until(lambda: all(task.done() for task in buying), within=180.0)
+    listed = {member.name for node in members for member in node.node.members()}
+    strangers = listed - {member.name for member in members}
+    if strangers:
         raise Violated(f"{strangers} became members")
     world.found(f"{len(TASKS)} orders, {sum(PAID.values())} paid")
 
@@ -109,4 +114,4 @@ def _has_clients(node: Node) -> bool:
 
 
 def _sees(member: Any, count: int) -> bool:
-    return bool(member.answers and sum(each.state == "alive" for each in member.node.members()) == count)
+    return bool(member.answers and sum(other.state == "alive" for other in member.node.members()) == count)

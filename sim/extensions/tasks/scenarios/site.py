@@ -1,7 +1,8 @@
-"""The life of a site: servers with crews, a laptop, a branch behind NAT and scripts, through nights and power cuts.
+"""Tests a small site over days, with servers, a laptop, a branch behind NAT, scripts, and nightly shutdowns.
 
-The events of a day take a few simulated minutes. In the long form each such day begins a period whose rest is idle.
-What was confirmed, paid and stored is recorded outside the nodes. At the end one machine is lost for good.
+A *crew* is several nodes on one machine. The events of a day take a few simulated minutes. In the long form, each such
+day begins a period that is otherwise idle. What was confirmed, paid and stored is recorded outside the nodes. At the
+end one machine is lost permanently.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ DAYS = 3
 DAY_S = 86_400
 INVOICES = 6  # of a period; each server submits all of them at each start
 PERIOD_DAYS = 5  # two of them outlast the week for which tasks are kept, and absent members are awaited
-READINGS, READING_BYTES = 50, 20_000  # of a sensor, each day
+READINGS = 50  # of a sensor, each day
+READING_BYTES = 20_000
 SCRIPT_RUNS = 2  # each day
 SHORT_NIGHT_S = 20.0  # from one boot to the next, at most
 LONG_NIGHT_S = 330.0  # longer than a node that may be alone waits for the others
@@ -41,8 +43,8 @@ UNFOLDED_BYTES = StateConfig().fold_bytes
 BYTES_PER_RUN = 40
 
 
-class Cost(NamedTuple):
-    """In bytes."""
+class Footprint(NamedTuple):
+    """The bytes on the hub's disk, in its memory, and sent while a node joins."""
 
     disk: int
     memory: int
@@ -77,12 +79,12 @@ class Site:
     def __init__(self, world: World) -> None:
         self.world = world
         self.rng = world.seed.stream("site")
-        self.paid = Counter[str]()
+        self.paid = Counter[str]()  # how often each invoice or parcel was paid
         self.tasks: dict[str, str] = {}  # ids by invoice
         self.blobs: list[BlobRef] = []
         self.durable: set[str] = set()  # orders that were confirmed, or flushed on a disk
         self.wrong_answers: list[str] = []
-        self.runs = 0
+        self.runs = 0  # of the script
         self.period = 0
         self.may_be_alone = self.rng.random() < 0.5
 
@@ -115,7 +117,7 @@ class Site:
         await asyncio.gather(*(submit(f"invoice-{number}") for number in range(first, first + INVOICES)))
 
     async def look_up(self, node: Node) -> None:
-        """Any error is right, except one that says that the thing does not exist."""
+        """Look up all tasks and blobs. A lookup may fail, but must not claim that one does not exist."""
         lookups = [node.task(id).refresh() for id in self.tasks.values()]
         results = await asyncio.gather(*lookups, *map(node.blobs.get, self.blobs), return_exceptions=True)
         for result in results:
@@ -182,7 +184,7 @@ class Site:
         self.begin_period(period)
 
     def move_laptop(self, day: int) -> None:
-        """It is closed without a word. Before it returns, it takes an order offline, with ``keeper=False``."""
+        """Close the laptop without a clean stop. If it is closed, start it and take an order before it reconnects."""
         laptop = self.laptop
         if laptop.alive:
             laptop.crash("kept")
@@ -198,7 +200,8 @@ class Site:
     def run_clone(self) -> None:
         """An image of a server's disk is started on another machine, and takes an order."""
         original = self.rng.choice(self.servers)
-        keys, records = dict(original.machine.disk.keys), original.machine.disk.copy()
+        keys = dict(original.machine.disk.keys)
+        records = original.machine.disk.copy()
 
         def program(_: str, **options: Any) -> Node:
             disk = options["env"].process.machine.disk
@@ -218,10 +221,11 @@ class Site:
             self.durable.add(order)
 
     def lose_machine(self) -> None:
-        """A crew stores what it can, also after its cable is pulled. Then its machine burns."""
+        """A crew stores what it can, also after it is cut off. Then its machine is lost permanently."""
         world = self.world
         crew = self.rng.choice(self.crews)
-        writer, node = crew[0], crew[0].node
+        writer = crew[0]
+        node = writer.node
         parcels = [f"parcel-{number}" for number in range(LAST_ITEMS)]
         for parcel in parcels:
             self.blobs.append(world.run_in(writer, node.blobs.put(parcel.encode())))
@@ -258,8 +262,8 @@ class Site:
 
     # -- checks ------------------------------------------------------------------------------------------------------
 
-    def cost(self) -> Cost:
-        """What the hub holds, and what all nodes send while a script fetches the state."""
+    def cost(self) -> Footprint:
+        """Measure what the hub holds, and what all nodes send while a script fetches the state."""
         world = self.world
         world.run_for(SETTLE_S / 2)
         sent = world.stats["frames"]["bytes"]
@@ -268,10 +272,10 @@ class Site:
         sent = world.stats["frames"]["bytes"] - sent
         self.script.stop()
         stats = self.hub.node.space().stats()
-        return Cost(self.hub.machine.disk.size(), stats["bytes"] + stats["changes"]["bytes"], sent)
+        return Footprint(self.hub.machine.disk.size(), stats["bytes"] + stats["changes"]["bytes"], sent)
 
-    def check_cost(self, first: Cost) -> None:
-        for what, before, after in zip(Cost._fields, first, self.cost(), strict=True):
+    def check_cost(self, first: Footprint) -> None:
+        for what, before, after in zip(Footprint._fields, first, self.cost(), strict=True):
             if after > GROWTH * before + UNFOLDED_BYTES + BYTES_PER_RUN * self.runs:
                 raise Violated(f"the cost in {what} grew from {before} to {after} bytes")
 
@@ -287,7 +291,7 @@ class Site:
 
 
 def live(world: World, days: int, *, rests: bool = False) -> None:
-    """Live through so many days with events. With ``rests`` they are ``PERIOD_DAYS`` apart."""
+    """Simulate ``days`` days of events. With ``rests`` they are ``PERIOD_DAYS`` apart."""
     site = Site(world)
     site.open()
     first = site.cost()

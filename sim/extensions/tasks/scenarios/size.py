@@ -1,4 +1,4 @@
-"""What a node pays depends on what it uses, not on the size of the mesh. Every node has an agent.
+"""Tests that a node's traffic depends on what it uses, and not on the size of the mesh. Every node has an agent.
 
 The steps take a world of any size: ``thousand`` and ``gossamer bench size`` run them on large ones.
 """
@@ -20,9 +20,11 @@ from sim.node import SimNode
 from sim.scenario import scenario
 from sim.world import World
 
-FIRST_CALL_FRAMES, REPEATED_CALL_FRAMES = 20, 4
+FIRST_CALL_FRAMES = 20
+REPEATED_CALL_FRAMES = 4
 IDLE_BYTES_AT_30 = 255  # for each node and second, as ``gossamer bench size`` counts them
-CRASH_S, HEAL_S = 3.0, 10.0
+CRASH_S = 3.0  # until all nodes know of a crash
+HEAL_S = 10.0
 
 
 class Cost(NamedTuple):
@@ -52,17 +54,18 @@ def worker(name: str, *, agents: float = inf, **options: Any) -> Node:
 
 
 def living(world: World) -> list[SimNode]:
-    return [each for each in world.nodes if each.alive]
+    return [node for node in world.nodes if node.alive]
 
 
 def providers(nodes: Sequence[SimNode]) -> list[SimNode]:
-    return [each for each in nodes if AgentsExtension.of(each.node).added]
+    return [node for node in nodes if AgentsExtension.of(node.node).added]
 
 
 def see_each_other(nodes: Sequence[SimNode]) -> bool:
-    """Whether each of ``nodes`` takes exactly these for present."""
-    tables, ids = [each.inside.stack.swim.table for each in nodes], [each.node.id for each in nodes]
-    return all(each.size == len(ids) for each in tables) and all(all(map(each.is_alive, ids)) for each in tables)
+    """Whether each of ``nodes`` considers exactly these nodes alive."""
+    tables = [node.inside.stack.swim.table for node in nodes]
+    ids = [node.node.id for node in nodes]
+    return all(table.size == len(ids) for table in tables) and all(all(map(table.is_alive, ids)) for table in tables)
 
 
 def is_one_mesh(world: World) -> bool:
@@ -77,28 +80,34 @@ def settle(world: World) -> None:
 
 
 def _know_all_agents(world: World) -> bool:
-    nodes, count = living(world), len(providers(living(world)))
-    return all(len(each.node.agents()) == count for each in nodes[:: 1 + len(nodes) // 30])
+    nodes = living(world)
+    count = len(providers(nodes))
+    return all(len(node.node.agents()) == count for node in nodes[:: 1 + len(nodes) // 30])
 
 
 def cost_of(world: World, action: Callable[[], object]) -> Cost:
-    """All traffic while ``action`` runs."""
+    """Measure all traffic while ``action`` runs."""
     before = dict(world.network.frames)
     action()
-    return Cost(*(world.network.frames[each] - before[each] for each in ("sent", "bytes")))
+    after = world.network.frames
+    return Cost(after["sent"] - before["sent"], after["bytes"] - before["bytes"])
 
 
 def idle_cost(world: World, seconds: float = 10.0) -> Cost:
-    """For each node and second."""
-    return Cost(*(each / seconds / len(living(world)) for each in cost_of(world, lambda: world.run_for(seconds))))
+    """Measure the idle traffic per node and second."""
+    total = cost_of(world, lambda: world.run_for(seconds))
+    nodes = len(living(world))
+    return Cost(total.frames / seconds / nodes, total.bytes / seconds / nodes)
 
 
 def call_costs(world: World, pairs: int = 9) -> tuple[Cost, Cost]:
-    """The first call between two nodes, and the next: the medians of the traffic between the two."""
-    rng, firsts, repeats = world.seed.stream("pairs"), [], []
+    """Return the median traffic between two nodes for their first call, and for their second."""
+    rng = world.seed.stream("pairs")
+    firsts = []
+    repeats = []
     for one in rng.sample(living(world), pairs):
-        others = [each for each in providers(living(world)) if each is not one]
-        other = rng.choice([each for each in others if each.node.id not in one.inside.dialer.links] or others)
+        others = [node for node in providers(living(world)) if node is not one]
+        other = rng.choice([node for node in others if node.node.id not in one.inside.dialer.links] or others)
         firsts.append(_call_cost(world, one, other))
         repeats.append(_call_cost(world, one, other))
     return median_low(firsts), median_low(repeats)
@@ -106,44 +115,50 @@ def call_costs(world: World, pairs: int = 9) -> tuple[Cost, Cost]:
 
 def _call_cost(world: World, one: SimNode, other: SimNode) -> Cost:
     paths = world.network.path(one.machine, other.machine), world.network.path(other.machine, one.machine)
-    for each in paths:
-        each.frames = each.bytes = 0
+    for path in paths:
+        path.frames = 0
+        path.bytes = 0
 
     async def call() -> None:
         await one.node.call("double", 1, agent=other.name)
 
     world.run_in(one, call())
-    if not all(each.frames for each in paths):
+    if not all(path.frames for path in paths):
         raise Violated(f"a call from {one.name} to {other.name} was relayed")
-    return Cost(sum(each.frames for each in paths), sum(each.bytes for each in paths))
+    return Cost(sum(path.frames for path in paths), sum(path.bytes for path in paths))
 
 
 def load(
     world: World, callers: Sequence[SimNode], *, calls: int, tasks: int, seconds: float, by_name: bool
 ) -> Callable[[], Counter[str]]:
     """Start calls and tasks at random times. The function that is returned waits for them, and counts failed calls."""
-    rng, failed = world.seed.stream(f"load/{world.now}"), Counter[str]()
+    rng = world.seed.stream(f"load/{world.now}")
+    failed = Counter[str]()
 
     async def call(node: Node, number: int, agent: str | None, delay: float) -> None:
         await asyncio.sleep(delay)
         try:
             assert await node.call("double", number, agent=agent, timeout=10.0) == 2 * number
-        except MeshError as wrong:
-            failed[type(wrong).__name__] += 1
+        except MeshError as error:
+            failed[type(error).__name__] += 1
 
     async def submit(node: Node, number: int, delay: float) -> None:
         await asyncio.sleep(delay)
-        assert await (await node.submit("triple", number)) == 3 * number
+        task = await node.submit("triple", number)
+        assert await task == 3 * number
 
-    running, named = [], providers(callers)
+    running = []
+    named = providers(callers)
     for number in range(calls + tasks):
-        one, other, delay = rng.choice(callers), rng.choice(named), rng.uniform(0, seconds)
+        one = rng.choice(callers)
+        other = rng.choice(named)
+        delay = rng.uniform(0, seconds)
         agent = other.name if by_name else None
         work = call(one.node, number, agent, delay) if number < calls else submit(one.node, number, delay)
         running.append(world.start_in(one, work))
 
     def finish() -> Counter[str]:
-        world.run_until(lambda: all(each.done() for each in running), within=seconds + 90.0)
+        world.run_until(lambda: all(task.done() for task in running), within=seconds + 90.0)
         return failed
 
     return finish
@@ -152,7 +167,7 @@ def load(
 def check_calm(world: World, *, calls: int, tasks: int) -> None:
     """Calls between random pairs and tasks all succeed, and no message is dropped."""
     failed = load(world, living(world), calls=calls, tasks=tasks, seconds=2.0, by_name=True)()
-    dropped = sum((each.inside.facts.dropped for each in living(world)), Counter[Any]())
+    dropped = sum((node.inside.facts.dropped for node in living(world)), Counter[Any]())
     if failed or dropped:
         raise Violated(f"without a fault, calls failed: {dict(failed)}, and messages were dropped: {dict(dropped)}")
     world.found(f"{calls} calls and {tasks} tasks succeeded")
@@ -166,12 +181,12 @@ def check_call_costs(world: World) -> None:
 
 
 def check_crash(world: World) -> float:
-    """A power cut is known to all in time; the seconds that it took."""
+    """Check that all nodes learn of a power cut in time. Return the seconds that it took."""
     victim = world.seed.stream("victim").choice(living(world))
     id = victim.node.id
     victim.crash()
     rest = living(world)
-    took = world.run_until(lambda: not any(each.inside.stack.is_present(id) for each in rest), within=CRASH_S)
+    took = world.run_until(lambda: not any(node.inside.stack.is_present(id) for node in rest), within=CRASH_S)
     world.found(f"a crash is known to all after {took:.2f} s")
     return took
 
@@ -179,11 +194,12 @@ def check_crash(world: World) -> float:
 def check_churn(world: World, *, replaced: int, seconds: float, calls: int, tasks: int) -> None:
     """Nodes lose their power, are killed or stop, and new ones take their places."""
     victims = world.seed.stream("churn").sample(living(world), replaced)
-    callers = [each for each in living(world) if each not in victims]
+    callers = [node for node in living(world) if node not in victims]
     finish = load(world, callers, calls=calls, tasks=tasks, seconds=seconds, by_name=False)
     for number, victim in enumerate(victims):
         world.run_for(seconds / replaced / 2)
-        (victim.crash, victim.kill, victim.begin_stop)[number % 3]()
+        end = (victim.crash, victim.kill, victim.begin_stop)[number % 3]
+        end()
         world.spawn(program=worker)
         world.run_for(seconds / replaced / 2)
     failed = finish()
@@ -199,19 +215,25 @@ def check_halves(world: World) -> None:
     with world.partition(*halves):
         world.run_until(lambda: all(map(see_each_other, halves)), within=HEAL_S)
         world.run_for(5.0)
-    world.found(f"two halves are one mesh after {world.run_until(is_one_mesh, within=HEAL_S):.2f} s")
+    took = world.run_until(is_one_mesh, within=HEAL_S)
+    world.found(f"two halves are one mesh after {took:.2f} s")
 
 
 def check_mass_failure(world: World) -> None:
     """Four of five nodes end at once: by a power cut for even seeds, else killed."""
-    for each in world.seed.stream("mass").sample(living(world), len(living(world)) * 4 // 5):
-        (each.crash, each.kill)[world.seed.value % 2]()
-    world.found(f"the last fifth is one mesh after {world.run_until(is_one_mesh, within=HEAL_S):.2f} s")
+    for node in world.seed.stream("mass").sample(living(world), len(living(world)) * 4 // 5):
+        if world.seed.value % 2 == 0:
+            node.crash()
+        else:
+            node.kill()
+    took = world.run_until(is_one_mesh, within=HEAL_S)
+    world.found(f"the last fifth is one mesh after {took:.2f} s")
 
 
 @scenario(nodes=24, program=worker, seeds=range(5))
 def size(world: World) -> None:
-    """Above a full mesh calls go directly, and calls and tasks succeed while nodes are replaced."""
+    """In a mesh too large to link all pairs, calls still go directly. Calls and tasks succeed while nodes are
+    replaced."""
     settle(world)
     check_call_costs(world)
     check_calm(world, calls=100, tasks=10)
@@ -232,7 +254,8 @@ def mass_failure(world: World) -> None:
 def thousand(world: World) -> None:
     """A thousand nodes answer 5,000 calls and run 500 tasks, also while 5 % of them are replaced in a minute."""
     settle(world)
-    if (idle := idle_cost(world)).bytes > 1.5 * IDLE_BYTES_AT_30:
+    idle = idle_cost(world)
+    if idle.bytes > 1.5 * IDLE_BYTES_AT_30:
         raise Violated(f"an idle node sends {idle} a second")
     check_call_costs(world)
     check_calm(world, calls=5000, tasks=500)

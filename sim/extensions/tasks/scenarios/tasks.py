@@ -1,4 +1,4 @@
-"""Tasks on every node, submitted from every node, while nodes are cut off, frozen, killed and stopped."""
+"""Tests durable tasks while nodes are cut off, frozen, killed and stopped."""
 
 from __future__ import annotations
 
@@ -18,19 +18,24 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-TASKS, STEPS, ROUNDS, ENDED_WITHIN_S = 12, 6, 4, 90.0
+TASKS = 12
+STEPS = 6
+ROUNDS = 4
+ENDED_WITHIN_S = 90.0
 SECRET = "the secret of a world"
-KEPT: defaultdict[str, int] = defaultdict(int)  # the last checkpoint that two members had, by task
-RAN: Counter[tuple[str, Any]] = Counter()  # how often what was done, by task and step
+
+# These are kept outside the nodes, so that they survive crashes. ``begin`` clears them.
+CHECKPOINTS: defaultdict[str, int] = defaultdict(int)  # the last checkpoint that two members had, by task
+RAN: Counter[tuple[str, Any]] = Counter()  # the number of runs, by task and step
 PAID: defaultdict[str, list[Any]] = defaultdict(list)  # the argument of each run of a task's ``once``
-LOST: list[str] = []
+LOST: list[str] = []  # describes each checkpoint that was lost
 END: list[Callable[[str], object]] = []  # ends the process of a node
 
 
 def begin(world: World) -> None:
     """Forget what earlier runs have recorded, and wait until the nodes are connected."""
-    for each in (KEPT, RAN, PAID, LOST, END):
-        each.clear()
+    for record in (CHECKPOINTS, RAN, PAID, LOST, END):
+        record.clear()
     world.run_until(everybody_sees_everybody, within=10.0)
 
 
@@ -42,7 +47,7 @@ async def pay(id: str, amount: int) -> int:
 
 
 def worker(name: str, **options: Any) -> Node:
-    """A node with an agent, as every restart makes it anew."""
+    """Create a node with an agent that runs the tasks of most scenarios here."""
     agent = Agent("worker", max_concurrency=3)
 
     async def add(id: str, total: int, at: int) -> int:
@@ -54,14 +59,14 @@ def worker(name: str, **options: Any) -> Node:
     @agent.task("exclusive-sum", exclusive=True)
     async def total_of(ctx: TaskContext, steps: int) -> int:
         at, total = ctx.restored or (0, 0)
-        if at < KEPT[ctx.id]:
-            LOST.append(f"{ctx.id} goes on at {at}, and {KEPT[ctx.id]} was kept")
+        if at < CHECKPOINTS[ctx.id]:
+            LOST.append(f"{ctx.id} goes on at {at}, and {CHECKPOINTS[ctx.id]} was kept")
         while at < steps:
             total = await ctx.step(f"add {at}", add, ctx.id, total, at)
             at += 1
             ctx.progress(at / steps)
             if await ctx.checkpoint([at, total]) > 1:
-                KEPT[ctx.id] = max(KEPT[ctx.id], at)
+                CHECKPOINTS[ctx.id] = max(CHECKPOINTS[ctx.id], at)
         with suppress(Uncertain):
             await ctx.once("pay", pay, ctx.id, total)
         return total
@@ -97,7 +102,9 @@ def tasks(world: World) -> None:
     """Every task that was accepted ends once, with the right result; its epochs only rise, and each has one owner; no
     checkpoint that a majority had is lost; and its `once` runs at most once."""
     begin(world)
-    story, accepted, refused = world.seed.stream("story"), dict[str, int](), 0
+    rng = world.seed.stream("story")
+    accepted: dict[str, int] = {}  # the number of steps, by task
+    refused = 0
 
     async def submit(node: SimNode, number: int) -> None:
         nonlocal refused
@@ -111,28 +118,32 @@ def tasks(world: World) -> None:
     for number in range(TASKS):
         world.start_in(world.nodes[number % 5], submit(world.nodes[number % 5], number))
     for number in range(ROUNDS):
-        world.run_for(story.random() * 4.0)
-        one, other, *rest = story.sample(list(world.nodes), 5)
+        world.run_for(rng.random() * 4.0)
+        one, other, *rest = rng.sample(list(world.nodes), 5)
         if number % 2:
             with world.partition([one, other], rest):
-                world.run_for(3.0 + story.random() * 8.0)
+                world.run_for(3.0 + rng.random() * 8.0)
         else:
             one.crash("drawn")
-            world.run_for(story.random() * 6.0)
+            world.run_for(rng.random() * 6.0)
             one.restart()
         world.run_until(everybody_sees_everybody, within=15.0)
     world.run_for(40.0)  # all are submitted
-    reader, moved = world.nodes[0].node, 0
+    reader = world.nodes[0].node
+    moved = 0
     for id, steps in accepted.items():
-        moved += check_sum(world, reader.task(id), steps)[-1].epoch > 1
+        events = check_sum(world, reader.task(id), steps)
+        if events[-1].epoch > 1:
+            moved += 1
     world.sometimes(moved, "a task went on elsewhere")
     world.found(f"{len(accepted)} tasks ended, {moved} of them after a change of owner; {refused} were refused")
 
 
 def check_sum(world: World, task: Any, steps: int) -> list[Any]:
-    """The events of a task that has come to the right result, and lost nothing on its way."""
+    """Check that a sum ends with the right result, pays at most once and loses no checkpoint. Return its events."""
     events = check_ended(world, task, ENDED_WITHIN_S)
-    if (found := world.run(task.result())) != steps * (steps - 1) // 2:
+    found = world.run(task.result())
+    if found != steps * (steps - 1) // 2:
         raise Violated(f"the task {task.id} came to {found}")
     if len(PAID[task.id]) > 1:
         raise Violated(f"the `once` of {task.id} ran {len(PAID[task.id])} times")
@@ -141,18 +152,20 @@ def check_sum(world: World, task: Any, steps: int) -> list[Any]:
     return events
 
 
-def has_got_on(events: list[Any]) -> bool:
-    """Whether a step has ended, or all of it."""
-    return any(each.text.startswith("add") or each.state == "completed" for each in events)
+def has_progressed(events: list[Any]) -> bool:
+    """Whether these events show the end of a step, or of the task."""
+    return any(event.text.startswith("add") or event.state == "completed" for event in events)
 
 
 @scenario(nodes=5, program=reader_or_worker, seeds=range(20))
 def task_owner_killed(world: World) -> None:
-    """The node that runs a task is killed after each of its steps, and often another one while its successor takes
-    over: it ends with the right result, and no more is repeated than what was under way."""
+    """The owner of a task is killed after each step, and often another node during the takeover. The task ends with
+    the right result, and repeats only the steps that were interrupted."""
     begin(world)
     reader, *workers = world.nodes
-    story, kills, events = world.seed.stream("story"), 0, list[Any]()
+    rng = world.seed.stream("story")
+    kills = 0
+    events: list[Any] = []
 
     async def watch() -> None:
         async for event in task.events():
@@ -162,21 +175,21 @@ def task_owner_killed(world: World) -> None:
     watching = world.start(watch())
     while not watching.done():
         before = len(events)
-        world.run_until(lambda: has_got_on(events[before:]), within=30.0)  # noqa: B023 - called at once
-        world.run_for(story.random() * 0.5)
-        ended = [next(each for each in workers if str(each.node.id) == events[-1].node)]
-        if story.random() < 0.6:
-            ended.append(story.choice([each for each in workers if each is not ended[0]]))
-        for each in ended:
-            if story.random() < 0.8:
-                each.kill()
+        world.run_until(lambda: has_progressed(events[before:]), within=30.0)  # noqa: B023 - called at once
+        world.run_for(rng.random() * 0.5)
+        ended = [next(member for member in workers if str(member.node.id) == events[-1].node)]
+        if rng.random() < 0.6:
+            ended.append(rng.choice([member for member in workers if member is not ended[0]]))
+        for member in ended:
+            if rng.random() < 0.8:
+                member.kill()
             else:
-                each.crash()
+                member.crash()
             kills += 1
-            world.run_for(story.random() * 0.4)
-        world.run_for(story.random() * 2.0)
-        for each in ended:
-            each.restart()
+            world.run_for(rng.random() * 0.4)
+        world.run_for(rng.random() * 2.0)
+        for member in ended:
+            member.restart()
     world.run_until(watching.done, within=ENDED_WITHIN_S)
     watching.result()
     if events != check_sum(world, task, STEPS):
@@ -189,19 +202,19 @@ def task_owner_killed(world: World) -> None:
 
 @scenario(nodes=5, program=reader_or_worker, seeds=range(20))
 def task_ends_nodes(world: World) -> None:
-    """A task that ends every process it runs in ends three, and has failed then; they are restarted, or not."""
+    """A task that kills each process that runs it fails after the third, whether or not those nodes restart."""
     begin(world)
-    story = world.seed.stream("story")
+    rng = world.seed.stream("story")
 
     def end(name: str) -> None:
         node = world.named(name)
         if node.alive:
             node.kill()
-            if story.random() < 0.5:
-                world.loop.call_later(story.random() * 3.0, node.restart)
+            if rng.random() < 0.5:
+                world.loop.call_later(rng.random() * 3.0, node.restart)
 
     END.append(end)
-    task = world.run(world.nodes[0].node.submit("poison", story.choice([0.0, 0.0, 0.01, 0.06, 0.5])))
+    task = world.run(world.nodes[0].node.submit("poison", rng.choice([0.0, 0.0, 0.01, 0.06, 0.5])))
     events = check_ended(world, task, ENDED_WITHIN_S)
     if events[-1].state != "failed" or sum(RAN.values()) != 3:
         raise Violated(f"it is {events[-1].state} ({events[-1].text}) and ended {dict(RAN)}")
@@ -212,12 +225,13 @@ def task_on_both_sides(world: World) -> None:
     """In a long cut both sides continue a task, but only the majority runs its `once`, or an exclusive task. After the
     cut each has ended once."""
     begin(world)
-    story = world.seed.stream("story")
-    task, exclusive = (world.run(world.nodes[0].node.submit(name, 100)) for name in ("sum", "exclusive-sum"))
-    world.run_for(1.0 + story.random() * 3.0)
-    one, other, *rest = story.sample(list(world.nodes), 5)
+    rng = world.seed.stream("story")
+    task = world.run(world.nodes[0].node.submit("sum", 100))
+    exclusive = world.run(world.nodes[0].node.submit("exclusive-sum", 100))
+    world.run_for(1.0 + rng.random() * 3.0)
+    one, other, *rest = rng.sample(list(world.nodes), 5)
     with world.partition([one, other], rest):
-        world.run_for(35.0 + story.random() * 20.0)
+        world.run_for(35.0 + rng.random() * 20.0)
     world.run_until(lambda: task.status.is_over and not task.status.is_provisional, within=ENDED_WITHIN_S)
     LOST.clear()  # in a cut each side has checkpoints of its own
     events = check_sum(world, task, 100)
@@ -234,12 +248,15 @@ def task_once(world: World) -> None:
     """Under cuts, freezes and kills a `once` has its effect at most once. Of the answers that several nodes give to a
     question at once, one counts."""
     begin(world)
-    story, ids = world.seed.stream("story"), list[str]()
-    acknowledged, unknown = defaultdict[str, list[int]](list), defaultdict[str, list[int]](list)
+    rng = world.seed.stream("story")
+    ids: list[str] = []
+    acknowledged = defaultdict[str, list[int]](list)  # answers by task
+    unknown = defaultdict[str, list[int]](list)
     amounts = count()
 
     async def answer(node: Node, id: str) -> None:
-        unknown[id].append(amount := next(amounts))
+        amount = next(amounts)
+        unknown[id].append(amount)
         try:
             await node.task(id).answer(amount)
             acknowledged[id].append(amount)
@@ -250,25 +267,26 @@ def task_once(world: World) -> None:
 
     def answer_all(waiting: list[str]) -> None:
         for id in waiting:
-            for each in story.sample([each for each in world.nodes if each.answers], 2):
-                world.start_in(each, answer(each.node, id))
+            for member in rng.sample([member for member in world.nodes if member.answers], 2):
+                world.start_in(member, answer(member.node, id))
 
     for _ in range(ROUNDS):
-        new = [world.run(story.choice(world.nodes).node.submit("order")).id for _ in range(4)]
+        new = [world.run(rng.choice(world.nodes).node.submit("order")).id for _ in range(4)]
         ids += new
         world.run_for(1.0)
         answer_all(new[:2])
-        world.run_for(story.choice([0.002, 0.005, 0.4, 0.41, 0.6]))  # in the answer, before the `once`, and in it
-        some = story.sample(world.nodes, story.choice([1, 2]))
-        match story.choice(["cut", "cut", "freeze", "kill"]):
+        world.run_for(rng.choice([0.002, 0.005, 0.4, 0.41, 0.6]))  # in the answer, before the `once`, and in it
+        victims = rng.sample(world.nodes, rng.choice([1, 2]))
+        match rng.choice(["cut", "cut", "freeze", "kill"]):
             case "cut":
-                faults: list[Fault] = [world.partition(some)]
+                faults: list[Fault] = [world.partition(victims)]
             case "freeze":
-                faults = [each.pause() for each in some]
+                faults = [member.pause() for member in victims]
             case _:
-                faults = [each.kill() for each in some]
-        seconds = story.choice([2.0, 8.0, 12.0, 45.0, 70.0])
-        world.run_for(before := story.random() * seconds)
+                faults = [member.kill() for member in victims]
+        seconds = rng.choice([2.0, 8.0, 12.0, 45.0, 70.0])
+        before = rng.random() * seconds
+        world.run_for(before)
         answer_all(new[2:])
         world.run_for(seconds - before)
         for fault in faults:
@@ -277,7 +295,8 @@ def task_once(world: World) -> None:
     world.run_for(15.0)  # until each `answer` has returned or raised
     answer_all(ids)
     for id in ids:
-        check_ended(world, task := world.nodes[0].node.task(id), ENDED_WITHIN_S)
+        task = world.nodes[0].node.task(id)
+        check_ended(world, task, ENDED_WITHIN_S)
         result = world.run(task.result())
         check_answers(id, acknowledged[id], unknown[id], PAID[id])
         if result is not None and [result] != PAID[id]:
@@ -289,32 +308,35 @@ def task_once(world: World) -> None:
 
 @scenario(nodes=10, program=worker, seeds=range(20))
 def task_scale_down(world: World) -> None:
-    """Eight of ten nodes stop in order, at once or in quick succession. No task is lost, whether it has ended, waits or
-    runs; no step runs twice, and no `once` is cut short."""
+    """Eight of ten nodes stop cleanly, at once or in quick succession. No task is lost, whether it has ended, waits or
+    runs. No step runs twice, and no `once` is interrupted."""
     begin(world)
-    story = world.seed.stream("story")
+    rng = world.seed.stream("story")
 
     def submit(name: str, arguments: Any = None) -> str:
-        return str(world.run(story.choice(world.nodes).node.submit(name, arguments)).id)
+        return str(world.run(rng.choice(world.nodes).node.submit(name, arguments)).id)
 
     sums = {submit("sum", 1): 1 for _ in range(TASKS)}
     orders = [submit("order") for _ in range(TASKS)]
     world.run_for(2.0)
     sums |= {submit("sum", steps): steps for steps in [*range(1, STEPS + 1)] * 3}
-    world.run_for(story.random())
-    stays, _, *leaving = story.sample(world.nodes, 10)
-    gap_s, stops = story.choice([0.0, 0.0, 0.02, 0.3, 2.0]), []
-    for each in leaving:
-        stops.append(each.begin_stop())
-        world.run_for(story.random() * gap_s)
-    took = world.run_until(lambda: all(each.done() for each in stops), within=20.0)
+    world.run_for(rng.random())
+    stays, _, *leaving = rng.sample(world.nodes, 10)
+    gap_s = rng.choice([0.0, 0.0, 0.02, 0.3, 2.0])
+    stops = []
+    for member in leaving:
+        stops.append(member.begin_stop())
+        world.run_for(rng.random() * gap_s)
+    took = world.run_until(lambda: all(stop.done() for stop in stops), within=20.0)
     for id in orders:
         world.run(stays.node.task(id).answer(7))
     for id, steps in sums.items():
         check_sum(world, stays.node.task(id), steps)
     for id in orders:
-        check_ended(world, task := stays.node.task(id), ENDED_WITHIN_S)
-        if (result := world.run(task.result())) != 7 or PAID[id] != [7]:
+        task = stays.node.task(id)
+        check_ended(world, task, ENDED_WITHIN_S)
+        result = world.run(task.result())
+        if result != 7 or PAID[id] != [7]:
             raise Violated(f"{id} returned {result}, and paid {PAID[id]}")
     if uncertain := [id for id in sums if "pay" not in world.run(stays.node.task(id).refresh()).steps]:
         raise Violated(f"a `once` was cut short in {uncertain}")
@@ -324,7 +346,7 @@ def task_scale_down(world: World) -> None:
 
 
 def clerk(name: str, release: int = 1, **options: Any) -> Node:
-    """An agent whose tasks wait for an answer; ``release``: how many versions of one of them it has."""
+    """Create a node whose tasks wait for an answer. It has the versions 1 to ``release`` of the task "bill"."""
     agent = Agent("clerk")
 
     async def write(id: str) -> str:
@@ -351,49 +373,51 @@ def clerk(name: str, release: int = 1, **options: Any) -> Node:
 
 @scenario(nodes=4, program=clerk, seeds=range(20))
 def task_deploy(world: World) -> None:
-    """Nodes get new code, one after the other, while tasks wait for answers: they go on, each with its version."""
+    """Nodes get new code one by one, while tasks wait for answers. Each task continues with its own version."""
     begin(world)
-    story, tasks = world.seed.stream("story"), dict[Any, int]()
+    rng = world.seed.stream("story")
+    tasks: dict[str, int] = {}  # by id: the release whose code must finish it
 
     def submit(version: int) -> None:
         for name in ("letter", "bill"):
             for _ in range(2):
-                node = story.choice([each for each in world.nodes if each.answers])
+                node = rng.choice([member for member in world.nodes if member.answers])
                 tasks[world.run(node.node.submit(name)).id] = version if name == "bill" else 2
 
-    def ask() -> bool:
+    def all_have_begun() -> bool:
         return all(reader.task(id).known.question or RAN[id, "write"] for id in tasks)
 
     submit(1)
     reader = world.nodes[0].node
-    world.run_until(ask, within=10.0)
+    world.run_until(all_have_begun, within=10.0)
     world.run_for(1.0)
-    for each in story.sample(list(world.nodes), 4):
-        if story.random() < 0.5:
-            each.stop()
+    for member in rng.sample(list(world.nodes), 4):
+        if rng.random() < 0.5:
+            member.stop()
         else:
-            each.kill()
-        world.run_for(story.random() * 3.0)
-        each.restart(release=2)
-        world.run_for(story.random() * 3.0)
+            member.kill()
+        world.run_for(rng.random() * 3.0)
+        member.restart(release=2)
+        world.run_for(rng.random() * 3.0)
     world.run_until(everybody_sees_everybody, within=15.0)
     world.run_for(1.0)
     submit(2)
     reader = world.nodes[0].node
-    world.run_until(ask, within=10.0)
+    world.run_until(all_have_begun, within=10.0)
     world.run_for(1.0)
     for id, release in tasks.items():
-        task = story.choice(list(world.nodes)).node.task(id)
+        task = rng.choice(list(world.nodes)).node.task(id)
         world.run(task.answer(True))
         check_ended(world, task, ENDED_WITHIN_S)
-        if (found := world.run(task.result())) != release:
+        found = world.run(task.result())
+        if found != release:
             raise Violated(f"{task.known.task.name} {id} ended with the code of release {found}, not {release}")
     if max(RAN.values()) > 1:
         raise Violated(f"a finished step was repeated: {RAN}")
 
 
 def clock(name: str, **options: Any) -> Node:
-    """An agent with a schedule."""
+    """Create a node with a task that runs every minute."""
     agent = Agent("clock")
 
     @agent.task("tick", cron="* * * * *")
@@ -408,30 +432,31 @@ def clock(name: str, **options: Any) -> Node:
 
 @scenario(nodes=3, program=clock, seeds=range(20))
 def task_schedule(world: World) -> None:
-    """Three nodes have the same schedule: it runs once each minute; while one is cut off, once on each side at most;
-    and when one is killed, the others go on."""
+    """A schedule on three nodes runs once each minute, and at most once on each side of a partition. It continues
+    when a node is killed."""
     begin(world)
-    story = world.seed.stream("story")
+    rng = world.seed.stream("story")
 
     def runs(minutes: int) -> list[int]:
-        """How often it ran, for each of the last minutes."""
+        """Return the number of runs in each of the last minutes."""
         begun = dict.fromkeys(id for id, _ in RAN)
-        return [sum(times for (id, _), times in RAN.items() if id == each) for each in begun][-minutes:]
+        return [sum(times for (id, _), times in RAN.items() if id == task_id) for task_id in begun][-minutes:]
 
     world.run_for(185.0 - world.now)
     if runs(10) != [1, 1, 1]:
         raise Violated(f"in three minutes it ran {runs(10)} times")
-    alone, *others = story.sample(list(world.nodes), 3)
+    alone, *others = rng.sample(list(world.nodes), 3)
     with world.partition([alone], others):
-        world.run_for(100.0 + story.random() * 30.0)
+        world.run_for(100.0 + rng.random() * 30.0)
     world.run_until(everybody_sees_everybody, within=15.0)
     while world.now % 60 < 5.0 or world.now % 60 > 50.0:
         world.run_for(1.0)
     minutes = int(world.now // 60)
-    if len(found := runs(10)) != minutes or not all(1 <= each <= 2 for each in found):
+    found = runs(10)
+    if len(found) != minutes or not all(1 <= times <= 2 for times in found):
         raise Violated(f"in {minutes} minutes with a cut it ran {found} times")
     world.sometimes(max(found) > 1, "it ran on both sides of a cut")
-    story.choice(list(world.nodes)).kill()
+    rng.choice(list(world.nodes)).kill()
     world.run_for(125.0)
     if runs(2) != [1, 1] or len(runs(99)) != int(world.now // 60):
         raise Violated(f"with one node killed it ran {runs(99)} times in {world.now:.0f} s")
