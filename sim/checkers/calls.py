@@ -28,7 +28,7 @@ class Miscalled(AssertionError):
     """The outcome that a caller saw does not match what happened at the receiver."""
 
 
-class Calls:
+class CallChecker:
     """Makes calls between the nodes of a world, gives each a unique name, and records both of its ends."""
 
     def __init__(self, world: World) -> None:

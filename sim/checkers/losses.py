@@ -21,7 +21,7 @@ Covers = Callable[[str, int], bool]  # whether a set of operations includes the 
 
 
 @dataclass(frozen=True, slots=True)
-class Gone:
+class LastCopy:
     """The node that had the last copy of a write, and what happened to its disk."""
 
     node: str
@@ -36,7 +36,7 @@ class Losses:
         self._space = space
         self._positions: dict[str, tuple[str, int]] = {}  # by element: actor and sequence number of its last operation
         self._damage_reported: set[str] = set()  # the nodes that have reported damaged records
-        self.gone: dict[str, Gone] = {}  # by element
+        self.gone: dict[str, LastCopy] = {}  # by element
         self.named: set[str] = set()  # the elements that ``rejected_writes`` has returned
         world.on_disk_lost.append(self._on_disk_lost)
         world.on_boot.append(self._on_boot)
@@ -72,7 +72,7 @@ class Losses:
             is_author = element.rpartition("-")[0] == node.name
             is_hit = hit(actor, seq) or (is_whole and (known(actor, seq) or is_author))
             if is_hit and element not in self.gone and not self._holders(actor, seq, node):
-                self.gone[element] = Gone(node.name, fate)
+                self.gone[element] = LastCopy(node.name, fate)
 
     def _holders(self, actor: str, seq: int, excluded: SimNode | None = None) -> list[str]:
         """Return the nodes that have this operation on disk, and that run or may restart."""

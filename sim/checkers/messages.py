@@ -23,7 +23,7 @@ class Undelivered(AssertionError):
     """A delivery guarantee was violated."""
 
 
-class Reader:
+class TopicReader:
     """Subscribes one node to all topics, and checks each message."""
 
     def __init__(self, world: World, node: SimNode) -> None:

@@ -91,7 +91,7 @@ def _count(counter: Any, delta: int, workload: Workload) -> None:
 
 
 @dataclass(slots=True)
-class Request:
+class ClientRequest:
     """One request of a client, and what became of it. Without an answer its effect is unknown."""
 
     node: str
@@ -116,7 +116,7 @@ class Clients:
         self._pause = round(1e9 / per_s)  # the mean time between two requests of a client, in ns
         self._running = False
         self._tasks: list[asyncio.Task[None]] = []
-        self.requests: list[Request] = []
+        self.requests: list[ClientRequest] = []
         self._delivery = SetFull()
 
     def start(self) -> None:
@@ -133,7 +133,7 @@ class Clients:
             await asyncio.sleep(exponential(rng, self._pause) / 1e9)
             if self._running and node.is_member:
                 count += 1
-                request = Request(node.name, self._draw(rng, f"{node.name}-{count}"))
+                request = ClientRequest(node.name, self._draw(rng, f"{node.name}-{count}"))
                 self.requests.append(request)
                 self._tasks.append(self._world.start(self._ask(node, request, len(self.requests))))
 
@@ -155,7 +155,7 @@ class Clients:
             case _:
                 return {"type": "add", "delta": rng.randrange(-5, 6)}
 
-    async def _ask(self, node: SimNode, request: Request, number: int) -> None:
+    async def _ask(self, node: SimNode, request: ClientRequest, number: int) -> None:
         world = self._world
         body = request.body
         process = node.process

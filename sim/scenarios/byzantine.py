@@ -8,7 +8,7 @@ from mesh.protocol.facts import LogForked
 from mesh.transport.base import SECOND
 from sim.base.verdict import Violated
 from sim.chaos.byzantine import corrupt
-from sim.checkers.messages import Reader
+from sim.checkers.messages import TopicReader
 from sim.convergence import Converged, converged
 from sim.loop.clock import EPOCH
 from sim.node import SimNode
@@ -100,7 +100,7 @@ def contradiction(world: World) -> None:
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_for(3.0)
     *honest, liar = world.nodes
-    readers = [Reader(world, node) for node in honest]
+    readers = [TopicReader(world, node) for node in honest]
     published: set[str] = set()
 
     def publish(rounds: int) -> None:
@@ -147,7 +147,7 @@ def _forked_topics(node: SimNode) -> Counter[str]:
     return reports
 
 
-def _read_from_forks(reader: Reader, reports: dict[str, Counter[str]]) -> int:
+def _read_from_forks(reader: TopicReader, reports: dict[str, Counter[str]]) -> int:
     """Count the messages that ``reader`` has received from forked logs."""
     forked = set().union(*reports.values())
     return sum(count for origin, count in reader.origins.items() if origin in forked)

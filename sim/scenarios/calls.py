@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from sim.checkers.calls import Calls
+from sim.checkers.calls import CallChecker
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
@@ -19,7 +19,7 @@ def calls(world: World) -> None:
     """Under partitions and crashes, the outcome of each call matches what its receiver did. Afterwards all nodes
     answer each other, also two that have no direct link."""
     world.run_until(everybody_sees_everybody, within=10.0)
-    checker = Calls(world)
+    checker = CallChecker(world)
     ids = {member.name: member.node.id for member in world.nodes}
     kinds = (checker.ask, checker.insist, checker.send, checker.deliver, checker.read, checker.give)
     is_over = False

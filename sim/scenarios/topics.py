@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from mesh.core.config import NodeConfig
 from mesh.messaging.config import MessagingConfig
 from sim.base.faults import Fault
-from sim.checkers.messages import Reader, Undelivered
+from sim.checkers.messages import TopicReader, Undelivered
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
@@ -27,7 +27,7 @@ def topics(world: World) -> None:
     """Under network faults and pauses, each subscriber gets each message once and in order, or counts it as dropped."""
     world.run_until(everybody_sees_everybody, within=10.0)
     world.run_for(3.0)  # until all have joined, so that every message is due at every node
-    readers = [Reader(world, member) for member in world.nodes]
+    readers = [TopicReader(world, member) for member in world.nodes]
     world.run_for(0.1)
     published: set[str] = set()
     is_over = False
@@ -86,7 +86,7 @@ def newcomers(world: World) -> None:
     """Nodes join while others publish. A subscriber gets every message sent while it and the publisher knew each
     other, and none from long before its start."""
     rng = world.seed.stream("story")
-    readers: list[tuple[Reader, int, int]] = []  # with the times at which its node started and had subscribed
+    readers: list[tuple[TopicReader, int, int]] = []  # with the times at which its node started and had subscribed
     reading: list[SimNode] = []
     published: dict[str, tuple[int, frozenset[str]]] = {}  # by body: its time, and the nodes that must receive it
     is_over = False
@@ -107,7 +107,7 @@ def newcomers(world: World) -> None:
 
     def begin(nodes: Iterable[SimNode]) -> None:
         began = world.loop.now
-        new = [Reader(world, node) for node in nodes]
+        new = [TopicReader(world, node) for node in nodes]
         world.run_for(0.02)
         for reader in new:
             readers.append((reader, began, world.loop.now))

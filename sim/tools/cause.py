@@ -11,7 +11,7 @@ from sim.base.occurrence import Owner
 from sim.loop.loop import SimLoop
 from sim.machine.machine import Process
 from sim.tools.taps.output import describe_error
-from sim.tools.taps.timeline import Event
+from sim.tools.taps.timeline import TimelineEvent
 from sim.world import NodeFailed, World
 
 FAILURES_MAX = 10_000  # the first ones
@@ -46,14 +46,14 @@ class Failures:
         for owner, _, error in self._loop.failures:
             self._seen[id(error)] = self._loop.now, owner
 
-    def event_of(self, verdict: BaseException | None) -> Event | None:
+    def event_of(self, verdict: BaseException | None) -> TimelineEvent | None:
         """The unhandled error that led to ``verdict``, if one did."""
         error = verdict.__cause__ if isinstance(verdict, NodeFailed) else None
         if error is None or id(error) not in self._seen:
             return None
         at, owner = self._seen[id(error)]
         machine = owner.machine.name if isinstance(owner, Process) else ""
-        return Event(at, "error", machine, f"unhandled: {describe_error(error)}")
+        return TimelineEvent(at, "error", machine, f"unhandled: {describe_error(error)}")
 
 
 def kept_faults(world: World) -> list[Fault]:
@@ -66,7 +66,7 @@ def cause_of(fault: Fault) -> Cause:
     return Cause(fault.began, machine, f"the fault {fault.key} {fault.text}")
 
 
-def likely_cause(world: World, events: Sequence[Event], unhandled: Event | None) -> Cause:
+def likely_cause(world: World, events: Sequence[TimelineEvent], unhandled: TimelineEvent | None) -> Cause:
     """Choose the most specific evidence that the run offers. ``events`` must be sorted by time."""
     if kept := kept_faults(world):
         return cause_of(next((fault for fault in kept if fault.source_line), kept[0]))

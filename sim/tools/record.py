@@ -27,7 +27,7 @@ from sim.tools.message_text import Describer, MessageText
 from sim.tools.taps.output import tap_output
 from sim.tools.taps.storage import tap_storage
 from sim.tools.taps.timeline import Timeline, machine_of
-from sim.tools.taps.traffic import Traffic, preview
+from sim.tools.taps.traffic import SocketTraffic, preview
 from sim.tools.taps.writes import Writes, is_internal
 from sim.trouble import Trouble
 
@@ -83,7 +83,7 @@ class Recorder:
         world.on_step.append(self._on_step)
         world.on_operation.append(self._on_operation)
         self.failures = Failures(world.loop)
-        self.traffic = Traffic(timeline)
+        self.traffic = SocketTraffic(timeline)
         self._describer = Describer(Writes(timeline).changes)
         tap_output(timeline)
         tap_storage(timeline, world)

@@ -27,8 +27,8 @@ from sim.scenario import Scenario
 from sim.sockets.kernel import OUTSIDER
 from sim.tools.cause import Cause, cause_of, kept_faults, likely_cause
 from sim.tools.record import OF_A_PROCESS, Recorder
-from sim.tools.taps.timeline import EVENTS_MAX, Event
-from sim.tools.taps.traffic import Message
+from sim.tools.taps.timeline import EVENTS_MAX, TimelineEvent
+from sim.tools.taps.traffic import SocketMessage
 from sim.trouble import NEVER_FIRED
 
 TEMPLATE = Path(__file__).with_name("report.html")
@@ -117,7 +117,7 @@ def data_of(scenario: Scenario, outcome: Outcome, recorder: Recorder, replay_com
         _trim(messages, MESSAGES_MAX, lambda row: MESSAGES[row.kind] in UPKEEP) + recorder.traffic.count - len(sent),
         _trim(events, EVENTS_MAX, lambda row: row.kind in UPKEEP) + recorder.timeline.count - len(recorded),
     )
-    requests = [Event(message.at, "http", message.sender, "") for message in sent]
+    requests = [TimelineEvent(message.at, "http", message.sender, "") for message in sent]
     cause = likely_cause(world, sorted([*recorded, *requests], key=lambda event: event.at), unhandled)
     looks = {
         name: [
@@ -224,7 +224,7 @@ def _name_faults(
             events.append(_EventRow(at, "fault", node, texts.number(text)))
 
 
-def _row(message: Message, node_numbers: dict[str, int], texts: _TextTable) -> _MessageRow:
+def _row(message: SocketMessage, node_numbers: dict[str, int], texts: _TextTable) -> _MessageRow:
     at = message.at // 1000
     took = -1 if message.arrived is None else message.arrived // 1000 - at
     sender = node_numbers[message.sender]

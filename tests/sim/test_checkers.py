@@ -27,7 +27,7 @@ from sim.checkers import (
     linearizable,
 )
 from sim.checkers.counting import SUMS_MAX
-from sim.checkers.losses import Gone, Losses
+from sim.checkers.losses import LastCopy, Losses
 from sim.checkers.steps import Steps
 from tests import inside
 
@@ -192,7 +192,7 @@ def test_what_rotted_is_excused_where_it_was_alone_until_somebody_has_it_again_a
             world.run_for(6.0)
             write("n1-2")
             assert a.rot(100, spare=lambda table, key: table != "frames") == 2
-            assert losses.gone == {"n1-2": Gone("n1", "rotted")}  # the other one b has
+            assert losses.gone == {"n1-2": LastCopy("n1", "rotted")}  # the other one b has
             with pytest.raises(Violated, match=r"n1-2 was in a record of n1 that rotted.* n1 said nothing"):
                 losses.demand({"n1-1"})
             losses.demand({"n1-1", "n1-2"})
@@ -203,7 +203,7 @@ def test_what_rotted_is_excused_where_it_was_alone_until_somebody_has_it_again_a
         a.crash("wiped")
         assert losses.gone == {}
         b.crash("wiped")
-        assert losses.gone == {"n1-1": Gone("n2", "wiped"), "n1-2": Gone("n2", "wiped")}
+        assert losses.gone == {"n1-1": LastCopy("n2", "wiped"), "n1-2": LastCopy("n2", "wiped")}
 
 
 def test_what_waits_on_a_disk_behind_a_damaged_record_is_lost_with_that_disk() -> None:
@@ -221,7 +221,7 @@ def test_what_waits_on_a_disk_behind_a_damaged_record_is_lost_with_that_disk() -
             if element == "n1-1":
                 assert b.rot(100, spare=lambda table, key: table != "frames") == 1
         a.crash("wiped")
-        assert losses.gone == {"n1-1": Gone("n1", "wiped")}
+        assert losses.gone == {"n1-1": LastCopy("n1", "wiped")}
         b.crash()
         b.restart()
         world.run_for(1.0)

@@ -11,7 +11,7 @@ import pytest
 
 from sim import World
 from sim.checkers import Violated
-from sim.clients.maelstrom import MALFORMED, NOT_SUPPORTED, Clients, Request, serve
+from sim.clients.maelstrom import MALFORMED, NOT_SUPPORTED, ClientRequest, Clients, serve
 from tests import inside
 
 INIT = {"type": "init", "msg_id": 1, "node_id": "n1", "node_ids": ["n1", "n2"]}
@@ -41,7 +41,7 @@ def test_a_wrong_history_is_not_accepted(workload: Any, body: Any, answer: Any) 
     with World(1) as world:
         world.spawn(1)
         clients = Clients(world, workload)
-        clients.requests.append(Request("n1", body, answer))
+        clients.requests.append(ClientRequest("n1", body, answer))
         with pytest.raises(Violated):
             clients.check()
 
@@ -50,11 +50,13 @@ def test_ids_given_twice_and_an_element_nobody_has_are_not_accepted() -> None:
     with World(1) as world:
         world.spawn(1)
         twice = Clients(world, "unique-ids")
-        twice.requests += [Request("n1", {"type": "generate"}, {"type": "generate_ok", "id": 1}) for _ in range(2)]
+        twice.requests += [
+            ClientRequest("n1", {"type": "generate"}, {"type": "generate_ok", "id": 1}) for _ in range(2)
+        ]
         with pytest.raises(Violated, match="twice"):
             twice.check()
         lost = Clients(world, "g-set")
-        lost.requests.append(Request("n1", {"type": "add", "element": "a"}, {"type": "add_ok"}))
+        lost.requests.append(ClientRequest("n1", {"type": "add", "element": "a"}, {"type": "add_ok"}))
         inside.deliveries(lost).add("a", 0.0)
         inside.deliveries(lost).acknowledge("a", 0.0)
         with pytest.raises(Violated, match="lost"):

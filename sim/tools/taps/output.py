@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from typing import Any, Final, TextIO
 
 from sim.base.place import is_of_library, line_of
-from sim.tools.taps.timeline import TEXT_CHARS_MAX, Event, Timeline, current_machine, shorten
+from sim.tools.taps.timeline import TEXT_CHARS_MAX, Timeline, TimelineEvent, current_machine, shorten
 
 LEVELS: Final = {"info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR, "critical": logging.CRITICAL}
 COLOUR_CODE: Final = re.compile(r"\x1b\[[0-9;]*m")
@@ -95,7 +95,7 @@ class _Tee:
     def __init__(self, stream: TextIO, timeline: Timeline) -> None:
         self._stream = stream
         self._timeline = timeline
-        self._unfinished: dict[str, Event] = {}  # by machine
+        self._unfinished: dict[str, TimelineEvent] = {}  # by machine
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)

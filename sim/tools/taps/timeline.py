@@ -43,7 +43,7 @@ def machine_of(env: Any) -> str:
 
 
 @dataclass(slots=True)
-class Event:
+class TimelineEvent:
     at: int  # ns
     kind: str  # one of the KINDS in report.html
     machine: str
@@ -56,11 +56,11 @@ class Timeline(ExitStack):
     def __init__(self, loop: SimLoop) -> None:
         super().__init__()
         self.loop = loop
-        self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
+        self.events: deque[TimelineEvent] = deque(maxlen=EVENTS_MAX)
         self.count = 0  # includes the events that were dropped
 
-    def add(self, kind: str, text: str, machine: str = "") -> Event:
-        event = Event(self.loop.now, kind, machine or current_machine(), shorten(text, TEXT_CHARS_MAX))
+    def add(self, kind: str, text: str, machine: str = "") -> TimelineEvent:
+        event = TimelineEvent(self.loop.now, kind, machine or current_machine(), shorten(text, TEXT_CHARS_MAX))
         self.events.append(event)
         self.count += 1
         return event

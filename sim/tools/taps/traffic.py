@@ -40,7 +40,7 @@ def preview(data: bytes) -> str:
 
 
 @dataclass(slots=True)
-class Message:
+class SocketMessage:
     """An HTTP request or response, or else one write."""
 
     at: int  # ns
@@ -65,16 +65,16 @@ class _Direction:
 
     sent: int = 0
     received: int = 0
-    last: Message | None = None
-    under_way: deque[Message] = field(default_factory=deque)
+    last: SocketMessage | None = None
+    under_way: deque[SocketMessage] = field(default_factory=deque)
     unanswered: deque[str] = field(default_factory=lambda: deque(maxlen=PIPELINED_MAX))
 
 
-class Traffic:
+class SocketTraffic:
     """Reassembles the writes on sockets into messages. HTTP headers are left out, because they hold secrets."""
 
     def __init__(self, timeline: Timeline) -> None:
-        self.messages: deque[Message] = deque(maxlen=EVENTS_MAX)
+        self.messages: deque[SocketMessage] = deque(maxlen=EVENTS_MAX)
         self.count = 0  # includes the messages that were dropped
         self.labels: set[str] = set()  # the names of these connections in the trace
         self._timeline = timeline
@@ -132,7 +132,7 @@ class Traffic:
         message = direction.last
         title = self._title(flow, start)
         if title or message is None or message.missing <= 0:
-            message = Message(self._timeline.loop.now, flow.path.sender.name, flow.path.receiver.name)
+            message = SocketMessage(self._timeline.loop.now, flow.path.sender.name, flow.path.receiver.name)
             direction.last = message
             self.messages.append(message)
             self.count += 1

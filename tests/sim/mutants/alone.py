@@ -16,12 +16,12 @@ from unittest.mock import patch
 
 from sim import convergence
 from sim.checkers import bounds
-from sim.checkers.calls import Calls
+from sim.checkers.calls import CallChecker
 from sim.checkers.causality import Causality
 from sim.checkers.counting import Tally
 from sim.checkers.delivery import Delivered
 from sim.checkers.losses import Losses
-from sim.checkers.messages import Letters, Reader
+from sim.checkers.messages import Letters, TopicReader
 from sim.checkers.overlay import Connected
 from sim.checkers.steps import Steps
 from sim.checkers.winners import Winners
@@ -64,8 +64,8 @@ CHECKERS: dict[str, tuple[str, tuple[Off | str, ...]]] = {
     "messages a write": ("everybody-is-probed-all-the-time", ("check_messages",)),
     "links": ("evicted-links-stay-listed", ((Connected, "explain", lambda self, world: ""),)),
     "rounds": ("repair-takes-its-time", (("demand_rounds", _rounds),)),
-    "calls": ("not-sealed-at-all", ((Calls, "_hand_on", lambda self, node, hand_on, *what: hand_on(*what)),)),
-    "topics": ("losses-counted-twice", ((Reader, "check", _nothing),)),
+    "calls": ("not-sealed-at-all", ((CallChecker, "_hand_on", lambda self, node, hand_on, *what: hand_on(*what)),)),
+    "topics": ("losses-counted-twice", ((TopicReader, "check", _nothing),)),
     "letters": ("window-not-kept", ((Letters, "check", _nothing), (Letters, "_demand_order", _nothing))),
 }  # type: ignore[dict-item, unused-ignore]  # fmt: skip
 
