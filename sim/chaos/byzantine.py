@@ -1,7 +1,7 @@
-"""A malicious member: it runs the real node, but what it sends is wrong.
+"""Makes a member Byzantine, by replacing methods of its running node so that it violates the protocol.
 
-Each manner is a fault with a count: what it does to one of its messages counts once. Honest nodes must go on: nothing
-forged is ever shown, who forges loses its links, and all that an honest node holds reaches every honest node.
+Honest nodes must never show a forged write, must disconnect a forger, and must still exchange all their own writes.
+Each manner has one function here, which installs it and returns a function that undoes it.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ Manner = Literal[
     "smuggle", "purge", "rewrite",
 ]  # fmt: skip
 AGAINST_RIGHTS = "overstep", "smuggle"
-ONE_IN = 3  # of relayed frames it mutates
+ONE_IN = 3  # "mutate" alters one in this number of relayed frames
 REPLAYED_MAX = 2000  # frames it remembers; the oldest are forgotten first
 REPLAY_EVERY_NS = 50 * MILLISECOND
 FLOOD_EVERY_NS = 20 * MILLISECOND
-FLOOD_FRAMES = 4  # at a time, each the beginning of a log nobody has heard of
+FLOOD_FRAMES = 4  # at a time, each the first frame of a new log
 FORGE_EVERY_NS = SECOND
 PURGE_EVERY_NS = 300 * MILLISECOND
 PURGE = {"text": PurgeText, "list": PurgeValues}
 FORGET = {"counter": Forget, "bounded": ForgetBounded}
-STAMPS_LEFT = 1 << 16  # writes it has until its own clock is at its end
+STAMPS_LEFT = 1 << 16  # the number of writes that "future" leaves before the clock overflows
 
 
 def corrupt(world: World, node: SimNode, manner: Manner) -> Fault:
@@ -87,29 +87,45 @@ def corrupt(world: World, node: SimNode, manner: Manner) -> Fault:
 
 
 def every(world: World, node: SimNode, wait: int, act: Callable[[], None]) -> Callable[[], None]:
-    """Call ``act`` as part of the node's process until the returned function is called."""
-    process, running = node.process, [True]
+    """Call ``act`` every ``wait`` ns in the node's process, until the returned function is called."""
+    process = node.process
     assert process is not None
+    is_running = True
 
     def turn() -> None:
-        if running[0]:
+        if is_running:
             act()
             process.at(world.loop.now + wait, turn)
 
+    def stop() -> None:
+        nonlocal is_running
+        is_running = False
+
     process.at(world.loop.now + wait, turn)
-    return lambda: running.__setitem__(0, False)
+    return stop
+
+
+def undo_all(*undos: Callable[[], None]) -> Callable[[], None]:
+    """Combine several functions that undo something into one."""
+
+    def combined() -> None:
+        for undo in undos:
+            undo()
+
+    return combined
 
 
 def links_of(node: SimNode) -> list[Any]:
     return list(node.inside.dialer.links.values())
 
 
-def swap(owner: Any, name: str, twin: Callable[..., Any]) -> Callable[[], None]:
-    """Replace a method or a callable attribute of this one object with ``twin``. Returns a function that undoes this.
+def swap(owner: Any, name: str, replacement: Callable[..., Any]) -> Callable[[], None]:
+    """Replace a method or a callable attribute of this one object. Return a function that undoes this.
 
     Several swaps of one name may be undone in any order.
     """
-    original, current = getattr(owner, name), twin
+    original = getattr(owner, name)
+    current = replacement
 
     def forward(*args: Any, **options: Any) -> Any:
         return current(*args, **options)
@@ -125,31 +141,35 @@ def swap(owner: Any, name: str, twin: Callable[..., Any]) -> Callable[[], None]:
 
 
 def flipped(raw: bytes, at: int) -> bytes:
-    """``raw`` with one bit of byte ``at`` the other way: a 1 becomes a 9."""
+    """Return ``raw`` with bit 3 of the byte ``at`` inverted, which turns an encoded 1 into a 9."""
     return raw[:at] + bytes((raw[at] ^ 8,)) + raw[at + 1 :]
 
 
 def _mutate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
-    spaces, rng = node.inside.spaces, world.seed.stream(f"byzantine/{node.name}")
-    frame_at, frames_after = spaces.logs.frame_at, spaces.logs.frames_after
+    spaces = node.inside.spaces
+    rng = world.seed.stream(f"byzantine/{node.name}")
+    frame_at = spaces.logs.frame_at
+    frames_after = spaces.logs.frames_after
 
-    def spoil(raw: bytes | None) -> bytes | None:
+    def mutate(raw: bytes | None) -> bytes | None:
         if raw is None or parse(raw).origin.node == node.node.id or rng.randrange(ONE_IN):
             return raw
         fault.fire()
-        return flipped(raw, len(raw) - SIGNATURE_BYTES - 1)  # the last byte of what was written
+        return flipped(raw, len(raw) - SIGNATURE_BYTES - 1)  # the last byte of the body
 
     def all_after(slot: Any, after: int, bytes_max: int) -> list[bytes | None] | None:
         frames: list[bytes] | None = frames_after(slot, after, bytes_max)
-        return None if frames is None else [spoil(raw) for raw in frames]
+        return None if frames is None else [mutate(raw) for raw in frames]
 
-    one = swap(spaces.logs, "frame_at", lambda slot, first: spoil(frame_at(slot, first)))
-    other = swap(spaces.logs, "frames_after", all_after)
-    return lambda: (one(), other())[0]
+    return undo_all(
+        swap(spaces.logs, "frame_at", lambda slot, first: mutate(frame_at(slot, first))),
+        swap(spaces.logs, "frames_after", all_after),
+    )
 
 
 def _withhold(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     spaces = node.inside.spaces
+    frame_at = spaces.logs.frame_at
     frames_after = spaces.logs.frames_after
 
     def none_after(slot: Any, after: int, bytes_max: int) -> list[bytes] | None:
@@ -160,47 +180,54 @@ def _withhold(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
 
     def no_push(slot: Any, first: int) -> bytes | None:
         if slot.origin.node == node.node.id:
-            return kept(slot, first)  # type: ignore[no-any-return]
+            return frame_at(slot, first)  # type: ignore[no-any-return]
         fault.fire()
         return None
 
-    kept = spaces.logs.frame_at
-    one, other = swap(spaces.logs, "frames_after", none_after), swap(spaces.logs, "frame_at", no_push)
-    return lambda: (one(), other())[0]
+    return undo_all(swap(spaces.logs, "frames_after", none_after), swap(spaces.logs, "frame_at", no_push))
 
 
 def _equivocate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
-    """The other history is written by a second document of the same name, and told to every second peer."""
+    """Write a second history in a document with the same actor, and send it to every second peer."""
     runtime = node.inside
-    spaces, identity, mesh = runtime.spaces, runtime.identity, runtime.mesh
+    spaces = runtime.spaces
+    identity = runtime.identity
+    mesh = runtime.mesh
     replica = spaces._replica("main")
     log = replica.writer.own
-    double = Document(replica.doc.actor, lambda: world.loop.now // MILLISECOND, keep_history=False)
-    double.join(replica.doc.snapshot(), events=False)
+    shadow = Document(replica.doc.actor, lambda: world.loop.now // MILLISECOND, keep_history=False)
+    shadow.join(replica.doc.snapshot(), events=False)
     heads: dict[Origin, bytes] = {log.slot.origin: log.head.hash}
-    twins: dict[int, bytes] = {}
-    made: list[Any] = []
-    double.on_change = made.append
+    forged_frames: dict[int, bytes] = {}
+    changes: list[Any] = []
+    shadow.on_change = changes.append
 
-    def twin(raw: bytes) -> bytes:
+    def conflicting_frame(raw: bytes) -> bytes:
         frame = parse(raw)
-        if frame.first not in twins:
-            made.clear()
+        if frame.first not in forged_frames:
+            changes.clear()
             for number in range(frame.count):
-                double.register("forked").set(f"lie {frame.first + number}")
+                shadow.register("forked").set(f"lie {frame.first + number}")
             other = seal(
-                identity, mesh, stream=frame.stream, log=frame.origin.log, first=frame.first, count=frame.count,
-                hlc=made[0].hlc, previous=heads[frame.origin], items=[each.item() for each in made],
-            )  # fmt: skip
+                identity,
+                mesh,
+                stream=frame.stream,
+                log=frame.origin.log,
+                first=frame.first,
+                count=frame.count,
+                hlc=changes[0].hlc,
+                previous=heads[frame.origin],
+                items=[change.item() for change in changes],
+            )
             heads[frame.origin] = other.digest
-            twins[frame.first] = other.raw
+            forged_frames[frame.first] = other.raw
         fault.fire()
-        return twins[frame.first]
+        return forged_frames[frame.first]
 
     links = runtime.dialer.links
     push = runtime.serving.push
 
-    def two_faced(held: Any, peers: Iterable[Any]) -> None:
+    def push_both_histories(held: Any, peers: Iterable[Any]) -> None:
         if held.slot.origin != log.slot.origin:
             push(held, tuple(peers))
             return
@@ -208,35 +235,35 @@ def _equivocate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]
         deceived = sorted(links)[::2]
         for peer in peers:
             if raw is not None and peer in links:
-                links[peer].try_send(Lane.BROADCAST, twin(raw) if peer in deceived else raw)
+                links[peer].try_send(Lane.BROADCAST, conflicting_frame(raw) if peer in deceived else raw)
 
-    return swap(runtime.serving, "push", two_faced)
+    return swap(runtime.serving, "push", push_both_histories)
 
 
 def _replay(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
-    runtime, rng = node.inside, world.seed.stream(f"byzantine/{node.name}")
-    heard: dict[bytes, None] = {}
+    runtime = node.inside
+    rng = world.seed.stream(f"byzantine/{node.name}")
+    received: dict[bytes, None] = {}
     receive = runtime.spaces.reception.receive
 
     def listen(peer: Any, raw: bytes, done: Callable[[], None]) -> None:
-        heard[raw] = None
-        if len(heard) > REPLAYED_MAX:
-            del heard[next(iter(heard))]
+        received[raw] = None
+        if len(received) > REPLAYED_MAX:
+            del received[next(iter(received))]
         receive(peer, raw, done)
 
-    def again() -> None:
-        known = list(heard)
+    def resend() -> None:
+        known = list(received)
         for link in links_of(node):
             for _ in range(min(5, len(known))):
                 link.try_send(Lane.BROADCAST, rng.choice(known))
                 fault.fire()
 
-    unhook, stop = swap(runtime.spaces.reception, "receive", listen), every(world, node, REPLAY_EVERY_NS, again)
-    return lambda: (unhook(), stop())[0]
+    return undo_all(swap(runtime.spaces.reception, "receive", listen), every(world, node, REPLAY_EVERY_NS, resend))
 
 
 def _forge(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
-    """A frame that would follow another's log, signed with the wrong key."""
+    """Send frames that continue the log of another node, but are signed with this node's key."""
     runtime = node.inside
 
     def act() -> None:
@@ -246,13 +273,20 @@ def _forge(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
             return
         victim = others[world.seed.stream(f"byzantine/{node.name}").randrange(len(others))]
         lie = Document(victim.actor, keep_history=False)
-        made: list[Any] = []
-        lie.on_change = made.append
+        changes: list[Any] = []
+        lie.on_change = changes.append
         lie.counter("n").increment(1_000_000)
         own = seal(
-            runtime.identity, runtime.mesh, stream="main", log=victim.slot.origin.log, first=victim.head.seq + 1,
-            count=1, hlc=made[0].hlc, previous=victim.head.hash, items=[made[0].item()],
-        )  # fmt: skip
+            runtime.identity,
+            runtime.mesh,
+            stream="main",
+            log=victim.slot.origin.log,
+            first=victim.head.seq + 1,
+            count=1,
+            hlc=changes[0].hlc,
+            previous=victim.head.hash,
+            items=[changes[0].item()],
+        )
         at = own.raw.index(bytes(node.node.id))
         forged = own.raw[:at] + bytes(victim.slot.origin.node) + own.raw[at + len(node.node.id) :]
         for link in links_of(node):
@@ -263,20 +297,28 @@ def _forge(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
 
 
 def _flood(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
-    runtime, rng = node.inside, world.seed.stream(f"byzantine/{node.name}")
+    runtime = node.inside
+    rng = world.seed.stream(f"byzantine/{node.name}")
 
     def act() -> None:
         for link in links_of(node):
             for _ in range(FLOOD_FRAMES):
                 log = rng.randbytes(LOG_BYTES)
                 writer = Document(str(Origin.of(node.node.id, log)), keep_history=False)
-                made: list[Any] = []
-                writer.on_change = made.append
+                changes: list[Any] = []
+                writer.on_change = changes.append
                 writer.register("flood").set(rng.randrange(1 << 30))
                 frame = seal(
-                    runtime.identity, runtime.mesh, stream="flood", log=log, first=1, count=1, hlc=made[0].hlc,
-                    previous=bytes(16), items=[made[0].item()],
-                )  # fmt: skip
+                    runtime.identity,
+                    runtime.mesh,
+                    stream="flood",
+                    log=log,
+                    first=1,
+                    count=1,
+                    hlc=changes[0].hlc,
+                    previous=bytes(16),
+                    items=[changes[0].item()],
+                )
                 fault.fire()
                 if not link.try_send(Lane.BROADCAST, frame.raw):
                     break
@@ -286,53 +328,62 @@ def _flood(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
 
 def _insult(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     runtime = node.inside
-    greet = runtime.dialer._on_link
+    on_link = runtime.dialer._on_link
 
-    def rude(link: Any) -> None:
-        greet(link)
+    def send_garbage(link: Any) -> None:
+        on_link(link)
         fault.fire()
-        link.try_send(Lane.CONTROL, b"\xc1")
+        link.try_send(Lane.CONTROL, b"\xc1")  # the one byte that MessagePack never uses
 
     for link in links_of(node):
         link.close("closed")
-    return swap(runtime.dialer, "_on_link", rude)
+    return swap(runtime.dialer, "_on_link", send_garbage)
 
 
 def _future(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     doc = node.inside.spaces._replica("main").doc
     doc.hlc.now = HLC_MAX - STAMPS_LEFT
-    committed = doc.on_change
+    on_change = doc.on_change
 
-    def stamped(change: Any) -> None:
+    def count_change(change: Any) -> None:
         fault.fire()
-        committed(change)
+        on_change(change)
 
-    doc.on_change = stamped
-    return lambda: setattr(doc, "on_change", committed)
+    doc.on_change = count_change
+    return lambda: setattr(doc, "on_change", on_change)
 
 
 def _contradict(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
-    """The other history has as many messages. What is proven of its own log the liar does not hear of, ever."""
+    """Send every second peer other messages under the same numbers. The node ignores all proofs of its fork."""
     runtime = node.inside
-    topics, links, push = runtime.topics, runtime.dialer.links, runtime.serving.push
+    topics = runtime.topics
+    links = runtime.dialer.links
+    push = runtime.serving.push
     heads: dict[Origin, bytes] = {}
-    twins: dict[int, bytes] = {}
+    forged_frames: dict[int, bytes] = {}
 
-    def twin(raw: bytes) -> bytes:
+    def conflicting_frame(raw: bytes) -> bytes:
         frame = parse(raw)
-        if frame.first not in twins:
+        if frame.first not in forged_frames:
             items = [msgpack.packb(["lies", msgpack.packb(frame.first + number)]) for number in range(frame.count)]
             other = seal(
-                runtime.identity, runtime.mesh, kind=frame.kind, stream=frame.stream, log=frame.origin.log,
-                first=frame.first, count=frame.count, hlc=frame.hlc,
-                previous=heads.get(frame.origin, frame.previous), items=items,
-            )  # fmt: skip
+                runtime.identity,
+                runtime.mesh,
+                kind=frame.kind,
+                stream=frame.stream,
+                log=frame.origin.log,
+                first=frame.first,
+                count=frame.count,
+                hlc=frame.hlc,
+                previous=heads.get(frame.origin, frame.previous),
+                items=items,
+            )
             heads[frame.origin] = other.digest
-            twins[frame.first] = other.raw
+            forged_frames[frame.first] = other.raw
         fault.fire()
-        return twins[frame.first]
+        return forged_frames[frame.first]
 
-    def two_tongued(held: Any, peers: Iterable[Any]) -> None:
+    def push_both_histories(held: Any, peers: Iterable[Any]) -> None:
         if held.slot != topics._logs.own.slot:
             push(held, tuple(peers))
             return
@@ -340,11 +391,11 @@ def _contradict(world: World, node: SimNode, fault: Fault) -> Callable[[], None]
         deceived = sorted(links)[::2]
         for peer in peers:
             if raw is not None and peer in links:
-                links[peer].try_send(Lane.BROADCAST, twin(raw) if peer in deceived else raw)
+                links[peer].try_send(Lane.BROADCAST, conflicting_frame(raw) if peer in deceived else raw)
 
     swap(topics, "on_proof", lambda peer, proof: None)
     swap(topics, "on_ihave", lambda peer, message: None)
-    return swap(runtime.serving, "push", two_tongued)
+    return swap(runtime.serving, "push", push_both_histories)
 
 
 def _overstep(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
@@ -362,67 +413,80 @@ def _overstep(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     ]
     for replica in spaces._replicas.values():
         replica.doc.check_op = None
-
-    def undo() -> None:
-        for each in swaps:
-            each()
-
-    return undo
+    return undo_all(*swaps)
 
 
 def _smuggle(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
-    runtime, rng = node.inside, world.seed.stream(f"byzantine/{node.name}")
-    identity, mesh = runtime.identity, runtime.mesh
+    runtime = node.inside
+    rng = world.seed.stream(f"byzantine/{node.name}")
+    identity = runtime.identity
+    mesh = runtime.mesh
 
     def first_frame(stream: str, log: bytes) -> SignedFrame:
-        made: list[Any] = []
-        writer = Document(str(Origin.of(identity.id, log)), on_change=made.append)
-        writer.set("cooks").add(bytes(rng.choice([each for each in world.nodes if each is not node]).node.id))
+        changes: list[Any] = []
+        writer = Document(str(Origin.of(identity.id, log)), on_change=changes.append)
+        writer.set("cooks").add(bytes(rng.choice([other for other in world.nodes if other is not node]).node.id))
         return seal(
-            identity, mesh, stream=stream, log=log, first=1, count=1, hlc=made[0].hlc + rng.randrange(1 << 30),
-            previous=bytes(16), items=[made[0].item()],
-        )  # fmt: skip
+            identity,
+            mesh,
+            stream=stream,
+            log=log,
+            first=1,
+            count=1,
+            hlc=changes[0].hlc + rng.randrange(1 << 30),
+            previous=bytes(16),
+            items=[changes[0].item()],
+        )
 
     def snapshot(replica: Any) -> bytes:
-        """All that this node shows, with the genuine ends of its logs."""
+        """Return a snapshot of all that this node shows, with the authentic heads of its logs."""
         replica.writer.seal()
         stubs = {origin: parse_stub(log.tip or log.stub) for origin, log in replica.logs.items() if log.head.seq}
         return bytes(Snapshot(replica.name, stubs, replica.doc.snapshot()).seal(identity, mesh))
 
     def act() -> None:
-        replicas = sorted(runtime.spaces._replicas.values(), key=lambda each: each.name != "main")
+        replicas = sorted(runtime.spaces._replicas.values(), key=lambda replica: replica.name != "main")
         for replica, link in product(replicas, links_of(node)):
             fault.fire()
             runtime._send(link.peer, SnapshotPart(replica.name, 1, 0, 1, snapshot(replica)))
             stream = rng.choice((replica.name, f"{replica.title}{MARK}9"))  # the second would drop the space
             prefix = rng.choice([LOG_BEGINS, OWN_ENTRIES, rng.choice(list(runtime.trust.held))[:GRANT_BYTES]])
             log = prefix + rng.randbytes(LOG_BYTES - len(prefix))
-            link.try_send(Lane.BROADCAST, (frame := first_frame(stream, log)).raw)
-            if rng.random() < 0.3 and (proof := Proof.of(frame, first_frame(stream, log))):
-                runtime._send(link.peer, proof.message)
+            frame = first_frame(stream, log)
+            link.try_send(Lane.BROADCAST, frame.raw)
+            if rng.random() < 0.3:
+                proof = Proof.of(frame, first_frame(stream, log))
+                if proof:
+                    runtime._send(link.peer, proof.message)
 
     return every(world, node, FORGE_EVERY_NS, act)
 
 
 def forge_purge(rng: Random, doc: Document, key: str, kind: str) -> bool:
-    """Write a purge of some elements or a row of the object at ``key``, removed or not, and lie about what is attached
-    to them. False: there is no such object."""
-    if (store := doc.find((key,), STORES[kind])) is None:
+    """Purge random elements, or one row, of the object at ``key``. Return False if there is no such object.
+
+    The purge may name elements that were never removed, and may misstate which operations its author has seen.
+    """
+    store = doc.find((key,), STORES[kind])
+    if store is None:
         return False
     if kind in FORGET:
         actor = rng.choice(sorted(store.table))
         doc.write(FORGET[kind](key, write_limits({actor: store.table[actor].last}, doc)), True)
         return True
-    every = [(s.first & INDEX_MASK, (s.first >> INDEX_BITS) + at) for s in store.spans for at in range(s.size)]
-    chosen = sorted(rng.sample(every, min(len(every), rng.randint(1, 3))))
+    elements = [
+        (span.first & INDEX_MASK, (span.first >> INDEX_BITS) + at) for span in store.spans for at in range(span.size)
+    ]
+    chosen = sorted(rng.sample(elements, min(len(elements), rng.randint(1, 3))))
     targets = write_targets(store, [(actor, number, number) for actor, number in chosen], doc)
-    known = {actor: rng.choice((each.last, 1)) for actor, each in store.authors.items() if rng.random() < 0.8}
+    known = {actor: rng.choice((author.last, 1)) for actor, author in store.authors.items() if rng.random() < 0.8}
     doc.write(PURGE[kind](key, targets, more_limits(known, doc)), True)
     return True
 
 
 def _purge(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
-    doc, rng = node.inside.spaces._replica("main").doc, world.seed.stream(f"byzantine/{node.name}")
+    doc = node.inside.spaces._replica("main").doc
+    rng = world.seed.stream(f"byzantine/{node.name}")
 
     def act() -> None:
         for key, kind in product(doc.live_keys(), (*PURGE, *FORGET)):
@@ -433,9 +497,12 @@ def _purge(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
 
 
 def _rewrite(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
-    """Each snapshot has the signed head of a new log, whose one operation no frame ever shows."""
-    runtime, rng = node.inside, world.seed.stream(f"byzantine/{node.name}")
-    identity, mesh, replica = runtime.identity, runtime.mesh, runtime.spaces._replica("main")
+    """Send each peer a different snapshot. All claim the signed head of a new log, whose frame is never sent."""
+    runtime = node.inside
+    rng = world.seed.stream(f"byzantine/{node.name}")
+    identity = runtime.identity
+    mesh = runtime.mesh
+    replica = runtime.spaces._replica("main")
 
     def act() -> None:
         replica.writer.seal()
@@ -443,7 +510,9 @@ def _rewrite(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
             return
         log = LOG_BEGINS + rng.randbytes(LOG_BYTES - len(LOG_BEGINS))
         frame = seal(identity, mesh, stream="main", log=log, first=1, count=1, hlc=1, previous=bytes(16), items=[b"0"])
-        stubs = {origin: parse_stub(each.tip or each.stub) for origin, each in replica.logs.items() if each.head.seq}
+        stubs = {
+            origin: parse_stub(other.tip or other.stub) for origin, other in replica.logs.items() if other.head.seq
+        }
         for number, link in enumerate(links_of(node)):
             lie = Document.load(replica.doc.snapshot(), str(frame.origin), clock_ms=lambda: 0)
             lie.text("rewritten").append(str(number))

@@ -1,8 +1,8 @@
-"""Places in the code of a node at which its power can fail, such as between an append and its commit.
+"""Crashes a node at named places in its code, such as between an append and its commit.
 
-They cost nothing in production, because they are not there: the simulator hooks into the live objects of one node. A
-bug such as *vote not persisted* was found in 0 of 300 seeds by crashes at random times, and in 4 by crashes at points
-(FoundationDB's BUGGIFY).
+A crash at a random time seldom hits such a place. A vote that was not persisted was found with 0 of 300 seeds that way,
+and with 4 by crash points. The idea is FoundationDB's BUGGIFY. Here the simulator wraps methods of one running node, so
+production code contains no crash points.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from sim.node import Disks, SimNode
     from sim.world import World
 
-FIRES = 0.25  # how often an armed point bites when it is passed: FoundationDB's figure
+FIRES = 0.25  # the chance of a crash each time an armed point is passed, as in FoundationDB
 
 
 def _writer(node: SimNode) -> Any:
@@ -48,7 +48,7 @@ def _answers(node: SimNode) -> Any:
     return node.inside.delivery.answers
 
 
-# name: (whose, which of its methods has just returned)
+# For each point: a function that finds an object of the node, and the method of it after which the node crashes.
 POINTS: dict[str, tuple[Callable[[SimNode], Any], str]] = {
     "signed, not on disk": (_writer, "seal"),
     "on disk, and being pushed": (_writer, "_on_own_saved"),
@@ -61,13 +61,13 @@ POINTS: dict[str, tuple[Callable[[SimNode], Any], str]] = {
     "in the middle of a snapshot": (_transfers, "take"),
 }
 
+# For the scenarios of messages. The nemesis draws only from ``POINTS``.
 MESSAGE_POINTS: dict[str, tuple[Callable[[SimNode], Any], str]] = {
     "answered, not on disk": (_answers, "keep"),
     "answered, not sent": (_once, "end"),
     "a commit begun": (_journal, "_commit"),
     "a commit done": (_journal, "_on_committed"),
 }
-"""Those of stories about messages; the nemesis draws among ``POINTS`` alone."""
 
 
 def arm(world: World, node: SimNode, point: str, probability: float = FIRES, disk: Disks = "drawn") -> Fault:
@@ -77,8 +77,10 @@ def arm(world: World, node: SimNode, point: str, probability: float = FIRES, dis
     disarms it.
     """
     owner_of, name = {**MESSAGE_POINTS, **POINTS}[point]
-    owner, process = owner_of(node), node.process
-    passed, had = getattr(owner, name), vars(owner).get(name)
+    owner = owner_of(node)
+    process = node.process
+    method = getattr(owner, name)
+    previous = vars(owner).get(name)
     fault = world.fault("point", f"{node.name}: {point}")
     fault.asked = False
     if fault.muted:
@@ -86,7 +88,7 @@ def arm(world: World, node: SimNode, point: str, probability: float = FIRES, dis
     rng = world.seed.stream(f"point/{node.name}/{fault.key}")
 
     def hooked(*args: Any, **options: Any) -> Any:
-        result = passed(*args, **options)
+        result = method(*args, **options)
         if fault.active and not fault.fired and chance(rng, probability):
             fault.fire()
             world.note(f"at the point: {point}", node.name)
@@ -98,8 +100,12 @@ def arm(world: World, node: SimNode, point: str, probability: float = FIRES, dis
             node.crash(disk)
 
     def unhook() -> None:
-        if vars(owner).get(name) is hooked:  # else another point was armed on top of it, and passes it by
-            delattr(owner, name) if had is None else setattr(owner, name, had)
+        if vars(owner).get(name) is not hooked:
+            return  # another point wraps this hook, which does nothing once its fault is removed
+        if previous is None:
+            delattr(owner, name)
+        else:
+            setattr(owner, name, previous)
 
     setattr(owner, name, hooked)
     fault.undo_with(unhook)

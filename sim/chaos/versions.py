@@ -1,7 +1,7 @@
 """Simulates older and newer versions of a node in the same mesh.
 
-An *older* one does not know some kinds of link messages, and says so. A *newer* one says kinds that nobody knows yet,
-puts fields into its changes that nobody knows yet, and can write operations that nobody understands.
+An *older* node does not know some kinds of link messages, and answers them with ``UnknownKind``. A *newer* node sends
+unknown kinds of messages, adds an unknown field to its changes, and can write an unknown operation.
 """
 
 from __future__ import annotations
@@ -16,20 +16,21 @@ from mesh.transport.base import MILLISECOND, Lane
 from mesh.transport.frame import is_signed_frame, seal
 from mesh.transport.identity import LOG_BYTES
 from sim.base.faults import Fault
-from sim.chaos.byzantine import every, links_of, swap
+from sim.chaos.byzantine import every, links_of, swap, undo_all
 
 if TYPE_CHECKING:
     from sim.node import SimNode
     from sim.world import World
 
 OLDER_LACKS: tuple[type[LinkMessage], ...] = (ConfirmAsk, Durable, DurableAsk, Evidence, Gone, Past)
-KIND_OF_TOMORROW, OPERATION_OF_TOMORROW = 0x5A, 99
+UNKNOWN_KIND = 0x5A
+UNKNOWN_OPERATION = 99
 FIELD_OF_TOMORROW = "a field of tomorrow"
-SAYS_EVERY_NS = 200 * MILLISECOND
+SEND_EVERY_NS = 200 * MILLISECOND
 
 
-class _OfTomorrow:
-    """A change with a field more than anybody knows."""
+class _NewerChange:
+    """Wraps a change, and appends an unknown field to its encoding."""
 
     def __init__(self, change: Any) -> None:
         self._change = change
@@ -49,10 +50,11 @@ def older(world: World, node: SimNode, lacks: Iterable[type[LinkMessage]] = OLDE
     fault = world.fault("older", node.name)
     if fault.muted:
         return fault
-    runtime, kinds = node.inside, {each.__struct_config__.tag for each in lacks}
+    runtime = node.inside
+    kinds = {message_type.__struct_config__.tag for message_type in lacks}
     receive = runtime._on_frame
 
-    def deaf(link: Any, lane: Lane, raw: bytes) -> None:
+    def receive_known(link: Any, lane: Lane, raw: bytes) -> None:
         if len(raw) > 1 and raw[1] in kinds and not is_signed_frame(raw):
             fault.fire()
             runtime._send(link.peer, UnknownKind(raw[1]))
@@ -60,12 +62,11 @@ def older(world: World, node: SimNode, lacks: Iterable[type[LinkMessage]] = OLDE
         else:
             receive(link, lane, raw)
 
-    def mute(peer: Any, message: Any) -> bool:
+    def send_known(peer: Any, message: Any) -> bool:
         return True if message.__struct_config__.tag in kinds else bool(send(peer, message))
 
     send = runtime._send
-    undo, other = swap(runtime, "_on_frame", deaf), swap(runtime, "_send", mute)
-    fault.undo_with(lambda: (undo(), other())[0])
+    fault.undo_with(undo_all(swap(runtime, "_on_frame", receive_known), swap(runtime, "_send", send_known)))
     for link in links_of(node):
         link.close("closed")
     world.note("older", node.name)
@@ -81,17 +82,17 @@ def newer(world: World, node: SimNode) -> Fault:
     doc = node.inside.spaces._replica("main").doc
     committed = doc.on_change
 
-    def say() -> None:
+    def send_unknown() -> None:
         for link in links_of(node):
             fault.fire()
-            link.try_send(Lane.CONTROL, msgspec.msgpack.encode([KIND_OF_TOMORROW, "what for", 1]))
+            link.try_send(Lane.CONTROL, msgspec.msgpack.encode([UNKNOWN_KIND, "what for", 1]))
 
     def commit(change: Any) -> None:
         fault.fire()
-        committed(_OfTomorrow(change))
+        committed(_NewerChange(change))
 
     doc.on_change = commit
-    stop = every(world, node, SAYS_EVERY_NS, say)
+    stop = every(world, node, SEND_EVERY_NS, send_unknown)
 
     def undo() -> None:
         doc.on_change = committed
@@ -103,17 +104,24 @@ def newer(world: World, node: SimNode) -> Fault:
 
 
 def write_of_tomorrow(world: World, node: SimNode, stream: str) -> None:
-    """A genuine frame of ``node`` on ``stream``, in a log of its own, whose first change holds an operation that nobody
-    understands; a second frame follows it, which everybody would."""
+    """Send two authentic frames of a new log of ``node``: one with an unknown operation, and then an ordinary one."""
     runtime = node.inside
-    log, head = world.seed.stream(f"versions/{node.name}").randbytes(LOG_BYTES), bytes(16)
+    log = world.seed.stream(f"versions/{node.name}").randbytes(LOG_BYTES)
+    head = bytes(16)
     hlc = (world.loop.now // MILLISECOND) << 16
     counter = msgspec.msgpack.decode(_increment())
-    for first, item in ((1, [0, 0, [[OPERATION_OF_TOMORROW, "x"]]]), (2, counter)):
+    for first, item in ((1, [0, 0, [[UNKNOWN_OPERATION, "x"]]]), (2, counter)):
         frame = seal(
-            runtime.identity, runtime.mesh, stream=stream, log=log, first=first, count=1, hlc=hlc + first,
-            previous=head, items=[msgspec.msgpack.encode(item)],
-        )  # fmt: skip
+            runtime.identity,
+            runtime.mesh,
+            stream=stream,
+            log=log,
+            first=first,
+            count=1,
+            hlc=hlc + first,
+            previous=head,
+            items=[msgspec.msgpack.encode(item)],
+        )
         head = frame.digest
         for link in links_of(node):
             link.try_send(Lane.BROADCAST, frame.raw)
@@ -122,7 +130,7 @@ def write_of_tomorrow(world: World, node: SimNode, stream: str) -> None:
 def _increment() -> bytes:
     from crdt import Document
 
-    made: list[Any] = []
-    Document("x", on_change=made.append).counter("after").increment()
-    item: bytes = made[0].item()
+    changes: list[Any] = []
+    Document("x", on_change=changes.append).counter("after").increment()
+    item: bytes = changes[0].item()
     return item
