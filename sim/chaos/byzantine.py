@@ -240,10 +240,21 @@ def _equivocate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]
     return swap(runtime.serving, "push", push_both_histories)
 
 
+class _Patchable:
+    """Stands in for an object with ``__slots__``, whose methods ``swap`` could not replace."""
+
+    def __init__(self, target: object) -> None:
+        self._target = target
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._target, name)
+
+
 def _replay(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     runtime = node.inside
     rng = world.seed.stream(f"byzantine/{node.name}")
     received: dict[bytes, None] = {}
+    runtime.spaces.reception = _Patchable(runtime.spaces.reception)
     receive = runtime.spaces.reception.receive
 
     def listen(peer: Any, raw: bytes, done: Callable[[], None]) -> None:
