@@ -55,7 +55,7 @@ serving = attrgetter("_runtime.serving")
 spaces = attrgetter("_runtime.spaces")
 stack = attrgetter("_runtime.stack")
 streams = attrgetter("_runtime.delivery.streams")
-tell = attrgetter("_tell")
+tell = attrgetter("_on_fact")
 topics = attrgetter("_runtime.topics")
 
 # Messages

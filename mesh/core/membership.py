@@ -307,7 +307,7 @@ class Membership:
         """Accept links to all nodes again."""
         self._running("node.chaos_heal()").dialer.deny(set())
 
-    def _tell(self, fact: Fact) -> None:
+    def _on_fact(self, fact: Fact) -> None:
         self._changed.set()
         if self._observers:
             self._observers(fact)

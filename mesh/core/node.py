@@ -290,7 +290,7 @@ class CoreNode(SharedState, Messenger, Membership):
             name=self.name,
             incarnation=incarnation,
             durable=self._data is not None,
-            on_fact=self._tell,
+            on_fact=self._on_fact,
             dropped=self._dropped,
             registry=self._registry,
             trust=trust,
