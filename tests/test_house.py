@@ -105,7 +105,7 @@ DOORS = (
     "mesh/extensions/consensus/cli/held_command.py",  # supervises a real process, and never runs in a world
     "transport/system/*", "transport/system_env/*", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/core/function_threads.py",
-    "mesh/core/reserved_loop.py", "mesh/core/open_edit.py",  # for threads of the program
+    "mesh/core/atomic_blocks.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py",  # the same
     "mesh/compat/hook_guess.py",  # recognises thread-locals, and starts no thread
     "crdt/tables/index.py", "mesh/state/disk/sqlite.py",  # lock a connection, and start no thread

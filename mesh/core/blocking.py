@@ -29,9 +29,17 @@ from crdt.tables.table import Edit
 from crdt.types.handle import Handle
 from mesh.base.blocks import enter_block
 from mesh.base.errors import Closed
+from mesh.core.atomic_blocks import (
+    OpenEdit,
+    in_turn,
+    is_reserved,
+    own_edit,
+    require_no_edit,
+    reserve,
+    run_reserved,
+    without_writes,
+)
 from mesh.core.interruptions import give_back, take
-from mesh.core.open_edit import OpenEdit, in_turn, own_edit, require_no_edit, without_writes
-from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
 from mesh.state.space import Space
 from mesh.transport.errors import Misuse
 from mesh.transport.system.program_end import INTERRUPTED, is_abandoned, watching

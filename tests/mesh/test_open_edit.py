@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 
 from gossamer import Agent, Closed, Node
-from mesh.core import open_edit
+from mesh.core import atomic_blocks
 from tests.mesh.extensions.tasks.support import start
 
 
@@ -41,8 +41,8 @@ def pool():
 def waiting(monkeypatch):
     """Set once a thread waits for an edit."""
     event = threading.Event()
-    wait = open_edit.EditIsOpen.wait
-    monkeypatch.setattr(open_edit.EditIsOpen, "wait", lambda error: (event.set(), wait(error)))
+    wait = atomic_blocks.EditIsOpen.wait
+    monkeypatch.setattr(atomic_blocks.EditIsOpen, "wait", lambda error: (event.set(), wait(error)))
     return event
 
 
@@ -91,7 +91,7 @@ def test_a_write_of_another_thread_waits(node, cards, pool, waiting, write):
 
 
 def test_short_edits_are_atomic_beside_threads_and_handlers(node, cards, pool, monkeypatch):
-    monkeypatch.setattr(open_edit, "HOLD_S", 600.0)
+    monkeypatch.setattr(atomic_blocks, "HOLD_S", 600.0)
     agent = Agent("voter")
 
     @agent.capability("on-loop")

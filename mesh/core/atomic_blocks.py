@@ -1,19 +1,20 @@
-"""An ``edit`` block of a table that a thread of the program has open.
+"""Makes the ``with`` blocks of a blocking program atomic, although each call in them goes to the loop separately.
 
-The block reads a record and writes it at its end. While it is young, the loop runs nothing else, so a block that only
-computes is atomic. One that stays open, as for a dialog, lets the node and readers continue. Other threads still wait
-for its end before they write. Code on the loop cannot wait, so its writes then merge like those of another member.
+A transaction *reserves* the event loop: until the block ends, the loop runs only the calls of that thread.
 
-A block that waits for the node excludes no other code from then on, like one with an ``await``.
+An ``edit`` of a table reads a record, and writes it at the end of the block. It holds the loop only for ``HOLD_S``, so
+a block that only computes is atomic. One that stays open, as for a dialog, lets the node and readers continue. Other
+threads still wait for its end before they write. Code on the loop cannot wait, so its writes then merge like those of
+another member. An edit that waits for the node excludes no other code from then on, like one with an ``await``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any
@@ -153,3 +154,54 @@ def without_writes(doc: Document, call: Callable[[], Any]) -> Any:
         return call()
     finally:
         doc.guard = guard
+
+
+# -- transactions ------------------------------------------------------------------------------------------------------
+
+Calls = SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None]  # None ends the reservation
+
+
+class _Reserved(threading.local):
+    """The loops that the current thread has reserved."""
+
+    def __init__(self) -> None:
+        self.loops: dict[asyncio.AbstractEventLoop, Calls] = {}
+
+
+_reserved = _Reserved()
+
+
+@contextmanager
+def reserve(thread: LoopThread) -> Iterator[None]:
+    """During the block, the loop runs nothing but the functions that this thread passes to ``run_reserved``."""
+    if thread.is_here() or thread.has_ended or is_reserved(thread):
+        yield
+        return
+    calls = Calls()
+    _reserved.loops[thread._loop] = calls
+    try:
+        if (edit := own_edit(thread)) is not None:
+            edit.submit(partial(_serve, calls))  # the loop may be held for that edit
+        else:
+            thread._loop.call_soon_threadsafe(_serve, calls)
+        yield
+    finally:
+        calls.put(None)
+        del _reserved.loops[thread._loop]
+
+
+def is_reserved(thread: LoopThread) -> bool:
+    """Whether the current thread has reserved the loop of ``thread``."""
+    return thread._loop in _reserved.loops
+
+
+def run_reserved(thread: LoopThread, function: Callable[[], Any]) -> Any:
+    """Call ``function`` on the reserved loop, and return its result."""
+    result: Future[Any] = Future()
+    _reserved.loops[thread._loop].put((function, result))
+    return result_of(result)
+
+
+def _serve(calls: Calls) -> None:
+    for function, result in iter(calls.get, None):
+        serve_call(function, result)
