@@ -87,14 +87,19 @@ class Admission:
 
     def _create_gate(self) -> Gate:
         runtime = self._runtime
-        gate = Gate(runtime.identity, self.trust, runtime.mesh.id, lambda: self._env.now() // MILLISECOND)
+        gate = Gate(
+            runtime.identity,
+            self.trust,
+            runtime.mesh.id,
+            lambda: self._env.now() // MILLISECOND,
+            ahead_ms=self._ahead_ms,
+            age_ms=self._age_ms,
+            replica_objection=self._replicas.objection,
+            on_refused=self._on_refused,
+            on_other_id=self._on_other_id,
+        )
         gate.is_settled = bool(self._settled_id)
         gate.is_joining = not self._settled_id
-        gate.on_refused = self._on_refused
-        gate.on_other_id = self._on_other_id
-        gate.ahead_ms = self._ahead_ms
-        gate.age_ms = self._age_ms
-        gate.replica_objection = self._replicas.objection
         gate.local_client = Identity(self.local_seed, self._env.suite).id
         return gate
 

@@ -61,20 +61,32 @@ def _extended(shown: Credential, **fields: list[bytes]) -> Credential:
 class Gate:
     """Implements ``transport.handshake.Gate`` for one node or client."""
 
-    def __init__(self, identity: Identity, trust: Trust, mesh_id: bytes, clock_ms: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        identity: Identity,
+        trust: Trust,
+        mesh_id: bytes,
+        clock_ms: Callable[[], int],
+        *,
+        ahead_ms: Callable[[], int] = lambda: 0,
+        age_ms: Callable[[NodeId], int] = lambda key: 0,
+        replica_objection: Callable[[ReplicaInvitation], type[HandshakeError] | None] = lambda invitation: None,
+        on_refused: Callable[[HandshakeError], None] = ignore,
+        on_other_id: Callable[[bytes], None] = ignore,
+    ) -> None:
         self.identity = identity
         self.trust = trust
         self.charter_id = trust.id
         self._mesh_id = mesh_id
         self._clock_ms = clock_ms
-        self.ahead_ms: Callable[[], int] = lambda: 0  # how far this clock is ahead of an issuer's
-        self.age_ms: Callable[[NodeId], int] = lambda key: 0  # for how long this node has held its certificate
-        self.replica_objection: Callable[[ReplicaInvitation], type[HandshakeError] | None] = lambda invitation: None
+        self.ahead_ms = ahead_ms  # how far this clock is ahead of an issuer's
+        self.age_ms = age_ms  # for how long this node has held the certificate of a key
+        self.replica_objection = replica_objection  # why an invitation admits no further replica now
+        self.on_refused = on_refused
+        self.on_other_id = on_other_id  # a writer has shown which id this mesh has
         self.is_settled = False  # it has had a link to an invited member
         self.is_joining = False  # it is starting, and waits for its first link ever
         self.local_client: NodeId | None = None  # the key that the control socket hands out
-        self.on_refused: Callable[[HandshakeError], None] = ignore
-        self.on_other_id: Callable[[bytes], None] = ignore  # a writer has shown which id this mesh has
 
     @property
     def admits_secret(self) -> bool:
