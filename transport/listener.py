@@ -1,4 +1,8 @@
-"""Listens on a port for other nodes."""
+"""Accepts the connections of other nodes, and upgrades them from HTTP to WebSocket.
+
+A peer is not authenticated until the handshake inside the WebSocket has ended. So this module limits how many such
+connections are open, and how much is read from each. ``connection_limits`` does that for the time before the upgrade.
+"""
 
 from __future__ import annotations
 
@@ -24,27 +28,26 @@ from .interfaces import Interface, Interfaces, reachable_hosts
 from .sockets import clamp_window
 
 PATH = "/gossamer/1"
-CONDUITS_MAX = 96  # accepted ones: links (16), strangers in the handshake (64), and those that are just ending
-# Links of clients do not count here: the node limits them.
-OPENING_BYTES = 64 << 10  # taken from a stranger before the handshake is over; what it sends beyond waits in its kernel
-_EVERYWHERE = {"0.0.0.0": 4, "::": 6}
-WINDOW_BYTES = 4 << 20  # the receive window of who is proven: 1 Gbit/s over 30 ms
+# Accepted connections: 16 links, 64 handshakes, and some that are closing. The node limits those of clients itself.
+CONDUITS_MAX = 96
+OPENING_BYTES = 64 << 10  # read from a peer before it is authenticated; the rest waits in its own kernel
+WINDOW_BYTES = 4 << 20  # the receive window after that: 1 Gbit/s over 30 ms
+_EVERYWHERE = {"0.0.0.0": 4, "::": 6}  # the IP version of each wildcard address
 
 
 class WebSocketListener:
-    """An open door at one port, on one address or all of them. Closing it leaves open conduits alone.
-
-    ``serve`` sees an accepted conduit through; ``make_room`` ends one that is ending anyway, if there is one.
-    """
+    """Listens at one port, on one address or on all. Closing it leaves the accepted conduits open."""
 
     def __init__(
         self, listeners: list[socket.socket], context: ssl.SSLContext, binding: bytes, *, interfaces: Interfaces,
-        serve: Callable[[WebSocketConduit], Awaitable[None]], make_room: Callable[[], bool],
+        serve: Callable[[WebSocketConduit], Awaitable[None]], free_slot: Callable[[], bool],
     ) -> None:  # fmt: skip
-        self._bound = [each.getsockname()[:2] for each in listeners]
-        self._binding, self._interfaces = binding, interfaces
-        self._known: Sequence[Interface] = ()
-        self._serve_conduit, self._make_room = serve, make_room
+        self._bound = [listener.getsockname()[:2] for listener in listeners]  # host and port
+        self._binding = binding  # the hash of this node's certificate
+        self._interfaces = interfaces
+        self._known: Sequence[Interface] = ()  # the interfaces as last read
+        self._serve_conduit = serve  # runs an accepted conduit until it ends
+        self._free_slot = free_slot  # aborts a conduit that is closing anyway; returns False if there is none
         self._open: set[WebSocketConduit] = set()
         self._server = server = _Server(
             self._serve,
@@ -59,50 +62,50 @@ class WebSocketListener:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Where others may dial, most useful first; "all interfaces" is spelled out as they are now, or were when the
-        system last said them."""
+        """The addresses that others can dial, the most useful first. A wildcard is expanded to the interfaces."""
         if any(host in _EVERYWHERE for host, _ in self._bound):
             try:
                 self._known = self._interfaces()
-            except OSError:  # no descriptor left, for one
+            except OSError:  # as when no file descriptor is free; the last result is used then
                 if not self._known:
                     raise
         found: list[str] = []
         for host, port in self._bound:
             hosts = reachable_hosts(self._known, _EVERYWHERE[host]) if host in _EVERYWHERE else [host]
-            found += (join_address(each, port) for each in hosts)
+            found += (join_address(reachable, port) for reachable in hosts)
         return tuple(sorted(dict.fromkeys(found), key=is_loopback))
 
     @property
     def port(self) -> int:
         """The one port of all its sockets."""
-        return int(self._bound[0][1])
+        _, port = self._bound[0]
+        return int(port)
 
     def explain(self) -> Mapping[str, int]:
-        """What came to this door: sockets accepted, and those cut before they were WebSockets, by reason."""
+        """Return the numbers of accepted sockets, and of those that were closed before the upgrade, by reason."""
         return {**self._acceptor.counts, "pending": self._acceptor.pending, "open": len(self._open)}
 
     async def close(self) -> None:
-        """Accept no more. Conduits that are open live on."""
+        """Stop accepting connections. Open conduits are not affected."""
         await self._acceptor.close()
 
     async def finish(self) -> None:
-        """Cut what is left of it, and let aiohttp's handlers end."""
+        """Stop accepting connections, and shut down aiohttp's handlers."""
         await self.close()
         await self._server.shutdown(CLOSE_S)
 
     async def _serve(self, request: BaseRequest) -> StreamResponse:
         assert isinstance(request.protocol, _Handler)
-        # A browser always names its origin, a node never does: no web page may talk to the node of its reader.
         upgrade = WebSocketResponse(timeout=CLOSE_S, autoping=False, compress=False, max_msg_size=MESSAGE_BYTES_MAX + 1)
+        # A browser always sends an Origin, and a node never does. So no web page can reach its visitor's node.
         if request.path != PATH or "Origin" in request.headers or not upgrade.can_prepare(request).ok:
             self._acceptor.counts["http"] += 1
             return _refusal(404)
-        if sum(not each.is_client for each in self._open) >= CONDUITS_MAX and not self._make_room():
+        if sum(not conduit.is_client for conduit in self._open) >= CONDUITS_MAX and not self._free_slot():
             self._acceptor.counts["full"] += 1
             return _refusal(503)
         transport = request.transport
-        if transport is None:  # it left while the request was read
+        if transport is None:  # the peer disconnected while its request was read
             return _refusal(400)
         await upgrade.prepare(request)
         self._acceptor.admitted(request.protocol)
@@ -120,16 +123,16 @@ class WebSocketListener:
 
 
 class _Handler(RequestHandler):
-    """aiohttp's end of one connection, reading no more than ``OPENING_BYTES`` until it is told to ``open_up``.
+    """aiohttp's protocol for one connection, limited to reading ``OPENING_BYTES`` until ``open_up``.
 
-    Beyond that it stops reading instead of hanging up: an honest dialer may send frames right behind its handshake.
+    At the limit it pauses instead of closing, since a correct peer may send frames right after its handshake.
     """
 
     __slots__ = ("_allowance",)
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self._allowance: int | None = OPENING_BYTES
+        self._allowance: int | None = OPENING_BYTES  # bytes that may still be read; None without a limit
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         clamp_window(transport.get_extra_info("socket"), OPENING_BYTES)  # else one read may bring 256 KiB
@@ -143,11 +146,12 @@ class _Handler(RequestHandler):
         super().data_received(data)
 
     def open_up(self) -> None:
-        """Whoever is there proved itself."""
-        spent, self._allowance = self._allowance is not None and self._allowance < 0, None
+        """Lift the limit, because the peer is authenticated."""
+        was_paused = self._allowance is not None and self._allowance < 0
+        self._allowance = None
         if self.transport is not None:
             clamp_window(self.transport.get_extra_info("socket"), WINDOW_BYTES)
-            if spent and not self._reading_paused:
+            if was_paused and not self._reading_paused:
                 self.transport.resume_reading()
 
 
@@ -164,7 +168,7 @@ class _Server(Server):
         super().connection_lost(handler, exc)
 
 
-# Strangers choose what aiohttp would log here; the acceptor counts it instead.
+# Any host could fill the log with malformed requests, so aiohttp's messages are suppressed.
 _silent = logging.getLogger("mesh.transport.websocket.http")
 _silent.setLevel(logging.CRITICAL + 1)
 
@@ -178,10 +182,11 @@ def _refusal(status: int) -> Response:
 def _address_text(peer: tuple[Any, ...] | None) -> str:
     if peer is None:
         return "gone"
-    host, port, *more = peer
-    if len(more) == 2 and more[1] and "%" not in host:
+    host, port, *ipv6_fields = peer
+    _flow, scope_id = ipv6_fields or (0, 0)
+    if scope_id and "%" not in host:
         try:
-            host = f"{host}%{socket.if_indextoname(more[1])}"
+            host = f"{host}%{socket.if_indextoname(scope_id)}"
         except OSError:
-            pass  # the interface is gone already; the text is for people
+            pass  # the interface was removed, and the text is only for display
     return join_address(host, port)

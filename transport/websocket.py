@@ -62,7 +62,7 @@ class WebSocketTransport:
             self._context = server_context()
         listener = WebSocketListener(
             listeners, *self._context, interfaces=self.interfaces, serve=partial(self._serve, on_conduit),
-            make_room=self._cut_one_that_ends,
+            free_slot=self._cut_one_that_ends,
         )  # fmt: skip
         self._listeners.append(listener)
         return listener
