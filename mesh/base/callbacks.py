@@ -54,22 +54,22 @@ class Callbacks(Generic[Function]):
     """The functions for one purpose, in the order of registration. Any thread may add and remove them."""
 
     def __init__(self) -> None:
-        self._each: list[Callback[Function]] = []
+        self._callbacks: list[Callback[Function]] = []
 
     def __bool__(self) -> bool:
-        return bool(self._each)
+        return bool(self._callbacks)
 
     def __iter__(self) -> Iterator[Callback[Function]]:
-        return iter(self._each[:])  # a copy, since a callback may remove itself or another
+        return iter(self._callbacks[:])  # a copy, since a callback may remove itself or another
 
     def add(self, function: Function) -> Callable[[], None]:
         """Register ``function``. Return a function that removes it, and that may be called more than once."""
         added = Callback(function)
-        self._each.append(added)
+        self._callbacks.append(added)
 
         def remove() -> None:
-            if added in self._each:
-                self._each.remove(added)
+            if added in self._callbacks:
+                self._callbacks.remove(added)
 
         return remove
 

@@ -28,7 +28,7 @@ class Era(Struct, array_like=True):
     shift_ms: int = 0
 
 
-class History(Struct, array_like=True):
+class ClockHistory(Struct, array_like=True):
     """What the next run of a node needs to know.
 
     A machine may show the same wrong times after each boot, and a long duration would then begin anew each time. So
@@ -43,7 +43,7 @@ class History(Struct, array_like=True):
 class ClockSteps:
     """The eras of one clock. ``is_changed`` is set when its ``history`` should be stored again."""
 
-    def __init__(self, wall_ms: int, uptime_ms: int, earlier_runs: History) -> None:
+    def __init__(self, wall_ms: int, uptime_ms: int, earlier_runs: ClockHistory) -> None:
         self._earlier_runs = earlier_runs
         self._former: list[Era] = []  # the eras of this run that have ended
         self._pins: dict[str, int] = {}  # the shifts that were found since the last step
@@ -100,11 +100,11 @@ class ClockSteps:
             self.is_changed = True
         return shift_ms
 
-    def history(self) -> History:
+    def history(self) -> ClockHistory:
         """Return what to give to the next run."""
         eras = [*self._earlier_runs.eras, *self._former]
         pins = [*self._earlier_runs.pins.items(), *self._pins.items()]
-        return History(eras[-ERAS_MAX:], dict(pins[-PINS_MAX:]), self.was_wrong)
+        return ClockHistory(eras[-ERAS_MAX:], dict(pins[-PINS_MAX:]), self.was_wrong)
 
 
 def _may_have_shown(era: Era, wall_ms: int) -> bool:

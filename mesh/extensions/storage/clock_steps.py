@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import msgspec
 
-from mesh.base.clock_steps import ClockSteps, History
+from mesh.base.clock_steps import ClockHistory, ClockSteps
 from mesh.base.errors import StorageFault
 from mesh.core.extension import Context
 
@@ -21,12 +21,12 @@ class StoredSteps:
         self._table = context.disk.table(TABLE)
         self._key = context.title(name).encode()
         self._is_writing = False
-        history = History()
+        history = ClockHistory()
         # Without the record, deadlines count as they were written.
         with suppress(StorageFault):
             raw = self._table.get(self._key)
             if raw is not None:
-                history = msgspec.msgpack.decode(raw, type=History)
+                history = msgspec.msgpack.decode(raw, type=ClockHistory)
         self._steps = ClockSteps(context.now_ms(), context.uptime_ms(), history)
 
     def observe(self, wall_ms: int, unseen_ms: int = 0) -> None:

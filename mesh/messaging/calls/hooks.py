@@ -75,7 +75,7 @@ class Hooks(Callbacks[Hook]):
         if kind != "publish" and name in self.own:
             return nullcontext(context.about)
         span = None if self.spans is None else sender_span(self.spans, kind, name, peer, context, cause)
-        if not self._each:
+        if not self._callbacks:
             return span or nullcontext(context.about)
         return Calling(self, CallInfo(kind, name, peer, False, context.trace), span, context, variables)
 
@@ -84,7 +84,7 @@ class Hooks(Callbacks[Hook]):
         if name in self.own:
             return _NOTHING
         span = None if self.spans is None else handler_span(self.spans, name, what)
-        if not self._each:
+        if not self._callbacks:
             return span or _NOTHING
         return Around(self, CallInfo(kind, name, what.sender, True, what.trace), span)
 

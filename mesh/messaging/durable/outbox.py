@@ -19,7 +19,7 @@ from typing import Protocol
 
 import msgspec
 
-from mesh.base.clock_steps import ClockSteps, History
+from mesh.base.clock_steps import ClockHistory, ClockSteps
 from mesh.base.dispatch import Handled
 from mesh.base.errors import MemberGone, NoSuchLetter, OutboxFull, StorageFailed
 from mesh.base.messages import Post, Receipt
@@ -106,7 +106,7 @@ class Outbox:
         self._drop = drop
         self._rng = env.rng("outbox")
         self._life = env.entropy(LIFE_BYTES)
-        self._clock_steps = ClockSteps(env.now() // MILLISECOND, uptime_ms(env), History())
+        self._clock_steps = ClockSteps(env.now() // MILLISECOND, uptime_ms(env), ClockHistory())
         self._number = 0  # of the last letter in this life
         self._position = 0  # the highest one in use
         # One receiver may hold half of the total, which makes ``outbox_bytes_max`` its limit.

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Node, TaskContext, UnknownBlob, UnknownTask
-from mesh.base.clock_steps import ClockSteps, History
+from mesh.base.clock_steps import ClockHistory, ClockSteps
 from mesh.base.uptime import uptime_ms
 from mesh.extensions.tasks.journal.entries import NOTHING, KeySearch, Submitted, decode, encode
 from mesh.transport import system
@@ -204,7 +204,7 @@ def test_a_suspend_is_no_step(monkeypatch: pytest.MonkeyPatch, suspended_s: floa
     env = object.__new__(system.SystemEnv)
     began_ms = 1_800_000_000_000
     monkeypatch.setattr(system, "uptime_s", lambda: 10.0)
-    steps = ClockSteps(began_ms, uptime_ms(env), History())
+    steps = ClockSteps(began_ms, uptime_ms(env), ClockHistory())
     monkeypatch.setattr(system, "uptime_s", lambda: 10.0 + suspended_s)
     steps.observe(began_ms + 3_600_000, uptime_ms(env))
     assert steps.shift_ms(began_ms) == shift_ms
