@@ -1,6 +1,21 @@
-"""What a node remembers: a document of every space, with gossip and disk.
+"""The replicated state of a node: one CRDT document for each space, stored on disk and exchanged with the members.
 
-``spaces`` is what the runtime talks to, ``space`` what applications do. Nothing leaves a node that it could forget.
+The runtime uses ``spaces.py``, and programs use ``space.py``. One rule shapes the package: a write leaves its node only
+after it is on disk. Otherwise a node that crashed could sign other operations with the same sequence numbers.
+
+The package uses these terms:
+
+    stream    one generation of a space, as it is named on the wire; dropping a space starts the next generation
+    title     the name of a space without its generation, as the program knows it
+    log       the hash chain of signed frames that one writer has added to a stream
+    origin    the id of a log; as text, it is the writer's *actor* name in the document
+    slot      a stream and an origin
+    stub      the signed header of a frame, without its body
+    fold      log compaction: old frames are replaced by a snapshot, which is called the *base*
+    floor     the position up to which a log is folded; its *head* is the position up to which it is applied
+    cut       one position in each log; in a commit, a range of keys to delete (``Cut``)
+    trunk     a document without its large maps, which are stored in *blocks* and read on demand
+    visitor   a node without a disk
+    counted   of a member: confirmations and folds take it into account (``members/quorum.py``)
+    holder    a member that has a copy of a *partial* space, which not all members have
 """
-
-__all__ = ["confirm", "journal", "snapshot", "space", "spaces", "storage", "verifier"]

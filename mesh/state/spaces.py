@@ -199,8 +199,8 @@ class Spaces:
             for log in replica.logs.values():
                 if log.head.seq:
                     self._services.feed(Held(log.slot, 0, log.head, None, 0))
-                    replica.perform(forks.grown(replica.state, log))
-            if replica.state.checkpoint is not None:
+                    replica.perform(forks.on_grown(replica.state, log))
+            if replica.state.folds.checkpoint is not None:
                 self._upkeep.maybe_fold(replica)
 
     def retire(self, node: NodeId, danger: Danger) -> None:
@@ -333,7 +333,7 @@ class Spaces:
             replica = Replica.load(self._services, name, MemoryStorage() if name in self._deleting else None)
         self._replicas[name] = replica
         self.holders.add(replica)
-        replica.settle()
+        replica.activate()
         replica.writer.on_transaction_end = self.reception.verifier.wake
         return replica
 
@@ -464,7 +464,11 @@ class Spaces:
 
     def arriving(self) -> list[NodeId]:
         """Whose frames or snapshot are here and not applied yet, or who sent a part since this was last asked."""
-        joined = [replica.state.joining for replica in self._replicas.values() if replica.state.joining is not None]
+        joined = [
+            replica.state.incoming.sender
+            for replica in self._replicas.values()
+            if replica.state.incoming.sender is not None
+        ]
         return list(dict.fromkeys((*self.reception.verifier.senders, *self._transfers.moved(), *joined)))
 
     # -- messages ----------------------------------------------------------------------------------------------------
@@ -502,7 +506,7 @@ class Spaces:
         with contextlib.suppress(StorageFault):  # as in ``_on_snapshot``
             if (replica := self._claim(snapshot.stream)) is not None:
                 is_ahead = not replica.doc.clock.dominates(snapshot.clock)
-                if is_ahead or replica.state.doubted or self.comparisons.has_asked(replica, peer):
+                if is_ahead or replica.state.backup.doubted or self.comparisons.has_asked(replica, peer):
                     return replica
         return None
 
@@ -510,7 +514,7 @@ class Spaces:
         try:
             replica = self._claim(snapshot.stream)
         except StorageFault:  # its logs are still lacking, so repair brings it again once the disk can be read
-            self._services.tell_dropped(DropReason.DISK_UNREADABLE)
+            self._services.emit_dropped(DropReason.DISK_UNREADABLE)
         else:
             if replica is not None and not self.comparisons.take(replica, snapshot, peer):
                 replica.perform(join(replica.state, snapshot, peer))
@@ -540,12 +544,12 @@ class Spaces:
             self._transfers.lost(peer)
             self.confirmations.unlinked(peer)
             for replica in self._replicas.values():
-                forks.unlinked(replica.state, peer)
+                forks.on_unlinked(replica.state, peer)
             return
         self._linked[peer] = None
         self.confirmations.linked(peer)
         for replica in self._replicas.values():
-            for proof in () if replica.name in self.holders.holdings else replica.state.proofs.values():
+            for proof in () if replica.name in self.holders.holdings else replica.state.forks.proofs.values():
                 self._services.send(peer, proof)
 
     def _spread(self, stream: str, message: LinkMessage) -> None:
@@ -568,7 +572,7 @@ class Spaces:
 
     def _on_room(self) -> None:
         for replica in self._replicas.values():
-            replica.go_on_soon()
+            replica.retry_soon()
         self.reception.verifier.wake()
 
     def _on_volume_full(self) -> None:

@@ -28,10 +28,6 @@ def _replica(node: SimNode) -> Any:
     return node.inside.spaces._replica("main")
 
 
-def _performer(node: SimNode) -> Any:
-    return node.inside.spaces._replica("main").performer
-
-
 def _journal(node: SimNode) -> Any:
     return node.inside.spaces.journal
 
@@ -56,8 +52,8 @@ POINTS: dict[str, tuple[Callable[[SimNode], Any], str]] = {
     "another's on disk": (_replica, "_on_saved"),
     "a commit begun": (_journal, "_commit"),
     "a fold begun": (_replica, "fold"),
-    "a fold in the journal": (_performer, "_save"),
-    "a snapshot joined, not on disk": (_performer, "_keep"),
+    "a fold in the journal": (_replica, "_save"),
+    "a snapshot joined, not on disk": (_replica, "_keep"),
     "in the middle of a snapshot": (_transfers, "take"),
 }
 

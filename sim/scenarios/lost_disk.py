@@ -90,7 +90,7 @@ def apart_backup(world: World) -> None:
     world.run_until(converged, within=20.0)
     lost = sum(write.fields["amount"] for write in a.node.space("main").rejected_writes())
     value = a.node.counter("n").value
-    assert not any(node.inside.spaces._replicas["main"].state.forks for node in world.nodes)
+    assert not any(node.inside.spaces._replicas["main"].state.forks.starts for node in world.nodes)
     rolled_back = total + 100 * apart + (400_000 if busy else 0) - value - lost
     assert lost >= 100 * apart, f"handed back {lost}"
     assert rolled_back >= 0 and rolled_back % 10_000 == 0, f"{value} here, {lost} handed back"

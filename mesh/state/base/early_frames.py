@@ -7,7 +7,7 @@ from mesh.transport.identity import NodeId, Origin
 
 
 class Allowance:
-    """Bytes that all spaces of a node together may set aside: a member can invent as many spaces as it likes."""
+    """The bytes that are left for early frames. All spaces share it, since a member can invent any number of spaces."""
 
     __slots__ = ("left",)
 
@@ -16,25 +16,27 @@ class Allowance:
 
 
 class EarlyFrames:
-    """Frames set aside, bounded in bytes; at the bound a frame is not taken, and repair brings it later.
+    """Frames that cannot be applied yet. Beyond the allowance a frame is dropped, and anti-entropy fetches it later.
 
-    A log's frames are keyed by their first sequence. At most one frame of a log, the one that follows its head, can
-    be *blocked*: it waits until another actor's operations up to a sequence are here.
+    Most frames wait for an earlier frame of their log. The frame that follows the head of a log can be *blocked*
+    instead, which means that it waits for an operation of another actor.
     """
 
     __slots__ = ("_allowance", "_blocked", "frames")
 
     def __init__(self, allowance: Allowance) -> None:
         self._allowance = allowance
-        self.frames: dict[Origin, dict[int, tuple[SignedFrame, NodeId | None]]] = {}  # to be read by others
-        self._blocked: dict[Origin, tuple[str, int, int]] = {}  # actor and sequence it waits for; its own first one
+        # Each frame with its sender, by origin and first sequence number.
+        self.frames: dict[Origin, dict[int, tuple[SignedFrame, NodeId | None]]] = {}
+        # For each blocked frame: the actor and sequence number that it waits for, and its own first number.
+        self._blocked: dict[Origin, tuple[str, int, int]] = {}
 
     def get(self, origin: Origin, first: int) -> SignedFrame | None:
-        found = self.frames.get(origin, {}).get(first)
-        return None if found is None else found[0]
+        frame, _ = self.frames.get(origin, {}).get(first, (None, None))
+        return frame
 
     def put(self, frame: SignedFrame, peer: NodeId | None) -> bool:
-        """Keep ``frame``, which ``peer`` sent. False: no room. A second frame of one place is not taken either."""
+        """Keep ``frame``, unless its position is taken. Returns ``False`` if it exceeds the allowance."""
         if frame.first in self.frames.get(frame.origin, ()):
             return True
         if len(frame.raw) > self._allowance.left:
@@ -44,30 +46,33 @@ class EarlyFrames:
         return True
 
     def take(self, origin: Origin, first: int) -> tuple[SignedFrame, NodeId | None] | None:
-        """Remove and return the frame of this place, and who sent it."""
+        """Remove and return the frame at this position, with its sender."""
         frames = self.frames.get(origin, {})
         found = frames.pop(first, None)
         if found is not None:
             if not frames:
                 del self.frames[origin]
-            self._allowance.left += len(found[0].raw)
-            if origin in self._blocked and self._blocked[origin][2] == first:
-                del self._blocked[origin]
+            frame, _ = found
+            self._allowance.left += len(frame.raw)
+            if origin in self._blocked:
+                _, _, blocked_first = self._blocked[origin]
+                if blocked_first == first:
+                    del self._blocked[origin]
         return found
 
     def block(self, frame: SignedFrame, peer: NodeId | None, actor: str, seq: int) -> bool:
-        """Keep ``frame`` until ``actor``'s operations up to ``seq`` are here. False: no room."""
+        """Keep ``frame`` until ``actor``'s operation ``seq`` arrives. Returns ``False`` if it exceeds the allowance."""
         if not self.put(frame, peer):
             return False
         self._blocked[frame.origin] = actor, seq, frame.first
         return True
 
     def needed(self, actor: str) -> int:
-        """Up to where blocked frames wait for ``actor``'s operations; 0: none does."""
+        """Return the highest sequence number of ``actor`` that a blocked frame waits for, or 0."""
         return max((seq for other, seq, _ in self._blocked.values() if other == actor), default=0)
 
     def freed(self, actor: str, seq: int) -> list[Origin]:
-        """Whose blocked frame may go on, now that ``actor``'s operations up to ``seq`` are here."""
+        """Unblock the frames that waited for ``actor``'s operations up to ``seq``, and return their origins."""
         if not self._blocked:
             return []
         free = [origin for origin, (other, need, _) in self._blocked.items() if other == actor and need <= seq]
@@ -76,7 +81,7 @@ class EarlyFrames:
         return free
 
     def unblock(self) -> list[Origin]:
-        """Let every blocked frame be tried again: what counts as a missing cause has changed."""
+        """Unblock all frames, so that their dependencies are checked again, and return their origins."""
         free = list(self._blocked)
         self._blocked.clear()
         return free

@@ -1,8 +1,8 @@
-"""The tables and keys on disk.
+"""The layout of a node's database: each table, its key, and its value.
 
     own     stream                     log id of this node's current log (8 bytes), written with its first frame
                                        and followed by the id of the last restore, if any (``restore_mark.py``)
-    frames  stream, origin, last seq   a signed frame, the very bytes; marked if under a former id
+    frames  stream, origin, last seq   a signed frame as it was received; marked if signed under a former id
                                        (``secret_change.py``)
     base    stream                     signed snapshot of everything below the floors (``snapshot.py``), large ones in
                                        pieces (``pieces.py``)
@@ -10,17 +10,17 @@
     spare   stream                     the digests of blocks that may be on this disk without being in the base
     forks   stream, origin             two stubs of frames that prove equivocation
     ends    stream, origin             the first sequence that its author had no right to write (``revocation.py``)
-    apart   stream, origin             nothing: a former log of our own that no peer agreed with yet (``backup.py``)
+    apart   stream, origin             empty; marks a former own log that no peer has agreed with (``backup.py``)
     unsent  stream, origin             the sequence after which a log of our own was sent to no peer (``provenance.py``)
     folded  stream, origin             what is known of its frames that were folded unchecked (``provenance.py``)
-    lost    stream, origin, last seq   a signed frame of our own that can be nobody's history any more
+    lost    stream, origin, last seq   an own signed frame that the mesh has rejected
                                        (``rejected_writes.py``)
     undone  stream, origin             the document in which such frames were folded, a large one in pieces
     store   name of a store, key       what an application keeps for itself (``store.py``)
     counted node                       whether that member has a disk and was met (one byte), seconds away (5 bytes)
     former  node                       the name of a member with a disk that no longer counts (``former_disks.py``)
     absent  node, or b"clock"          the running time in ms since which a writer is absent (``absences.py``)
-    meta    b"probe"                   written to learn whether the disk takes commits again
+    meta    b"probe"                   written to test whether commits succeed again
 
 Frames are keyed by their *last* sequence, so that "what follows n" is one seek.
 """
@@ -31,10 +31,17 @@ from mesh.protocol.effects import Slot
 from mesh.transport.base import Cut, Records
 from mesh.transport.identity import KEY_BYTES, LOG_BYTES, Origin
 
-OWN, FRAMES, BASE, FORKS, APART, LOST, COUNTED = "own", "frames", "base", "forks", "apart", "lost", "counted"
+OWN = "own"
+FRAMES = "frames"
+BASE = "base"
+FORKS = "forks"
+APART = "apart"
+LOST = "lost"
+COUNTED = "counted"
 BLOCKS = "blocks"
 SPARE = "spare"
-STORE, ENDS = "store", "ends"
+STORE = "store"
+ENDS = "ends"
 ABSENT = "absent"
 FORMER = "former"
 UNSENT = "unsent"
@@ -47,23 +54,24 @@ ORIGIN_BYTES = KEY_BYTES + LOG_BYTES
 
 
 def stream_key(stream: str) -> bytes:
-    """The key of a stream, and the prefix of all its logs' keys; no stream's key is a prefix of another's."""
+    """Return the prefix of all keys of a stream. The length comes first, so it is no prefix of another stream's."""
     name = stream.encode()
     return bytes((len(name),)) + name
 
 
 def read_stream(key: bytes) -> str:
-    """The stream a key of any table begins with."""
+    """Return the stream with which ``key`` begins."""
     return str(key[1 : 1 + key[0]], "utf-8")
 
 
-def streams(there: Records, tables: tuple[str, ...] = (OWN, BASE, FRAMES, FORKS)) -> list[str]:
-    """The streams of all spaces on disk, or the names in other ``tables``; one seek a table and name."""
+def streams(disk: Records, tables: tuple[str, ...] = (OWN, BASE, FRAMES, FORKS)) -> list[str]:
+    """Return the streams on disk, or the names in other ``tables``. It costs one seek for each table and name."""
     names: set[str] = set()
     for table in tables:
         first = b""
-        while (found := next(iter(there.scan(table, first)), None)) is not None:
-            name = read_stream(found[0])
+        while (found := next(iter(disk.scan(table, first)), None)) is not None:
+            key, _ = found
+            name = read_stream(key)
             names.add(name)
             first = after_prefix(stream_key(name))
     return sorted(names)
@@ -78,18 +86,18 @@ def frame_key(slot: Slot, seq: int) -> bytes:
 
 
 def key_of(log: bytes, seq: int) -> bytes:
-    """``frame_key`` where ``log_key`` is at hand."""
+    """Return the same as ``frame_key``, from the result of ``log_key``."""
     return log + seq.to_bytes(SEQ_BYTES, "big")
 
 
 def read_origin(key: bytes) -> Origin:
-    """The origin in a key of ``frames``, ``forks`` or ``apart``."""
+    """Return the origin that follows the stream in ``key``."""
     at = 1 + key[0]
     return Origin(key[at : at + ORIGIN_BYTES])
 
 
 def after_prefix(prefix: bytes) -> bytes:
-    """The first key after all that begin with ``prefix``."""
+    """Return an upper bound for the keys that begin with ``prefix``."""
     return prefix + b"\xff" * (ORIGIN_BYTES + SEQ_BYTES + 1)
 
 

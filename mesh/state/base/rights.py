@@ -1,11 +1,16 @@
-"""Which writes count in a mesh by invitation: a function of the statements, without a clock.
+"""Decides which writes count in a mesh with invitations.
 
-A log is written under one right, which the first bytes of its id name: a grant, the right of every member to its own
-entries, or else the role. When a right ends, its logs end at the cut, unless another grant covers the space that is
-dated before the withdrawal: then they end with that one. A right that is given again is dated later and has other logs,
-so it revives no write. In a private namespace a grant for spaces counts only together with one for the namespace, so
-such a log names both, and ends with either. A log from before privacy ends at its cut, unless the author was inside
-then: the cut marks those grants, and the log ends with them.
+The answer depends only on the signed statements, and not on a clock, so all members with the same statements agree.
+
+1. A log is written under one right, which the first bytes of its id name. That is a grant, the right of every member
+   to its own entries, or else the writer's role.
+2. When a right is withdrawn, its logs end at the cut in the withdrawal. If another grant covers the space and is dated
+   before the withdrawal, they end with that grant instead.
+3. A right that is granted again has a later date and new logs, so it revives no write.
+4. In a private namespace, a grant for spaces counts only together with a grant for the namespace. Such a log names
+   both, and ends with either.
+5. When a namespace becomes private, its logs end at that statement's cut, unless their writer was *inside*, which
+   means that it had a grant for the namespace. The cut marks those grants, and the log ends with them.
 """
 
 from __future__ import annotations
@@ -28,9 +33,9 @@ from mesh.trust.policy import space_need
 from mesh.trust.trust import Right, Trust
 
 UNLIMITED = 1 << 62
-OWN_ENTRIES = b"self"  # how the id of a log begins that only changes the entries of its author
+OWN_ENTRIES = b"self"  # the prefix of the id of a log that changes only its writer's own entries
 GRANT_BYTES = 4  # of a grant's id, with which the ids of its logs begin
-REMEMBERED_MAX = 8192  # limits of logs; beyond that they are computed again
+CACHED_LIMITS_MAX = 8192  # the size of the cache of limits
 
 # The spaces in which a member without the right to write has entries, and the operations that change only these.
 _IS_OWN: dict[str, Callable[[Op, NodeId], bool]] = {
@@ -50,34 +55,40 @@ def is_own_entry(title: str, op: Op, key: NodeId) -> bool:
 
 
 class WriteRights:
-    """Answers for streams and logs, from the statements in ``trust``."""
+    """Computes rights to streams and logs from the statements in ``trust``."""
 
     def __init__(self, trust: Trust) -> None:
         self.trust = trust
         self.on_denied: Callable[[str, str], object] = lambda caller, action: None
-        self._limits: dict[tuple[str, Origin], int] = {}
-        self._version = trust.version
+        self._limits: dict[tuple[str, Origin], int] = {}  # caches ``limit``
+        self._version = trust.version  # for which that cache is valid
 
     def limit(self, stream: str, origin: Origin) -> int:
-        """The sequence up to which a log counts, or ``UNLIMITED``."""
-        if self._version != self.trust.version or len(self._limits) > REMEMBERED_MAX:
-            self._limits, self._version = {}, self.trust.version
-        if (limit := self._limits.get((stream, origin))) is None:
+        """Return the sequence number up to which a log counts, or ``UNLIMITED``."""
+        if self._version != self.trust.version or len(self._limits) > CACHED_LIMITS_MAX:
+            self._limits = {}
+            self._version = self.trust.version
+        limit = self._limits.get((stream, origin))
+        if limit is None:
             limit = self._limit_of_right(stream, origin)
-            if (standing := self.trust.standing(origin.node)) is not None and standing.is_revoked:
+            standing = self.trust.standing(origin.node)
+            if standing is not None and standing.is_revoked:
                 limit = min(limit, position(standing.cuts, stream, origin))
             self._limits[stream, origin] = limit
         return limit
 
     def _limit_of_right(self, stream: str, origin: Origin) -> int:
-        trust, key, (title, _) = self.trust, origin.node, read_stream(stream)
+        trust = self.trust
+        key = origin.node
+        title, _ = read_stream(stream)
         if origin.log.startswith(OWN_ENTRIES):
             return UNLIMITED if title in _IS_OWN and key in trust.standings else 0
         privacy = trust.privacy_cuts.get(_namespace(title) or "", [])
         if rights := self.grants_of(origin):
             if not _covers(rights, title):
                 return 0
-            public, private = (self._limit_of_grants(rights, stream, origin, cuts) for cuts in ([], privacy))
+            public = self._limit_of_grants(rights, stream, origin, [])
+            private = self._limit_of_grants(rights, stream, origin, privacy)
         elif self._has_role(key, title):
             return UNLIMITED
         else:
@@ -89,60 +100,67 @@ class WriteRights:
         return min(public, max(private, self._limit_inside(trust.grants_so_far(key), stream, origin)))
 
     def _limit_inside(self, rights: Sequence[Right], stream: str, origin: Origin) -> int:
-        """How far those of ``rights`` continue a log that were valid when its namespace became private."""
+        """Return how far a log counts by those ``rights`` that were valid when its namespace became private."""
         title, _ = read_stream(stream)
         namespace = _namespace(title) or ""
         privacy = self.trust.privacy_cuts.get(namespace, [])
-        marked = [each for each in rights if position(privacy, *_mark(namespace, origin.node, each))]
-        inside = (each for each in _choices(marked) if _is_inside(each) and _covers(each, title))
-        return max((self._limit_of_grants(each, stream, origin, privacy) for each in inside), default=0)
+        marked = [right for right in rights if position(privacy, *_mark(namespace, origin.node, right))]
+        inside = (choice for choice in _choices(marked) if _is_inside(choice) and _covers(choice, title))
+        return max((self._limit_of_grants(choice, stream, origin, privacy) for choice in inside), default=0)
 
     def marks(self, namespace: str) -> list[Position]:
-        """For the cut of ``Privacy``, which has no date: the present grants of the nodes that will be inside."""
+        """Return marks for the present grants of the nodes inside. ``Privacy`` has no date, so its cut lists them."""
         marks = []
         for key, standing in self.trust.standings.items():
-            valid = [it for it in self.trust.grants(key) if not it.cuts and it.grant.kind in ("space", "namespace")]
-            if not standing.is_client and any(each.grant.covers("namespace", namespace, "read") for each in valid):
-                marks += [(*_mark(namespace, key, each), 1) for each in valid]
+            unwithdrawn = (right for right in self.trust.grants(key) if not right.cuts)
+            valid = [right for right in unwithdrawn if right.grant.kind in ("space", "namespace")]
+            if not standing.is_client and any(right.grant.covers("namespace", namespace, "read") for right in valid):
+                marks += [(*_mark(namespace, key, right), 1) for right in valid]
         return marks
 
     def _limit_of_grants(self, rights: Sequence[Right], stream: str, origin: Origin, privacy: Sequence[bytes]) -> int:
-        """The highest limit among ``rights`` and the grants that have covered the space since, without a gap."""
+        """Return the highest limit among ``rights`` and the grants that have covered the space since, without a gap."""
         title, _ = read_stream(stream)
         outside = position(privacy, stream, origin) if privacy else UNLIMITED
-        limit, until_ms = _end(rights, stream, origin), _until_ms(rights)
-        others = (each for each in _choices(self.trust.rights(rights[0].grant.name)) if _covers(each, title))
-        for each in sorted(others, key=_since_ms):
-            if _since_ms(each) >= until_ms:
+        limit = _end(rights, stream, origin)
+        until_ms = _until_ms(rights)
+        others = (choice for choice in _choices(self.trust.rights(rights[0].grant.name)) if _covers(choice, title))
+        for choice in sorted(others, key=_since_ms):
+            if _since_ms(choice) >= until_ms:
                 break
-            if privacy and _is_inside(rights) and not _is_inside(each):  # privacy has no date, so this bridges no gap
-                limit = max(limit, min(_end(each, stream, origin), outside))
+            if privacy and _is_inside(rights) and not _is_inside(choice):
+                # This grant ended when the namespace became private. That has no date, so it closes no gap.
+                limit = max(limit, min(_end(choice, stream, origin), outside))
             else:
-                limit, until_ms = max(limit, _end(each, stream, origin)), max(until_ms, _until_ms(each))
+                limit = max(limit, _end(choice, stream, origin))
+                until_ms = max(until_ms, _until_ms(choice))
         return limit if _is_inside(rights) else min(limit, outside)
 
     def grants_of(self, origin: Origin) -> tuple[Right, ...]:
-        """The grants under which a log is written."""
+        """Return the grants under which a log is written."""
         choices = _choices(self.trust.grants_so_far(origin.node))
-        return next((each for each in choices if origin.log.startswith(_prefix(each))), ())
+        return next((choice for choice in choices if origin.log.startswith(_prefix(choice))), ())
 
     def log_prefixes(self, key: NodeId, title: str) -> list[bytes]:
-        """How the id of a log may begin that ``key`` writes to now. It is empty if the key may write nothing.
+        """Return the prefixes that the id of a new log of ``key`` may have. There are none if it may write nothing.
 
-        While the former secret is still valid, this goes by the role already: such a log outlasts the secret.
+        The role decides even while the former secret is still valid, so that the log stays valid after that.
         """
         if key not in self.trust.standings or self.trust.is_revoked(key):
             return []
         if self._has_role(key, title):
             return [LOG_BEGINS]
         is_private = _namespace(title) in self.trust.private
-        choices = _choices([each for each in self.trust.grants(key) if not each.cuts])
-        granted = [_prefix(each) for each in choices if _covers(each, title) and (_is_inside(each) or not is_private)]
+        choices = _choices([right for right in self.trust.grants(key) if not right.cuts])
+        covering = (choice for choice in choices if _covers(choice, title))
+        granted = [_prefix(choice) for choice in covering if _is_inside(choice) or not is_private]
         return granted or ([OWN_ENTRIES] if title in _IS_OWN else [])
 
     def is_current(self, stream: str, origin: Origin) -> bool:
         """Whether a log lasts as long as a right that its author has now, so that it need not begin another."""
-        key, (title, _), rights = origin.node, read_stream(stream), self.grants_of(origin)
+        key = origin.node
+        title, _ = read_stream(stream)
+        rights = self.grants_of(origin)
         prefixes = self.log_prefixes(key, title)
         if origin.log.startswith(OWN_ENTRIES) or prefixes in ([], [OWN_ENTRIES]):
             return origin.log.startswith(tuple(prefixes))
@@ -154,7 +172,7 @@ class WriteRights:
 
     def outlasts(self, stream: str, origin: Origin, end: int) -> bool:
         """Whether a withdrawal would end a log at ``end``, were it not for another grant."""
-        is_cut = any(_end([each], stream, origin) == end for each in self.trust.grants_so_far(origin.node))
+        is_cut = any(_end([right], stream, origin) == end for right in self.trust.grants_so_far(origin.node))
         return is_cut and self.limit(stream, origin) > end
 
     def writes(self, key: NodeId, title: str) -> bool:
@@ -164,13 +182,13 @@ class WriteRights:
         return self.log_prefixes(key, title) not in ([], [OWN_ENTRIES])
 
     def denial(self, key: NodeId, title: str) -> AccessDenied:
-        """The error for a write of ``key`` that it has no right to."""
+        """Report a denied write of ``key``, and return its error."""
         denial = space_need(title).denial(key, self.trust.standing(key), self.trust)
         self.on_denied(denial.caller, denial.action)
         return denial
 
     def vouches(self, key: NodeId, title: str) -> bool:
-        """Whether the word of ``key`` counts for the state of a space, as in a snapshot: it could write that anyway."""
+        """Whether a snapshot from ``key`` is trusted. A writer's is, since it could write any state anyway."""
         return self.trust.allows(key, "space", title, "write", _namespace(title))
 
     def may_have_written(self, key: NodeId, title: str) -> bool:
@@ -181,14 +199,16 @@ class WriteRights:
         return self.trust.allows(key, "space", title, "read", _namespace(title))
 
     def read_denial(self, key: NodeId, title: str) -> AccessDenied | None:
-        """The error if the space is in a private namespace that ``key`` is not in."""
+        """Return an error if the space is in a private namespace that ``key`` is not in."""
         if _namespace(title) not in self.trust.private or self.reads(key, title):
             return None
         return space_need(title, "read").denial(key, self.trust.standing(key), self.trust)
 
     def is_judged(self, key: NodeId) -> bool:
-        """False for a key that can only be unknown because its statements are missing here. Nothing more of it is
-        accepted, but nothing is undone."""
+        """Whether the rights of ``key`` are known.
+
+        If its statements may only be missing here, no more of its writes are accepted, but none are undone.
+        """
         trust = self.trust
         return key in trust.standings or bool(trust.closures) or trust.has_dismissals
 
@@ -197,7 +217,8 @@ class WriteRights:
         return role == "admin" or (role == "writer" and _namespace(title) not in self.trust.private)
 
     def _role(self, key: NodeId) -> str | None:
-        return None if (standing := self.trust.standing(key)) is None else standing.role
+        standing = self.trust.standing(key)
+        return None if standing is None else standing.role
 
 
 def _namespace(title: str) -> str | None:
@@ -206,32 +227,32 @@ def _namespace(title: str) -> str | None:
 
 
 def _choices(rights: Sequence[Right]) -> Iterator[tuple[Right, ...]]:
-    """What a log may be written under: one grant, or one for spaces with one for namespaces."""
-    yield from ((each,) for each in rights)
-    namespaces = [each for each in rights if each.grant.kind == "namespace"]
-    for space in (each for each in rights if each.grant.kind == "space"):
-        yield from ((space, each) for each in namespaces if each.grant.name == space.grant.name)
+    """Yield what a log may be written under: one grant, or a grant for spaces together with one for namespaces."""
+    yield from ((right,) for right in rights)
+    namespaces = [right for right in rights if right.grant.kind == "namespace"]
+    for space in (right for right in rights if right.grant.kind == "space"):
+        yield from ((space, right) for right in namespaces if right.grant.name == space.grant.name)
 
 
 def _prefix(rights: Sequence[Right]) -> bytes:
-    return (rights[0].id if len(rights) == 1 else fingerprint(*(each.id for each in rights)))[:GRANT_BYTES]
+    return (rights[0].id if len(rights) == 1 else fingerprint(*(right.id for right in rights)))[:GRANT_BYTES]
 
 
 def _mark(namespace: str, key: NodeId, right: Right) -> tuple[str, Origin]:
-    """What stands for a grant in a cut. No stream in the namespace has this name, since it lacks the slash."""
+    """Return the slot that stands for a grant in a cut. It has no slash, so it names no stream in the namespace."""
     return namespace, Origin.of(key, right.id[:LOG_BYTES])
 
 
 def _end(rights: Sequence[Right], stream: str, origin: Origin) -> int:
-    return min((position(each.cuts, stream, origin) for each in rights if each.cuts), default=UNLIMITED)
+    return min((position(right.cuts, stream, origin) for right in rights if right.cuts), default=UNLIMITED)
 
 
 def _since_ms(rights: Sequence[Right]) -> int:
-    return max(each.grant.at_ms for each in rights)
+    return max(right.grant.at_ms for right in rights)
 
 
 def _until_ms(rights: Sequence[Right]) -> int:
-    return min(each.until_ms for each in rights)
+    return min(right.until_ms for right in rights)
 
 
 def _is_inside(rights: Sequence[Right]) -> bool:
@@ -240,5 +261,5 @@ def _is_inside(rights: Sequence[Right]) -> bool:
 
 def _covers(rights: Sequence[Right], title: str) -> bool:
     namespace = _namespace(title)
-    may_read = all(each.grant.covers("space", title, "read", namespace) for each in rights)
+    may_read = all(right.grant.covers("space", title, "read", namespace) for right in rights)
     return may_read and rights[0].grant.covers("space", title, "write", namespace)

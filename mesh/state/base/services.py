@@ -1,4 +1,4 @@
-"""Services that all spaces of a node share: clock, disk, sending, events."""
+"""The node's services, which all spaces share. They keep this package from depending on the runtime."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ from mesh.transport.base import SECOND, Env, Storage
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 from mesh.trust.trust import Trust
 
-DROPPED_TOLD_EVERY_NS = 60 * SECOND
+DROP_REPORT_EVERY_NS = 60 * SECOND
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Network:
-    """What streams need that do not use the overlay."""
+    """What spaces need to know of the mesh, and how partial spaces reach their holders without the overlay."""
 
     table: MemberTable
     post: Callable[[NodeId, LinkMessage], None]  # to any member; it may be lost
-    push: Callable[[NodeId, bytes], bool]  # a new frame; False: it may not arrive
-    arriving: Callable[[], list[NodeId]]  # members whose frames or snapshot are being taken in
-    withhold: Callable[[str], None]  # the overlay forgets this stream
+    push: Callable[[NodeId, bytes], bool]  # sends a new frame, and returns False if it may not arrive
+    arriving: Callable[[], list[NodeId]]  # the members whose frames or snapshot are received and not applied yet
+    withhold: Callable[[str], None]  # removes this stream from the overlay
     lacks: Callable[[str], bool]  # whether a neighbour has more of this ordinary space
     announcers: Callable[[str, Callable[[NodeId], bool]], list[NodeId]]  # see ``Logs.announcers``
     has_fetched: Callable[[str], bool]  # whether the first fetch of this ordinary space is over
@@ -46,45 +46,45 @@ class Network:
 
 @dataclass(slots=True, kw_only=True)
 class Services:
-    """Handed to every part of this package; only the callbacks at its end are set later, once.
-
-    ``feed`` gets ``Held``, ``Repeated``, ``Gap`` and ``Forked`` for the protocol stack, ``tell`` facts, ``on_fault`` a
-    peer that sent what no correct node sends. ``send`` answers whether a lane took the message; ``reach`` sends to a
-    member over its link, or sealed through others.
-    """
+    """Passed to every part of this package."""
 
     env: Env
     identity: Identity
     mesh: Mesh
     storage: Storage
     config: StateConfig
-    tell: Callable[[Fact], None]
-    feed: Callable[[Event], None]
-    send: Callable[[NodeId, LinkMessage], bool]
-    reach: Callable[[NodeId, LinkMessage], bool]
-    on_fault: Callable[[NodeId, str], None]
+    tell: Callable[[Fact], None]  # to observers
+    feed: Callable[[Event], None]  # to the protocol stack, such as ``Held`` and ``Gap``
+    send: Callable[[NodeId, LinkMessage], bool]  # to a linked peer; returns whether the message was queued
+    reach: Callable[[NodeId, LinkMessage], bool]  # to any member, over its link or relayed by others
+    on_fault: Callable[[NodeId, str], None]  # a peer has sent what no correct node sends
     trust: Trust | None = None  # in a mesh by invitation
     is_shut_out: Callable[[], bool] = lambda: False  # members refuse this node as revoked, which is no proof
     is_clone: Callable[[], bool] = lambda: False  # it is refused, since another process had its key first
     has_disk: bool = True
     dangers: Dangers = field(default_factory=Dangers)
     restore: RestoreMark | None = None
-    visitor_numbers: Iterator[int] = field(init=False)  # for the ids of its logs; none if it has a disk
-    has_ended: Callable[[Origin], bool] = field(init=False)  # whether its writer has no disk, and is taken for gone
+
+    # Created by ``__post_init__``.
+    visitor_numbers: Iterator[int] = field(init=False)  # for the ids of this node's logs; empty if it has a disk
     rights: WriteRights | None = field(init=False)
     journal: Journal = field(init=False)
-    network: Network = field(init=False)
     sweeper: Sweeper = field(init=False)
-    early: Allowance = field(init=False)  # of all spaces together
-    cache: BlockCache = field(init=False)  # likewise
+    early: Allowance = field(init=False)  # the memory for early frames, of all spaces together
+    cache: BlockCache = field(init=False)  # shared by all spaces
     damaged_blocks: set[bytes] = field(init=False)  # the keys of their records
+
+    # Set once during start-up, by parts that need the services themselves.
+    network: Network = field(init=False)
+    has_ended: Callable[[Origin], bool] = field(init=False)  # whether the writer is a visitor that has ended
     on_durable: Callable[[str, list[Origin]], None] = field(init=False)  # more of these logs of a stream is on disk
     before_seal: Callable[[], None] = field(init=False)  # a frame is about to be signed
-    spread: Callable[[str, LinkMessage], None] = field(init=False)  # to the peers that hold a stream
+    spread: Callable[[str, LinkMessage], None] = field(init=False)  # sends to the peers that hold a stream
     awaited: Container[Slot] = field(default=(), init=False)  # logs that a member wants confirmed
-    holders: Callable[[str], int] = field(init=False)  # how many members hold a stream, this node among them
-    name_of: Callable[[NodeId], str] = field(init=False)  # also of a member that is known from disk alone
-    _dropped_told: int = field(default=0, init=False)  # monotonic ns before which it is not said again
+    holders: Callable[[str], int] = field(init=False)  # how many members hold a stream, including this node
+    name_of: Callable[[NodeId], str] = field(init=False)  # also of a member that is known only from disk
+
+    _next_drop_report: int = field(default=0, init=False)  # monotonic ns
 
     def __post_init__(self) -> None:
         self.rights = None if self.trust is None else WriteRights(self.trust)
@@ -105,7 +105,7 @@ class Services:
         return self.trust is not None and self.trust.is_revoked(self.identity.id)
 
     def in_place_bytes_max(self) -> int:
-        """How large a base may be that is written in place of the old one. 0 unless the volume is almost full."""
+        """Return the largest size of a base that is written in place. It is 0 unless the volume is almost full."""
         space = disk_space(self.storage)
         if space is None or not (self.journal.is_full or space.free < 4 * space.headroom):
             return 0
@@ -115,9 +115,9 @@ class Services:
         """Call at the next turn of the loop."""
         self.env.call_at(self.env.mono(), call)
 
-    def tell_dropped(self, reason: DropReason) -> None:
-        """Say that something was dropped, but not for every frame of a flood."""
+    def emit_dropped(self, reason: DropReason) -> None:
+        """Report that something was dropped, at most once a minute, so that a flood does not fill the log."""
         mono = self.env.mono()
-        if mono >= self._dropped_told:
-            self._dropped_told = mono + DROPPED_TOLD_EVERY_NS
+        if mono >= self._next_drop_report:
+            self._next_drop_report = mono + DROP_REPORT_EVERY_NS
             self.tell(Dropped(reason, 1))

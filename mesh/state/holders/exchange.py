@@ -51,7 +51,7 @@ class Exchange:
         self._asked: dict[Origin, tuple[NodeId, int]] = {}
         self._moved_at: dict[NodeId, int] = {}  # when a requested frame last came from each
         self._patience_ns = PATIENCE_NS
-        replica.state.awaits_answer = True
+        replica.state.backup.awaits_answer = True
 
     @property
     def is_busy(self) -> bool:
@@ -109,7 +109,7 @@ class Exchange:
             answer = Holds(question.stream, question.number, is_keeper, is_complete, is_same, len(told), page)
             self._network.post(peer, answer)
         if not is_same:
-            for proof in self._replica.state.proofs.values():
+            for proof in self._replica.state.forks.proofs.values():
                 self._network.post(peer, proof)
             if question.is_mutual and peer in self.partners:
                 self.partners[peer].is_due = True
@@ -125,7 +125,7 @@ class Exchange:
         if partner.first is None or (partner.answer is not None and answer.is_complete > partner.answer.is_complete):
             partner.first = partner.logs
         partner.answer, partner.number, partner.mine, partner.pages = answer, 0, [], []
-        replica.state.awaits_answer = False
+        replica.state.backup.awaits_answer = False
         self._peer_holds(peer, [Have(replica.name, each.origin, each.seq, each.head) for each in partner.logs.values()])
         for origin, theirs in partner.logs.items():
             log = replica.logs.get(origin)

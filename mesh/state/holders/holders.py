@@ -153,7 +153,7 @@ class Holders:
         try:
             return None if self._is_stopping else self._copies.create(stream)
         except StorageFault:
-            self._services.tell_dropped(DropReason.DISK_UNREADABLE)
+            self._services.emit_dropped(DropReason.DISK_UNREADABLE)
             return None
 
     def _on_step(self, holding: Holding) -> None:

@@ -77,7 +77,7 @@ class Authorization:
             return True
         writers = sorted(each for each in self._present() if self._rights.vouches(each, title))
         if not any(each in self._linked for each in writers):
-            self._services.tell_dropped(DropReason.SNAPSHOT_OF_READER)
+            self._services.emit_dropped(DropReason.SNAPSHOT_OF_READER)
             if writers:
                 self._services.feed(Wanted(self._rng.choice(writers)))
         return False

@@ -66,7 +66,7 @@ class Fetches:
             lacking[path] = [block for block in blocks if block not in known]
         if not any(lacking.values()):
             return True
-        if snapshot.stream not in self._fetches and state.joining is None:
+        if snapshot.stream not in self._fetches and state.incoming.sender is None:
             state.base.blocks.lend(own)
             now = self._services.env.mono()
             self._fetches[snapshot.stream] = Fetch(peer, snapshot, signature, lacking, replica, own, now)

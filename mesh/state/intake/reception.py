@@ -16,8 +16,7 @@ from mesh.state.base.services import Services
 from mesh.state.disk.journal import COMPANY_MANY_NS, COMPANY_NS
 from mesh.state.intake.authorization import Authorization
 from mesh.state.intake.verifier import Done, Pending, Verifier
-from mesh.state.replica import forks, own_log, revocation
-from mesh.state.replica.backup import doubt
+from mesh.state.replica import backup, forks, own_log, revocation
 from mesh.state.replica.fork_proof import Proof
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import MILLISECOND, SECOND, StorageFault
@@ -107,13 +106,13 @@ class Reception:
                 pass
             elif (replica := self._replicas.get(frame.stream) or self._claim(frame.stream)) is None:
                 if not self._is_over(frame.stream):  # who sent it hears of that as well
-                    self._services.tell_dropped(DropReason.SPACES_MAX)
+                    self._services.emit_dropped(DropReason.SPACES_MAX)
             else:
                 if frame.hlc >> LOGICAL_BITS > self._in_time_ms:
                     self._look_at_clock(frame)
                 replica.offer(frame, peer)
         except StorageFault:  # not held, so repair brings it again once the disk can be read
-            self._services.tell_dropped(DropReason.DISK_UNREADABLE)
+            self._services.emit_dropped(DropReason.DISK_UNREADABLE)
         pending.done()
 
     def _look_at_clock(self, frame: SignedFrame) -> None:
@@ -143,14 +142,14 @@ class Reception:
                 continue
             if entry.origin[:32] == own:
                 if rights is None or rights.vouches(peer, replica.title):  # a reader has to show the frames
-                    replica.perform(own_log.seen(replica.state, Origin(entry.origin), entry.seq))
+                    replica.perform(own_log.on_peer_head(replica.state, Origin(entry.origin), entry.seq))
                 if (log := replica.logs.get(Origin(entry.origin))) is not None:
                     with contextlib.suppress(StorageFault):  # asked again with the peer's next word
-                        replica.perform(doubt(replica.state, log, entry.seq, entry.head, peer))
-            if replica.state.is_tainted and rights is not None and rights.vouches(peer, replica.title):
+                        replica.perform(backup.on_peer_head(replica.state, log, entry.seq, entry.head, peer))
+            if replica.state.revoked.is_tainted and rights is not None and rights.vouches(peer, replica.title):
                 replica.perform(revocation.start_over(replica.state))
-            if replica.state.forks:
-                replica.perform(forks.seen(replica.state, Origin(entry.origin), entry.seq, peer))
+            if replica.state.forks.starts:
+                replica.perform(forks.on_peer_head(replica.state, Origin(entry.origin), entry.seq, peer))
 
     def is_proven(self, proof: Proof) -> bool:
         """Whether as much is known of that log already."""
@@ -166,7 +165,7 @@ class Reception:
         try:
             self._prove(peer, proof)
         except StorageFault:  # told again with the next link
-            self._services.tell_dropped(DropReason.DISK_UNREADABLE)
+            self._services.emit_dropped(DropReason.DISK_UNREADABLE)
 
     def _prove(self, peer: NodeId, proof: Proof) -> None:
         is_held = (held := self._replicas.get(proof.slot.stream)) is not None and proof.slot.origin in held.logs

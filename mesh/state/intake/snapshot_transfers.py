@@ -160,7 +160,7 @@ class Transfers:
             self._services.on_fault(peer, f"a snapshot has at most {SNAPSHOT_BYTES_MAX} bytes")
             return False
         if (part.parts - 1) * CHUNK_BYTES_MAX >= self._services.config.snapshot_bytes_max:
-            self._services.tell_dropped(DropReason.SNAPSHOT_TOO_LARGE)
+            self._services.emit_dropped(DropReason.SNAPSHOT_TOO_LARGE)
             return False
         if self._paused.get(peer, now) > now:
             return False

@@ -25,7 +25,7 @@ from mesh.state.base.services import Services
 from mesh.state.disk.pieces import Whole
 from mesh.state.replica import divergence
 from mesh.state.replica.actions import Actions, Deciding
-from mesh.state.replica.divergence import Version, version_of
+from mesh.state.replica.divergence import StateVersion, version_of
 from mesh.state.replica.log import UNKNOWN_HASH
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.snapshot import Snapshot
@@ -41,7 +41,7 @@ HASHED_BYTES_S = 50_000  # of one space, on average: about 1 % of the processor,
 class _Compared(Struct):
     """What is known of one version of a space."""
 
-    version: Version
+    version: StateVersion
     fingerprint: Fingerprint | None = None
     is_signing: bool = False
     snapshot: Bytes | None = None  # for peers that ask, until the next round

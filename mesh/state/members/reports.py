@@ -66,7 +66,7 @@ class Reports:
         """Return the members that must have a frame on disk before it is folded. The others get a snapshot."""
         counted = self.counted(replica.name)
         # Writes in doubt may be withdrawn in a moment, and folded ones cannot be returned one by one.
-        if not is_overdue(replica.state) or replica.state.doubted:
+        if not is_overdue(replica.state) or replica.state.backup.doubted:
             return counted
         present = [node for node in counted if self._quorum.is_present(node)]
         rights = self._services.rights

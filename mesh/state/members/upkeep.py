@@ -109,7 +109,7 @@ class Upkeep:
                 await replica.writer.flush()
                 for _ in range(2):  # the checkpoint that waits, and then the rest
                     await replica.end_of_fold(deadline)
-                    is_worth = state.checkpoint is not None or state.bytes >= STOP_FOLD_BYTES
+                    is_worth = state.folds.checkpoint is not None or state.bytes >= STOP_FOLD_BYTES
                     if is_worth and state.may_replace_base and not replica.writer.is_closed:
                         replica.fold(self._reports.stable(replica))
                 await replica.end_of_fold(deadline)

@@ -1,8 +1,8 @@
-"""What is to be done about a space, as values. The functions of this folder decide it, and ``Performer`` does it.
+"""The effects that the functions of this folder request, as values. ``Replica.perform`` carries them out.
 
-They change ``SpaceState`` themselves. Each action is performed before the function goes on, since what it finds then
-may rest on it; one that fails raises there. Some take time. The function goes on after that, unless the space was
-closed meanwhile, and whoever called it does not wait.
+These functions are generators. Each action is performed before its generator continues, and a failure is raised at the
+``yield``. Some actions wait, and the state may change meanwhile. The caller of ``perform`` does not wait with them. A
+waiting generator is never resumed if its space is closed.
 """
 
 from __future__ import annotations
@@ -22,65 +22,65 @@ from mesh.transport.identity import NodeId, Origin
 
 
 class Write(NamedTuple):
-    """Have these on disk, cuts first, as soon as it takes them."""
+    """Delete ``cuts`` and then store ``puts``, without waiting. A failed commit is retried."""
 
     puts: Sequence[Put]
     cuts: Sequence[Cut] = ()
 
 
 class Sweep(NamedTuple):
-    """Remove what is in these, a little at a time."""
+    """Delete these ranges of keys in the background, a few records at a time."""
 
     cuts: Sequence[Cut]
 
 
 class Feed(NamedTuple):
-    """An event for the protocol stack."""
+    """Pass an event to the protocol stack."""
 
     event: Event
 
 
-class Tell(NamedTuple):
-    """A fact for observers."""
+class EmitFact(NamedTuple):
+    """Report a fact to observers."""
 
     fact: Fact
 
 
-class TellDropped(NamedTuple):
-    """That something was dropped, but not every time."""
+class EmitDropped(NamedTuple):
+    """Report that something was dropped. These reports are rate-limited."""
 
     reason: DropReason
 
 
 class Notify(NamedTuple):
-    """Those who watch the space."""
+    """Pass events to the watches of the space."""
 
     events: list[Changed]
 
 
-class Send(NamedTuple):
-    """To a linked peer."""
+class SendToPeer(NamedTuple):
+    """Send a message to a linked peer."""
 
     peer: NodeId
     message: LinkMessage
 
 
-class Spread(NamedTuple):
-    """To every linked peer."""
+class SendToHolders(NamedTuple):
+    """Send a message to all peers that hold the space."""
 
     message: LinkMessage
 
 
 class Seal(NamedTuple):
-    """Sign the local writes that wait."""
+    """Sign the pending local writes."""
 
 
 class Discard(NamedTuple):
     """Drop the local writes that wait for a signature."""
 
 
-class Refuse(NamedTuple):
-    """``flush`` fails for all who wait: this node's operations ``first`` to ``last`` were undone."""
+class FailWrites(NamedTuple):
+    """Fail every waiting ``flush``, because this node's operations ``first`` to ``last`` were undone."""
 
     reason: str
     first: int
@@ -88,103 +88,127 @@ class Refuse(NamedTuple):
 
 
 class EndFlushes(NamedTuple):
-    """``flush`` returns for all who wait for what is on disk."""
+    """Complete every waiting ``flush`` whose writes are on disk."""
 
 
-class Durable(NamedTuple):
-    """A log is on disk further than before."""
+class LogSaved(NamedTuple):
+    """Notify confirmations and folding that more of a log is on disk."""
 
     slot: Slot
 
 
 class Rebuild(NamedTuple):
-    """Let the document follow, if it shows more than the logs hold, or ``is_forced``."""
+    """Rebuild the document if it has operations that the logs no longer have, or if ``is_forced``."""
 
     is_forced: bool = False
 
 
 class FailConfirms(NamedTuple):
-    """Writes of this node were undone, because its right has ended."""
+    """Make ``confirm`` raise, because this node has lost its right to write and its writes were undone."""
 
 
 class FailFlushes(NamedTuple):
-    """Those who wait for local writes get ``error``."""
+    """Fail every waiting ``flush`` with ``error``."""
 
     error: MeshError
 
 
 class Reindex(NamedTuple):
-    """The document has other blocks: let the indexes of its tables follow."""
+    """Update the indexes of the tables, because the document has new blocks."""
 
 
-class Review(NamedTuple):
-    """Let the logs follow the rights of their authors."""
+class ReviewRights(NamedTuple):
+    """Check all logs against the present rights of their writers (``revocation.py``)."""
 
 
 class Bridge(NamedTuple):
-    """A record that should be on disk is not: fold the space as it stands."""
+    """Fold the live document, because a stored record is damaged or missing (``bridge.py``)."""
 
 
-class Offer(NamedTuple):
-    """Take a frame, as if it had just come."""
+class OfferFrame(NamedTuple):
+    """Process a frame as if it had just arrived."""
 
     frame: SignedFrame
     peer: NodeId | None
 
 
 class Retry(NamedTuple):
-    """Take what waits for its turn in these logs."""
+    """Try again to apply the early frames of these logs."""
 
     origins: Iterable[Origin]
 
 
 class Start(NamedTuple):
-    """Do these too. The function goes on as soon as they have to wait."""
+    """Run another generator concurrently. This one continues as soon as the other ends or waits."""
 
     actions: Actions
 
 
 class Pause(NamedTuple):
-    """Go on after that time; 0: in the next turn of the loop."""
+    """Wait for ``pause_ns``. With 0, wait for the next turn of the event loop."""
 
     pause_ns: int
 
 
-class GiveWay(NamedTuple):
-    """Go on in the next turn of the loop, or after the pause that ``Journal.give_way_ns`` asks for."""
+class YieldTurn(NamedTuple):
+    """Wait for the next turn of the event loop, or for the pause that ``Journal.give_way_ns`` asks for."""
 
 
 class TransactionEnd(NamedTuple):
-    """Go on when no transaction is open. Of several with one ``key`` only the last does."""
+    """Wait until no transaction is open. Of several generators that wait with one ``key``, only the last resumes."""
 
     key: Hashable
 
 
-class Work(NamedTuple):
-    """Run ``function`` on a thread, and go on with what it returned, or raise what it raised."""
+class RunOnThread(NamedTuple):
+    """Run ``function`` on a thread. The ``yield`` returns its result, or raises its error."""
 
     function: Callable[[], object]
 
 
 class Save(NamedTuple):
-    """Go on when these are on disk. Raises ``StorageFault`` if it refuses them."""
+    """Wait until these records are on disk. Raises ``StorageFault`` if the commit fails."""
 
     puts: Sequence[Put]
 
 
-class Keep(NamedTuple):
-    """Go on when these are on disk. One that refuses them gets them again."""
+class SaveWithRetry(NamedTuple):
+    """Wait until these changes are on disk. A failed commit is retried."""
 
     puts: Sequence[Put]
     cuts: Sequence[Cut] = ()
 
 
 Action: TypeAlias = (
-    Write | Sweep | Feed | Tell | TellDropped | Notify | Send | Spread | Seal | Discard | Refuse | EndFlushes | Durable
-    | Rebuild | Review | Bridge | Offer | Retry | Start | Pause | GiveWay | TransactionEnd | Work | Save | Keep
+    Write
+    | Sweep
+    | Feed
+    | EmitFact
+    | EmitDropped
+    | Notify
+    | SendToPeer
+    | SendToHolders
+    | Seal
+    | Discard
+    | FailWrites
+    | EndFlushes
+    | LogSaved
+    | Rebuild
+    | ReviewRights
+    | Bridge
+    | OfferFrame
+    | Retry
+    | Start
+    | Pause
+    | YieldTurn
+    | TransactionEnd
+    | RunOnThread
+    | Save
+    | SaveWithRetry
     | FailConfirms
-    | FailFlushes | Reindex
-)  # fmt: skip
+    | FailFlushes
+    | Reindex
+)
 T = TypeVar("T")
-Deciding: TypeAlias = Generator[Action, Any, T]  # actions on the way to an answer
+Deciding: TypeAlias = Generator[Action, Any, T]  # yields actions, and returns a result
 Actions: TypeAlias = Deciding[None]

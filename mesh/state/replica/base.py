@@ -1,11 +1,11 @@
-"""The base of a space: what was folded away below the floors of its logs, as one signed snapshot on disk.
+"""Reads and replaces the base of a space: the signed snapshot on disk that contains all folded frames.
 
-A new one is written beside the old one, piece by piece if it is large, so that others commit in between. It counts with
-its last record, its head. The blocks of its large maps are records of their own, which it shares with the old one
-where they are equal (``stored_blocks.py``).
+A new base is written beside the old one, so that a crash leaves one of them complete. A large base is written in
+pieces, so that other commits are not delayed. It takes effect with its last record, the *head*. The blocks of its large
+maps are separate records, and unchanged ones are shared with the old base (``stored_blocks.py``).
 
-A full volume has no space for both. There a much smaller one is written *in place*: in one commit with the removal of
-all that it replaces. It counts at once, and waits in the journal until the disk takes it.
+A full volume cannot hold both bases. There a much smaller base is written *in place*, in the commit that deletes all
+that it replaces. It takes effect at once, and waits in the journal until that commit succeeds.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from mesh.state.replica.actions import (
     Bridge,
     Deciding,
     Feed,
-    Keep,
     Rebuild,
+    RunOnThread,
     Save,
+    SaveWithRetry,
     Start,
     Sweep,
     TransactionEnd,
-    Work,
     Write,
 )
 from mesh.state.replica.log import BOTTOM, UNKNOWN_HASH, Log
@@ -45,12 +45,12 @@ from mesh.transport.base import Cut, Put, StorageFault
 from mesh.transport.identity import SIGNATURE_BYTES, Origin
 from mesh.transport.spool import Bytes
 
-PAGED_COMMIT_BYTES = 4 << 20  # each commit waits for a turn of the loop, of which a bulk load leaves few
-SWEPT_BLOCKS = 2048  # in one commit
+PAGED_COMMIT_BYTES = 4 << 20  # cut commit waits for a turn of the loop, of which a bulk load leaves few
+SWEPT_BLOCKS = 2048  # the most blocks that one commit deletes
 
 
 class NewBase(NamedTuple):
-    """One that was made, as this node vouches for it, and its records."""
+    """A signed base that has not taken effect yet, and its records."""
 
     snapshot: Snapshot  # without its state
     raw: Bytes
@@ -62,11 +62,11 @@ class NewBase(NamedTuple):
 
 
 def read(state: SpaceState) -> Snapshot | None:
-    """The base as it is or will be on disk: an older one under the present floors has holes. ``None``: it is damaged.
-    Raises ``StorageFault``."""
+    """Return the base, or ``None`` if it is damaged. Raises ``StorageFault``."""
+    # An unsaved base comes first. The floors have risen already, so the older base on disk would leave a gap.
     raw = state.base.unsaved
     if raw is None:
-        raw = pieces.load(state.disk, records.BASE, state.key, state.spool)
+        raw = pieces.load(state.disk, records.BASE, state.key, state.host.spool)
     state.base.size = len(raw or b"")
     if raw is None:
         return None if state.has_floors else Snapshot(state.name, {}, b"")
@@ -78,7 +78,7 @@ def read(state: SpaceState) -> Snapshot | None:
 
 
 def salvaged(state: SpaceState, snapshot: Snapshot) -> Snapshot | None:
-    """What can be used of a base that may have damaged blocks. Raises ``StorageFault``.
+    """Return the usable part of a base that may have damaged blocks. Raises ``StorageFault``.
 
     Without a block it would look as if those records were deleted, and other members would delete them too. So only a
     node that knows no other member with a disk keeps the rest. Any other one fetches the space again.
@@ -94,7 +94,7 @@ def salvaged(state: SpaceState, snapshot: Snapshot) -> Snapshot | None:
 
 
 def repair(state: SpaceState) -> Actions:
-    """A damaged block was found. Make the document anew without it; that also replaces the base."""
+    """Rebuild the document without a damaged block, which also replaces the base."""
     yield TransactionEnd("repair")
     blocks = state.base.blocks
     if not state.is_stale and (blocks.has_damage(blocks.maps) or blocks.has_damage(maps_in(state.doc))):
@@ -102,7 +102,7 @@ def repair(state: SpaceState) -> Actions:
 
 
 def heads_in(state: SpaceState, snapshot: Snapshot) -> dict[Origin, Head]:
-    """Where the logs end in ``snapshot``. Of those that it has pruned, only the ones that are still held here."""
+    """Return where cut log ends in ``snapshot``. A log that it has pruned is included if this node still has it."""
     heads = {origin: Head(stub.last, stub.digest) for origin, stub in snapshot.stubs.items()}
     for origin, log in state.visitor_logs.items():
         if log.actor in snapshot.pruned:
@@ -110,12 +110,11 @@ def heads_in(state: SpaceState, snapshot: Snapshot) -> dict[Origin, Head]:
     return heads
 
 
-def tidy(state: SpaceState, passed: Iterable[Origin]) -> Actions:
-    """The space was loaded: remove what the last life did not get to. ``passed``: logs with frames below their
-    floors."""
+def tidy(state: SpaceState, unswept: Iterable[Origin]) -> Actions:
+    """Delete what the previous run left behind. The logs ``unswept`` still have frames below their floors."""
     state.base.pieces = pieces.named(records.BASE, state.key, state.disk.get(records.BASE, state.key) or b"")
     strays = pieces.strays(state.disk, records.BASE, state.key, state.base.pieces)
-    logs = [state.logs[origin] for origin in passed]
+    logs = [state.logs[origin] for origin in unswept]
     yield Sweep([*strays, *(records.cut_up_to(log.slot, log.floor.seq) for log in logs)])
     yield from pruning.forget(state)
     if state.base.blocks.has_damage(state.base.blocks.maps):
@@ -124,18 +123,18 @@ def tidy(state: SpaceState, passed: Iterable[Origin]) -> Actions:
         yield from sweep_blocks(state)
 
 
-# -- a new one ---------------------------------------------------------------------------------------------------------
+# -- replacing the base ------------------------------------------------------------------------------------------------
 
 
 def make(state: SpaceState, work: Callable[[], Snapshot | None]) -> Deciding[NewBase | None]:
-    """Have ``work`` make one on a thread, and write all of it but its head. Until ``place`` or ``drop`` it is the only
-    one. Raises what ``work`` raises.
+    """Build a new base with ``work`` on a thread, and write all of it except its head. Raises what ``work`` raises.
 
-    ``None``: it came to nothing. The disk refused, the old one was replaced meanwhile, or ``work`` found it damaged.
+    The base stays locked until the caller passes the result to ``place`` or ``drop``. The result is ``None`` if a
+    commit failed, or if the old base is damaged or became outdated meanwhile.
     """
     state.base.hold()
     try:
-        new: NewBase | None = yield Work(partial(_sealed, state, work, state.prunes))
+        new: NewBase | None = yield RunOnThread(partial(_build_and_seal, state, work, state.prunes))
     except Exception as failure:
         state.base.is_held = False
         if isinstance(failure, BlockDamaged):
@@ -160,15 +159,17 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None]) -> Deciding[New
 
 
 def _goes_in_place(state: SpaceState, new: NewBase) -> bool:
-    """Whether the volume is almost full, ``new`` frees a good deal, and the log of that commit still fits."""
-    if not (added_max := state.in_place_bytes_max()):
+    """Whether the volume is almost full, and ``new`` still fits and frees at least twice its size."""
+    added_max = state.host.in_place_bytes_max()
+    if not added_max:
         return False
     old_blocks = {block.digest: block.size for block in blocks_in(state.base.blocks.maps)}
     new_blocks = {block.digest: block.size for block in blocks_in(new.snapshot.maps)}
     added = len(new.raw) + sum(new_blocks[digest] for digest in new_blocks.keys() - old_blocks.keys())
     freed = float(state.base.size)
     for origin, floor in heads_in(state, new.snapshot).items():
-        if (log := state.logs.get(origin)) is not None and floor.seq > log.floor.seq:
+        log = state.logs.get(origin)
+        if log is not None and floor.seq > log.floor.seq:
             freed += log.bytes * (1 - _share_above(log, floor))
     if _may_remove_blocks(state):
         freed += sum(old_blocks[digest] for digest in old_blocks.keys() - new_blocks.keys())
@@ -176,11 +177,11 @@ def _goes_in_place(state: SpaceState, new: NewBase) -> bool:
 
 
 def _share_above(log: Log, floor: Head) -> float:
-    """The part of the frames of ``log`` that stay if it begins at ``floor``."""
+    """Return the fraction of ``log`` that remains if it is folded up to ``floor``."""
     return max(0, log.head.seq - floor.seq) / max(1, log.head.seq - log.floor.seq)
 
 
-def _sealed(state: SpaceState, work: Callable[[], Snapshot | None], prunes: bool) -> NewBase | None:
+def _build_and_seal(state: SpaceState, work: Callable[[], Snapshot | None], prunes: bool) -> NewBase | None:
     made = work()
     return None if made is None else _seal(state, made, prunes)
 
@@ -188,14 +189,14 @@ def _sealed(state: SpaceState, work: Callable[[], Snapshot | None], prunes: bool
 def _seal(state: SpaceState, snapshot: Snapshot, prunes: bool) -> NewBase:
     if prunes:
         snapshot = snapshot.without(snapshot.finished())
-    raw = snapshot.seal(state.identity, state.mesh, state.spool)
-    parts, head = pieces.split(records.BASE, state.key, raw, state.entropy)
+    raw = snapshot.seal(state.host.identity, state.host.mesh, state.host.spool)
+    parts, head = pieces.split(records.BASE, state.key, raw, state.host.entropy)
     commits = _commits(state, snapshot, parts) if snapshot.maps else ([part] for part in parts)
     return NewBase(snapshot.bare, raw, commits, head, max(len(raw), len(snapshot.state)), len(snapshot.state))
 
 
 def _commits(state: SpaceState, snapshot: Snapshot, parts: Iterator[Put]) -> Iterator[list[Put]]:
-    """The blocks that the disk lacks, and then ``parts``. Raises ``StorageFault`` at once if a block is nowhere."""
+    """Group the new blocks and then ``parts`` into commits. Raises ``StorageFault`` at once if a block is missing."""
     blocks = state.base.blocks
     lacking = blocks.lacking(snapshot.maps)
     if not all(digest in snapshot.blocks for digest in lacking):
@@ -209,7 +210,8 @@ def _grouped(puts: Iterable[Put]) -> Iterator[list[Put]]:
     size = 0
     for put in puts:
         group.append(put)
-        size += len(put[2])
+        _, _, value = put
+        size += len(value)
         if size >= PAGED_COMMIT_BYTES:
             yield group
             group = []
@@ -219,22 +221,24 @@ def _grouped(puts: Iterable[Put]) -> Iterator[list[Put]]:
 
 
 def drop(state: SpaceState, new: NewBase) -> Actions:
-    """It does not count: remove what is written of it."""
+    """Discard the result of ``make``, and delete what was written of it."""
     state.base.is_held = False
     yield Sweep(pieces.named(*new.head))
     yield Start(sweep_blocks(state))
 
 
 def place(state: SpaceState, new: NewBase, puts: Sequence[Put] = (), *, is_joined: bool = False) -> Actions:
-    """Let what ``make`` made count, in one commit with ``puts``."""
+    """Put the result of ``make`` into effect, in one commit with ``puts``."""
     state.base.is_held = False
     unwritten = chain.from_iterable(new.commits) if new.is_in_place else ()
     yield from _place(state, new, [*unwritten, *puts, new.head], is_joined)
 
 
 def replace(state: SpaceState, snapshot: Snapshot, *, is_joined: bool = False) -> Actions:
-    """Let the logs begin above ``snapshot``, which is this document as it stands, or joined with another's. In one
-    commit: what is written from now on may rest on it. It has no blocks."""
+    """Make ``snapshot``, which has no blocks, the base at once.
+
+    It is written in one commit, because every frame that is stored from now on may depend on it.
+    """
     state.base.is_outdated = True
     new = _seal(state, snapshot, state.prunes)
     new = new._replace(is_in_place=_goes_in_place(state, new))
@@ -244,71 +248,83 @@ def replace(state: SpaceState, snapshot: Snapshot, *, is_joined: bool = False) -
 def clear(state: SpaceState) -> Actions:
     """Remove the base and all frames, so that the space is fetched again. The caller rebuilds the document."""
     for log in [log for log in state.logs.values() if log.head.seq]:
-        log.fall(BOTTOM)
-        log.frames = log.bytes = 0
+        log.truncate(BOTTOM)
+        log.frames = 0
+        log.bytes = 0
         yield Write([], [records.cut_from(log.slot, 1)])
         yield Feed(Held(log.slot, 0, BOTTOM, None, 0))
     yield Start(replace(state, Snapshot(state.name, {}, b""), is_joined=True))
 
 
 def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool) -> Actions:
-    """The logs begin above it from now on. What lies below is removed when it is on disk. If the disk refuses, all is
-    as before; but if it ``is_joined``, the document shows it already, and it is written once the disk takes it."""
-    base, logs = state.base, state.logs
-    before = {log: (log.floor, log.stub, log.frames, log.bytes) for log in logs.values()}
-    below, base.pieces = base.pieces, pieces.named(*new.head)
-    swept = list(below)
+    """Raise the floors to ``new``, commit it, and then delete what it replaces.
+
+    If the commit fails, the old base is restored. That is impossible if ``is_joined``, because the document contains
+    the new base already. Such a commit is retried instead, as is one in place.
+    """
+    base = state.base
+    before = {log: (log.floor, log.stub, log.frames, log.bytes) for log in state.logs.values()}
+    pieces_before = base.pieces
+    base.pieces = pieces.named(*new.head)
+    swept = list(pieces_before)
     for origin, floor in heads_in(state, new.snapshot).items():
         log = state.log(origin)
         if floor.seq <= log.floor.seq:
             continue
         share = _share_above(log, floor)
-        log.frames, log.bytes = int(log.frames * share), int(log.bytes * share)
+        log.frames = int(log.frames * share)
+        log.bytes = int(log.bytes * share)
         stub = new.snapshot.stubs.get(origin)
         log.floor = floor
         log.stub = b"" if stub is None else stub.stub()
         swept.append(records.cut_up_to(log.slot, floor.seq))
     pruned_before = state.pruned
     state.pruned = new.snapshot.pruned
-    state.weigh()
+    state.recount_size()
+
     described_before = base.trunk_size, base.signature, base.blocks.maps
-    base.size, base.unsaved = new.size, new.raw
+    base.size = new.size
+    base.unsaved = new.raw
     base.trunk_size = new.trunk_size
     base.signature = bytes(new.raw[-SIGNATURE_BYTES:])
     base.blocks.maps = new.snapshot.maps
-    base.flat = state.checkpoint = None
+    base.flat = None
+    state.folds.checkpoint = None
+
     cuts: list[Cut] = []
     if new.is_in_place:
         base.blocks.on_queued(puts)
-        cuts = [each for each in swept if not base.lent[each]]
+        cuts = [cut for cut in swept if not base.lent[cut]]
         if _may_remove_blocks(state):
             cuts += base.blocks.remove_unused(maps_in(state.doc), sys.maxsize)
     puts = [*base.blocks.spare_record(new.snapshot.maps), *puts]
     try:
-        yield Keep(puts, cuts) if is_joined or new.is_in_place else Save(puts)
+        yield SaveWithRetry(puts, cuts) if is_joined or new.is_in_place else Save(puts)
     except StorageFault:
         yield Sweep(pieces.named(*new.head))
-        if base.unsaved is new.raw:  # else what was joined since has this in it, and waits for the disk
-            base.unsaved, base.pieces = None, below
+        if base.unsaved is new.raw:  # otherwise a newer base contains this one, and its commit is retried
+            base.unsaved = None
+            base.pieces = pieces_before
             base.trunk_size, base.signature, base.blocks.maps = described_before
             state.pruned = pruned_before
             for log, kept in before.items():
                 log.floor, log.stub, log.frames, log.bytes = kept
-            state.weigh()
+            state.recount_size()
         return
+
     if base.unsaved is new.raw:
         base.unsaved = None
         base.blocks.unsaved.clear()
         yield from pruning.forget(state)
-    yield Sweep([each for each in swept if not base.lent[each]])
+    yield Sweep([cut for cut in swept if not base.lent[cut]])
     yield Start(sweep_blocks(state))
 
 
 def sweep_blocks(state: SpaceState) -> Actions:
     """Remove the blocks that are not needed any more.
 
-    It goes through the journal, since a later base may write the same block again. A base that is being made counts on
-    all blocks that are stored.
+    The deletes go through the journal to keep their order, since a later base may write the same block again. Nothing
+    is deleted while a base is being built, because that may reuse any stored block.
     """
     while state.base.is_free and _may_remove_blocks(state):
         cuts = state.base.blocks.remove_unused(maps_in(state.doc), SWEPT_BLOCKS)
@@ -316,25 +332,25 @@ def sweep_blocks(state: SpaceState) -> Actions:
             yield Write([], cuts)
         if len(cuts) < SWEPT_BLOCKS:
             return
-        yield Keep([])
+        yield SaveWithRetry([])
 
 
 def _may_remove_blocks(state: SpaceState) -> bool:
-    """A snapshot that is to be joined, and a comparison of documents, count on all blocks that are stored."""
-    return not (state.joining or state.next_snapshot or state.base.comparisons)
+    """Whether no incoming snapshot and no comparison of documents is pending. These may need any stored block."""
+    return not (state.incoming.sender or state.incoming.waiting or state.base.comparisons)
 
 
 def end_loan(state: SpaceState, maps: Maps) -> Actions:
-    """The blocks of ``maps`` were lent, and are not needed any more."""
+    """Release the blocks of ``maps``, which were kept for a reader."""
     state.base.blocks.take_back(maps)
     if maps is not state.base.blocks.maps:
         yield from sweep_blocks(state)
 
 
-def lend_no_more(state: SpaceState, cuts: list[Cut]) -> Actions:
-    """Pieces that were being sent are not any more: remove them if another base has taken their place."""
+def end_piece_loan(state: SpaceState, cuts: list[Cut]) -> Actions:
+    """Release the pieces that were kept for a transfer, and delete them if another base has replaced them."""
     state.base.lent.subtract(cuts)
-    state.base.lent = +state.base.lent
+    state.base.lent = +state.base.lent  # removes the entries that have reached zero
     # Until the other base is on disk, a start still needs them.
     if cuts != state.base.pieces and not state.base.lent[cuts[0]] and state.base.unsaved is None:
         yield Sweep(cuts)

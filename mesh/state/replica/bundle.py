@@ -1,4 +1,4 @@
-"""Blocks that are not on this node's disk, in one spool: together they may be as large as the space."""
+"""Keeps blocks that are not in the database in one spool, because together they may be too large for memory."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ class Bundle(Mapping[bytes, bytes]):
 
     def __init__(self, raw: Bytes = b"", places: dict[bytes, tuple[int, int]] | None = None) -> None:
         self._raw = raw
-        self._places = places or {}
+        self._places = places or {}  # the start and end of each block in ``raw``
 
     @classmethod
     def of(cls, blocks: Iterable[Block], raw: Bytes) -> Bundle:
-        """``raw`` has these blocks one after the other."""
+        """Return the bundle for ``raw``, which is the concatenation of ``blocks``."""
         places = {}
         start = 0
         for block in blocks:

@@ -18,16 +18,16 @@ from mesh.transport.identity import Origin
 
 # A trunk up to these sizes is encoded on the loop, in about 30 ms. A larger one is reached by a replay on a thread.
 TRUNK_BYTES_MAX = 512 << 10  # in the last base
-TRUNK_WEIGHT_MAX = 20_000  # elements that show now
+TRUNK_WEIGHT_MAX = 20_000  # visible elements in the live document
 
 
 def are_used(state: SpaceState) -> bool:
     """Whether this space is folded by checkpoints."""
-    return state.checkpoint is not None or state.doc.has_paged_maps or has_large_maps(state.doc)
+    return state.folds.checkpoint is not None or state.doc.has_paged_maps or has_large_maps(state.doc)
 
 
 def take(state: SpaceState, *, with_trunk: bool = False) -> Deciding[PendingFold | None]:
-    """Let a checkpoint of the document wait for its fold. None: the document is not what its logs say at present."""
+    """Take a checkpoint for the next fold. Returns ``None`` if the document does not match its logs at present."""
     yield Seal()
     heads = {log.actor: log.head.seq for log in state.logs.values() if log.head.seq}
     if state.is_stale or state.doc.is_in_transaction or dict(state.doc.clock.items()) != {**state.pruned, **heads}:
@@ -39,20 +39,19 @@ def take(state: SpaceState, *, with_trunk: bool = False) -> Deciding[PendingFold
 
 
 def take_at(state: SpaceState, cut: Snapshot, *, with_trunk: bool = False) -> PendingFold:
-    """The same for a document that is known to be at ``cut``."""
+    """Take a checkpoint of a document that is known to be at ``cut``."""
     weight_max = TRUNK_WEIGHT_MAX if state.base.trunk_size <= TRUNK_BYTES_MAX else -1
-    state.checkpoint = PendingFold(Checkpoint(state.doc, None if with_trunk else weight_max), cut.bare)
-    return state.checkpoint
+    state.folds.checkpoint = PendingFold(Checkpoint(state.doc, None if with_trunk else weight_max), cut.bare)
+    return state.folds.checkpoint
 
 
 def is_history(state: SpaceState, snapshot: Snapshot) -> bool:
-    """Whether all logs still lead to ``snapshot``. Raises ``StorageFault``."""
-    return all(_leads(state, log, snapshot) for log in state.logs.values())
+    """Whether ``snapshot`` is still a prefix of all logs. Raises ``StorageFault``."""
+    return all(_extends(state, log, snapshot) for log in state.logs.values())
 
 
-def _leads(state: SpaceState, log: Log, snapshot: Snapshot) -> bool:
-    """Whether ``log`` still has the history that is in ``snapshot``: meanwhile it may have forked, or been closed.
-    Folded beyond that it is not, or the base would still be on its way to disk behind this."""
+def _extends(state: SpaceState, log: Log, snapshot: Snapshot) -> bool:
+    """Whether ``log`` still has the history that is in ``snapshot``. It may have forked or been closed meanwhile."""
     stub = snapshot.stubs.get(log.slot.origin)
     if stub is None:
         return True
@@ -63,7 +62,7 @@ def _leads(state: SpaceState, log: Log, snapshot: Snapshot) -> bool:
 
 
 def last_stubs(state: SpaceState) -> dict[Origin, SignedFrame] | None:
-    """The last held frame of every unpruned log. ``None``: one of them is damaged, and not in memory either."""
+    """Return the stub at the head of every unpruned log, or ``None`` if one is neither in memory nor readable."""
     stubs: dict[Origin, SignedFrame] = {}
     for origin, log in state.logs.items():
         if log.head.seq <= state.pruned_end(origin):

@@ -1,6 +1,6 @@
-"""Reads the state of a space for a comparison with another member, and replaces it if the other's state stays.
+"""Encodes a document for comparison with another member's, and adopts the other state if they have diverged.
 
-All of this is about one ``Version``, and is given up when the space changes meanwhile.
+``members/comparisons.py`` decides when. Each job is for one ``StateVersion``, and is abandoned if the space changes.
 """
 
 from __future__ import annotations
@@ -13,38 +13,47 @@ from crdt.core.actors import ActorTable
 from mesh.protocol.effects import Head
 from mesh.protocol.facts import StateRepaired
 from mesh.state.replica import base, checkpoints, retirement
-from mesh.state.replica.actions import Actions, Deciding, GiveWay, Pause, Rebuild, Review, Start, Tell, Work
+from mesh.state.replica.actions import (
+    Actions,
+    Deciding,
+    EmitFact,
+    Pause,
+    Rebuild,
+    ReviewRights,
+    RunOnThread,
+    Start,
+    YieldTurn,
+)
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND, StorageFault
 from mesh.transport.identity import NodeId, Origin, fingerprint
 from mesh.transport.spool import Bytes
 
-AGAIN_NS = SECOND // 4  # the new document is being made
+AGAIN_NS = SECOND // 4  # while the document is being rebuilt
 
 
-class Version(NamedTuple):
-    """``heads``: a hash of where all logs end. ``actors`` is another object once the document was made anew, which may
-    apply the same changes in another order."""
+class StateVersion(NamedTuple):
+    """Identifies the state of a document without reading it."""
 
-    heads: bytes
-    actors: ActorTable
+    heads: bytes  # a hash of the heads of all logs
+    actors: ActorTable  # a new object after each rebuild, which may apply the same changes in another order
 
 
-def version_of(state: SpaceState) -> Version | None:
-    """``None``: the space is empty, its document is not what its logs say, or they may not leave this node yet."""
+def version_of(state: SpaceState) -> StateVersion | None:
+    """Return the version, or ``None`` if the space is empty, differs from its logs, or has writes it may not send."""
     logs = [log for log in state.logs.values() if log.head.seq]
-    if not logs or state.is_stale or state.doubted or state.own.saved != state.own.head:
+    if not logs or state.is_stale or state.backup.doubted or state.own.saved != state.own.head:
         return None
     held = {log.actor: log.head.seq for log in logs}
     if state.doc.is_in_transaction or dict(state.doc.clock.items()) != {**state.pruned, **held}:
         return None
     heads = ((log.slot.origin, log.head) for log in logs if not state.is_finished(log.actor))
-    return Version(_hash_of(heads), state.doc.actors)
+    return StateVersion(_hash_of(heads), state.doc.actors)
 
 
 def heads_of(snapshot: Snapshot) -> bytes:
-    """``Version.heads`` of a replica that has exactly the changes in ``snapshot``."""
+    """Return ``StateVersion.heads`` for a replica that has exactly the changes in ``snapshot``."""
     stubs = snapshot.without(snapshot.finished()).stubs
     return _hash_of((origin, Head(stub.last, stub.digest)) for origin, stub in stubs.items())
 
@@ -54,13 +63,13 @@ def _hash_of(heads: Iterable[tuple[Origin, Head]]) -> bytes:
 
 
 def read(state: SpaceState, write: Callable[[list[bytes]], None], *, live: bool) -> Deciding[bool]:
-    """Pass the encoded state to ``write``, a large one in many turns of the loop. False: it changed meanwhile."""
+    """Pass the encoded state to ``write`` in steps. Returns ``False`` if it changed meanwhile."""
     version = version_of(state)
     try:
         for number, part in enumerate(state.doc.state_in_steps(live=live)):
             write([part])
             if number or state.is_large:
-                yield GiveWay()
+                yield YieldTurn()
                 if version_of(state) != version:
                     return False
     except StorageFault:  # the document is about to be replaced
@@ -69,22 +78,24 @@ def read(state: SpaceState, write: Callable[[list[bytes]], None], *, live: bool)
 
 
 def signed_state(state: SpaceState) -> Deciding[Bytes | None]:
-    """A snapshot of the document as it is. The base is left alone, so that a peer cannot force this node to fold."""
-    stubs, spool = checkpoints.last_stubs(state), state.spool()
+    """Return a signed snapshot of the live document. The base stays as it is, so a peer cannot force a fold."""
+    stubs = checkpoints.last_stubs(state)
+    spool = state.host.spool()
     pruned = state.pruned
     if stubs is None or not (yield from read(state, spool.write, live=False)):
         return None
-    raw: Bytes = yield Work(
-        lambda: (
-            Snapshot(state.name, stubs, spool.finish()).without(pruned).seal(state.identity, state.mesh, state.spool)
-        )
-    )
+
+    def seal() -> Bytes:
+        snapshot = Snapshot(state.name, stubs, spool.finish()).without(pruned)
+        return snapshot.seal(state.host.identity, state.host.mesh, state.host.spool)
+
+    raw: Bytes = yield RunOnThread(seal)
     return raw
 
 
 def adopt(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Actions:
-    """Let ``snapshot``, which has exactly the changes that are held here, replace the base and the document."""
-    if not state.may_replace_base or state.joining is not None:
+    """Replace the base and the document by ``snapshot``, which has exactly the same changes as this node."""
+    if not state.may_replace_base or state.incoming.sender is not None:
         return
     version = version_of(state)
     new = yield from base.make(state, partial(snapshot.without, {**state.pruned, **snapshot.pruned}))
@@ -95,8 +106,8 @@ def adopt(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Actions:
         return
     yield Start(base.place(state, new, is_joined=True))
     yield Rebuild(is_forced=True)
-    yield Tell(StateRepaired(state.title, peer))
+    yield EmitFact(StateRepaired(state.title, peer))
     while state.is_rebuilding:
         yield Pause(AGAIN_NS)
-    yield from retirement.look(state)
-    yield Review()
+    yield from retirement.check_own_log(state)
+    yield ReviewRights()

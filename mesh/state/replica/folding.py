@@ -1,4 +1,8 @@
-"""Folding: frames that the members have on disk leave the logs for the base. Which logs, how far, and when."""
+"""Log compaction, called *folding*: frames move from the logs into the base, so that the logs do not grow forever.
+
+Normally a frame is folded only when it is *stable*, which means that the members have it on disk. A member that lacks
+a folded frame needs the whole snapshot, and a folded frame cannot be undone if its log turns out to have forked.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from mesh.protocol.effects import Head, Slot
 from mesh.state.base import records
 from mesh.state.disk import pieces
 from mesh.state.replica import base, checkpoints
-from mesh.state.replica.actions import Actions, Durable, GiveWay, Reindex, Start, TransactionEnd
+from mesh.state.replica.actions import Actions, LogSaved, Reindex, Start, TransactionEnd, YieldTurn
 from mesh.state.replica.log import Log, read_frames
 from mesh.state.replica.replay import fold as fold_frames
 from mesh.state.replica.snapshot import Snapshot
@@ -23,13 +27,13 @@ from mesh.transport.frame import parse
 from mesh.transport.identity import Origin
 
 FOLD_READ_BYTES = 4 << 20  # of frames in one attempt, unless the base is larger still
-FEW_MEMBERS = 16  # of more, the questions before a fold are weighed, too:
-ASKED_SHARE = 32  # what is folded is that many times as large
-ENTRY_BYTES = 100  # of one log in such a question
+FEW_MEMBERS = 16  # with more members, the cost of asking them before a fold is considered too
+ASKED_SHARE = 32  # a fold must then save this multiple of the bytes in those requests and answers
+ENTRY_BYTES = 100  # of one log in such a request
 FRAME_WEIGHT = 128  # what a frame costs in an index besides its bytes
 
 
-class Span(NamedTuple):
+class LogSpan(NamedTuple):
     """The frames of one log that end above ``floor``, up to ``last``."""
 
     slot: Slot
@@ -38,8 +42,9 @@ class Span(NamedTuple):
 
 
 def is_worth(state: SpaceState, members: int, frames: int, size: int) -> bool:
-    """Whether folding so much is worth its price, which grows with the base: it is loaded and written anew."""
-    config, weight = state.config, size + FRAME_WEIGHT * frames
+    """Whether ``frames`` frames of ``size`` bytes in all justify a fold, which reads and rewrites the whole base."""
+    config = state.config
+    weight = size + FRAME_WEIGHT * frames
     if weight < state.base.size or (weight < config.fold_bytes and frames < config.fold_frames):
         return False
     if members > FEW_MEMBERS:
@@ -56,21 +61,22 @@ def is_overdue(state: SpaceState) -> bool:
 
 
 def fold_stable(state: SpaceState, cut: Mapping[Origin, Head], members: int) -> Actions:
-    """Fold the logs up to ``cut``, which every awaited member has on disk, if that is at least half of what would
-    be worth it."""
+    """Fold the logs up to the stable ``cut``, if that gains at least half of what ``is_worth`` demands."""
     spans = spans_of(state, cut)
-    frames = size = 0.0
-    for origin, (_, floor, last) in spans.items():
+    frames = 0.0
+    size = 0.0
+    for origin, span in spans.items():
         log = state.logs[origin]
-        part = (last - floor) / (log.head.seq - floor)
-        frames, size = frames + part * log.frames, size + part * log.bytes
+        fraction = (span.last - span.floor) / (log.head.seq - span.floor)
+        frames += fraction * log.frames
+        size += fraction * log.bytes
     if is_worth(state, members, int(2 * frames), int(2 * size)):
         yield from fold(state, spans)
 
 
 def fold_stable_checkpoint(state: SpaceState, cut: Mapping[Origin, Head]) -> Actions:
     """Take a checkpoint unless one waits, and fold it if it lies within ``cut``, which the members have on disk."""
-    pending = state.checkpoint or (yield from checkpoints.take(state))
+    pending = state.folds.checkpoint or (yield from checkpoints.take(state))
     if pending is None:
         return
     stable = spans_of(state, cut)
@@ -78,13 +84,13 @@ def fold_stable_checkpoint(state: SpaceState, cut: Mapping[Origin, Head]) -> Act
         yield from fold_checkpoint(state, pending)
 
 
-def _spans_to(state: SpaceState, pending: PendingFold) -> dict[Origin, Span]:
+def _spans_to(state: SpaceState, pending: PendingFold) -> dict[Origin, LogSpan]:
     logs = ((state.log(origin), stub) for origin, stub in pending.cut.stubs.items())
-    return {stub.origin: Span(log.slot, log.floor.seq, stub.last) for log, stub in logs if stub.last > log.floor.seq}
+    return {stub.origin: LogSpan(log.slot, log.floor.seq, stub.last) for log, stub in logs if stub.last > log.floor.seq}
 
 
 def fold_checkpoint(state: SpaceState, pending: PendingFold) -> Actions:
-    """Let the checkpoint become the base, and let the document read from its blocks."""
+    """Make the checkpoint the base, and switch the live document to its blocks."""
     spans = _spans_to(state, pending)
     unchecked: dict[Origin, list[Head]] = {origin: [] for origin in spans if state.logs[origin].unchecked}
     work: Callable[[], Snapshot | None]
@@ -97,8 +103,9 @@ def fold_checkpoint(state: SpaceState, pending: PendingFold) -> Actions:
         if new is None:
             return
         yield TransactionEnd("fold")
-        is_current = state.checkpoint is pending and not state.is_stale and not state.base.is_outdated
-        state.checkpoint = None
+        # While the thread worked, the document may have been replaced, or a log truncated.
+        is_current = state.folds.checkpoint is pending and not state.is_stale and not state.base.is_outdated
+        state.folds.checkpoint = None
         if not (is_current and new.snapshot.clock == pending.cut.clock and _is_history(state, new.snapshot)):
             yield from base.drop(state, new)
             return
@@ -106,7 +113,7 @@ def fold_checkpoint(state: SpaceState, pending: PendingFold) -> Actions:
         yield from _place(state, new, unchecked)
         yield Reindex()
         yield Start(_release(state, pending))
-        yield Durable(state.own.slot)  # what was written meanwhile may be worth the next fold
+        yield LogSaved(state.own.slot)  # what was written meanwhile may be worth the next fold
 
 
 def _is_history(state: SpaceState, snapshot: Snapshot) -> bool:
@@ -117,28 +124,28 @@ def _is_history(state: SpaceState, snapshot: Snapshot) -> bool:
 
 
 def _release(state: SpaceState, pending: PendingFold) -> Actions:
-    """To free many objects at once would hold the loop. A copy of the document that is being read still needs them."""
+    """Free the folded entries in steps, so as not to block the event loop. They stay if a reader may need them."""
     if not state.base.blocks.has_loans:
         for _ in pending.checkpoint.release(state.doc):
-            yield GiveWay()
+            yield YieldTurn()
 
 
 def _encode(
-    state: SpaceState, pending: PendingFold, spans: Mapping[Origin, Span], unchecked: Mapping[Origin, list[Head]]
+    state: SpaceState, pending: PendingFold, spans: Mapping[Origin, LogSpan], unchecked: Mapping[Origin, list[Head]]
 ) -> Snapshot:
-    """The checkpoint as a base. Fills the lists in ``unchecked`` with the frames of those logs."""
+    """Encode the checkpoint as a base. Fills the lists in ``unchecked`` with the frames of those logs."""
     if unchecked:
-        with state.disk.reader() as there:
+        with state.disk.reader() as disk:
             for origin, heads in unchecked.items():
-                frames = map(parse, read_frames(there, *spans[origin]))
+                frames = map(parse, read_frames(disk, *spans[origin]))
                 heads += [Head(frame.last, frame.digest) for frame in frames]
-    return pending.cut.at(pending.checkpoint, state.base.blocks.read, state.spool)
+    return pending.cut.at(pending.checkpoint, state.base.blocks.read, state.host.spool)
 
 
-def spans_of(state: SpaceState, cut: Mapping[Origin, Head]) -> dict[Origin, Span]:
-    """What can be folded up to ``cut``: only where the history that others have there is the one held here."""
+def spans_of(state: SpaceState, cut: Mapping[Origin, Head]) -> dict[Origin, LogSpan]:
+    """Return the frames to fold up to ``cut``. A log is skipped if the members report another history of it."""
     return {
-        origin: Span(log.slot, log.floor.seq, head.seq)
+        origin: LogSpan(log.slot, log.floor.seq, head.seq)
         for origin, head in cut.items()
         if (log := state.logs[origin]).floor.seq < head.seq <= log.saved.seq and _agrees(state, log, head)
     }
@@ -151,15 +158,14 @@ def _agrees(state: SpaceState, log: Log, head: Head) -> bool:
     return frame is not None and frame.last == head.seq and frame.digest == head.hash
 
 
-def fold(state: SpaceState, spans: Mapping[Origin, Span]) -> Actions:
-    """Fold these into the base, and cut the logs there.
+def fold(state: SpaceState, spans: Mapping[Origin, LogSpan]) -> Actions:
+    """Fold ``spans`` into the base, and raise the floors.
 
-    On a thread the base is loaded, the frames are put on top, and the result is signed. The live document has no part
-    in it.
+    A thread loads the base, applies the frames, and signs the result. The live document is not involved.
     """
     if not spans:
         return
-    # A causal order goes on with at least one log whatever the shares, and the next attempt takes the rest.
+    # Some log's first frame depends only on the base, so any share makes progress. The next fold takes the rest.
     share = max(FOLD_READ_BYTES, 2 * state.base.size) // len(spans)
     forks = dict(state.dropped)
     unchecked: dict[Origin, list[Head]] = {origin: [] for origin in spans if state.logs[origin].unchecked}
@@ -180,7 +186,7 @@ def _has_fork(state: SpaceState, snapshot: Snapshot) -> bool:
 
 
 def _place(state: SpaceState, new: base.NewBase, unchecked: Mapping[Origin, list[Head]]) -> Actions:
-    """Let ``new`` count, together with what is recorded of the ``unchecked`` frames in it (``provenance.py``)."""
+    """Put ``new`` into effect, in one commit with the record of its ``unchecked`` frames (``provenance.py``)."""
     floors = base.heads_in(state, new.snapshot)
     puts: list[Put] = []
     before = []
@@ -191,42 +197,46 @@ def _place(state: SpaceState, new: base.NewBase, unchecked: Mapping[Origin, list
             puts += log.unchecked.on_fold(log.floor, floors[origin], frames)
     yield from base.place(state, new, puts)
     for log, floor, folded in before:
-        if log.unchecked and log.floor == floor:  # the disk refused, so these frames can still be sent
+        if log.unchecked and log.floor == floor:  # the commit failed, so these frames can still be sent
             log.unchecked.folded = folded
 
 
 def _fold(
     state: SpaceState,
-    spans: Mapping[Origin, Span],
+    spans: Mapping[Origin, LogSpan],
     share: int,
     forks: Mapping[str, int],
     unchecked: Mapping[Origin, list[Head]],
 ) -> Snapshot | None:
-    """The base with these on top, about ``share`` bytes of each log. ``None``: it is damaged, and what lies above it
-    cannot rest on nothing. Fills the lists in ``unchecked`` with the frames of those logs."""
+    """Return the base with about ``share`` bytes of each span applied, or ``None`` if the base is damaged.
 
-    def read(there: Records) -> Iterator[tuple[Origin, bytes]]:
+    Fills the lists in ``unchecked`` with the frames of those logs.
+    """
+
+    def read(disk: Records) -> Iterator[tuple[Origin, bytes]]:
         for origin, span in spans.items():
-            for raw in _first_bytes(read_frames(there, *span), share):
+            for raw in _first_bytes(read_frames(disk, *span), share):
                 if origin in unchecked:
                     frame = parse(raw)
                     unchecked[origin].append(Head(frame.last, frame.digest))
                 yield origin, raw
 
-    with state.disk.reader() as there:
-        raw = pieces.load(there, records.BASE, state.key, state.spool)
+    with state.disk.reader() as disk:
+        raw = pieces.load(disk, records.BASE, state.key, state.host.spool)
         if raw is None and any(span.floor for span in spans.values()):
             return None
-        frames = SpooledLogs(read(there), state.spool)
+        frames = SpooledLogs(read(disk), state.host.spool)
     old = Snapshot(state.name, {}, b"") if raw is None else Snapshot.parse(raw)
     if old.maps:  # another process could not read its blocks
-        return fold_frames(old, frames, forks, state.spool, state.base.blocks.read)
-    folded: Snapshot = state.compute(len(old.state) + frames.size, fold_frames, old, frames, forks, state.spool)
+        return fold_frames(old, frames, forks, state.host.spool, state.base.blocks.read)
+    folded: Snapshot = state.host.compute(
+        len(old.state) + frames.size, fold_frames, old, frames, forks, state.host.spool
+    )
     return folded
 
 
 def _first_bytes(frames: Iterator[bytes], bytes_max: int) -> Iterator[bytes]:
-    """The first frames, about ``bytes_max`` of them, and at least one."""
+    """Yield frames until they reach ``bytes_max``, and at least one."""
     for raw in frames:
         yield raw
         bytes_max -= len(raw)

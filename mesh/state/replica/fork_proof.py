@@ -26,19 +26,20 @@ class Proof(NamedTuple):
 
     @classmethod
     def of(cls, one: SignedFrame, other: SignedFrame) -> Proof | None:
-        """What two genuine frames prove to everybody, if anything."""
+        """Return the proof that two verified frames form, or ``None`` if they do not contradict each other."""
         if (other.first, other.digest) < (one.first, one.digest):
             one, other = other, one
         if (one.origin, one.stream) != (other.origin, other.stream) or one.digest == other.digest:
             return None
         if NO_LONGER_KNOWN in (one.former, other.former):
-            return None
-        follows = other.first == one.last + 1 and other.previous != one.digest
-        return cls(one, other) if other.first <= one.last or follows else None
+            return None  # no other node could verify the signature
+        overlaps = other.first <= one.last
+        breaks_chain = other.first == one.last + 1 and other.previous != one.digest
+        return cls(one, other) if overlaps or breaks_chain else None
 
     @classmethod
     def read(cls, message: Evidence) -> Proof:
-        """What ``message`` says. Raises ``FrameInvalid``; the signatures are not looked at yet."""
+        """Parse ``message`` without checking its signatures. Raises ``FrameInvalid``."""
         proof = cls.of(parse_stub(message.one), parse_stub(message.other))
         if proof is None:
             raise FrameInvalid(None, RULE)
@@ -51,56 +52,60 @@ class Proof(NamedTuple):
 
     @property
     def slot(self) -> Slot:
-        """Whose log of which stream."""
         return Slot(self.one.stream, self.one.origin)
 
     @property
     def seq(self) -> int:
-        """From here on nothing of the log is one history."""
+        """The first sequence number that is affected."""
         return self.one.first
 
     @property
     def has_one_predecessor(self) -> bool:
-        """Whether it shows the very place where the histories part: all who hold it agree on that."""
+        """Whether both frames follow the same frame, and so show exactly where the histories diverge."""
         return (self.one.first, self.one.previous) == (self.other.first, self.other.previous)
 
     @property
     def message(self) -> Evidence:
-        """To be told, and kept."""
+        """The proof as it is sent and stored."""
         return Evidence(*sorted((self.one.stub(), self.other.stub())))
 
 
 def pack(proof: Evidence) -> bytes:
-    """A proof as it is kept on disk."""
+    """Encode a proof for the disk."""
     return len(proof.one).to_bytes(2, "big") + proof.one + proof.other
 
 
 def unpack(raw: bytes) -> Evidence:
-    """What ``pack`` made."""
+    """Decode the result of ``pack``."""
     size = 2 + int.from_bytes(raw[:2], "big")
     return Evidence(raw[2:size], raw[size:])
 
 
 class Judge(Protocol):
-    """The room whose log it is."""
+    """The component that has the log: the spaces or the topics."""
 
     def is_proven(self, proof: Proof) -> bool:
-        """Whether as much is known of that log already: then nothing is verified."""
+        """Whether this fork or an earlier one is known already, so that ``proof`` need not be verified."""
 
     def on_proof(self, peer: NodeId, proof: Proof) -> None:
-        """``peer`` proved it."""
+        """Handle a verified proof from ``peer``."""
 
 
 def hear(
-    peer: NodeId, message: Evidence, judge: Callable[[Slot], Judge], *, mesh: Mesh, suite: Suite,
+    peer: NodeId,
+    message: Evidence,
+    judge: Callable[[Slot], Judge],
+    *,
+    mesh: Mesh,
+    suite: Suite,
     on_fault: Callable[[NodeId, str], None],
-) -> None:  # fmt: skip
-    """``peer`` says that somebody signed two histories."""
+) -> None:
+    """Verify a proof that ``peer`` has sent, and pass it to the component that has the log."""
     try:
         proof = Proof.read(message)
-        services = judge(proof.slot)
-        if not services.is_proven(proof):
+        owner = judge(proof.slot)
+        if not owner.is_proven(proof):
             proof.verify(mesh, suite)
-            services.on_proof(peer, proof)
+            owner.on_proof(peer, proof)
     except FrameInvalid as fault:
         on_fault(peer, fault.rule)

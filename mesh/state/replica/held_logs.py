@@ -20,7 +20,7 @@ from mesh.transport.identity import NodeId
 
 
 class HeldLogs:
-    """What this node can send of ``replicas``."""
+    """Looks up logs by slot, in all replicas of the node."""
 
     def __init__(self, services: Services, replicas: Mapping[str, Replica]) -> None:
         self._services = services
@@ -35,14 +35,17 @@ class HeldLogs:
         return any(log.head.seq and log.slot.origin.node == node for log in logs)
 
     def log_of(self, slot: Slot) -> Log | None:
-        """The log of one origin in one space, if it is held."""
+        """Return the log of one origin in one space, if this node has it."""
         replica = self._replicas.get(slot.stream)
         return None if replica is None else replica.logs.get(slot.origin)
 
     def frames_after(self, slot: Slot, after: int, bytes_max: int) -> list[bytes] | None:
-        """The held frames of a log after ``after``, in order, up to the one that reaches ``bytes_max``.
-        ``None``: they were folded away, serve ``snapshot``."""
-        replica, log = self._replicas.get(slot.stream), self.log_of(slot)
+        """Return the frames of a log after ``after``, in order, up to the one that reaches ``bytes_max``.
+
+        Returns ``None`` if they are folded. The caller then sends a snapshot.
+        """
+        replica = self._replicas.get(slot.stream)
+        log = self.log_of(slot)
         if replica is not None and backup.is_base_doubted(replica.state):
             return []
         if replica is None or log is None:
@@ -57,27 +60,27 @@ class HeldLogs:
                 size += len(raw)
                 if size >= bytes_max:
                     break
-        except StorageFault:  # what was read is good; the rest is another member's to serve
-            self._services.tell_dropped(DropReason.DISK_UNREADABLE)
-        return None if after < log.floor.seq else frames  # it was folded for this very request
+        except StorageFault:  # the frames so far are valid, and another member can send the rest
+            self._services.emit_dropped(DropReason.DISK_UNREADABLE)
+        return None if after < log.floor.seq else frames  # reading may have started a bridge, which raises the floor
 
     def floor_of(self, slot: Slot) -> int:
-        """Up to where a log was folded; ``frames_after`` that is never ``None``."""
+        """Return the sequence number up to which a log is folded."""
         log = self.log_of(slot)
         return self.pruned_end(slot) if log is None else log.floor.seq
 
     def pruned_end(self, slot: Slot) -> int:
-        """Up to where a log was pruned; 0 if it was not."""
+        """Return the last sequence number of a pruned log, or 0 if it is not pruned."""
         replica = self._replicas.get(slot.stream)
         return 0 if replica is None else replica.state.pruned_end(slot.origin)
 
     def finished(self) -> list[Slot]:
-        """The logs that need no comparison (``pruning.py``)."""
+        """Return the logs that anti-entropy need not compare (``pruning.py``)."""
         states = [replica.state for replica in self._replicas.values()]
         return [log.slot for state in states for log in state.visitor_logs.values() if state.is_finished(log.actor)]
 
     def frame_at(self, slot: Slot, first: int) -> bytes | None:
-        """The held frame that begins at ``first``; ``None`` when it was folded away meanwhile."""
+        """Return the frame that begins at ``first``, or ``None`` if it cannot be sent any more."""
         replica = self._replicas.get(slot.stream)
         log = None if replica is None else replica.logs.get(slot.origin)
         try:
@@ -87,28 +90,31 @@ class HeldLogs:
 
     @staticmethod
     def last_of(raw: bytes) -> int:
-        """Sequence of the last operation in a frame."""
-        return span_of(raw)[1]
+        """Return the sequence number of the last operation in a frame."""
+        _, last = span_of(raw)
+        return last
 
     def snapshot(self, stream: str) -> Whole:
-        """The stream up to its floors, signed by this node, for ``SnapshotPart``s; to be closed. It is empty if no
-        member would believe this node; the peer then turns to a writer."""
+        """Return the signed base of ``stream``, which the caller must close.
+
+        It is empty if this node may not vouch for the space. The peer then asks a writer.
+        """
         replica = self._replicas.get(stream)
         try:
             if replica is not None and self._vouches(replica):
                 return replica.snapshot()
         except StorageFault:
-            self._services.tell_dropped(DropReason.DISK_UNREADABLE)
+            self._services.emit_dropped(DropReason.DISK_UNREADABLE)
         return Whole(Snapshot(stream, {}, b"").seal(self._services.identity, self._services.mesh))
 
     def snapshot_for(self, peer: NodeId, slot: Slot, on_ready: Callable[[], None]) -> Whole | None:
-        """The same in a form that ``peer`` reads. None: not yet; ``on_ready`` may be called later."""
+        """Return the base in a format that ``peer`` reads. After ``None``, ``on_ready`` may be called later."""
         replica = self._replicas.get(slot.stream)
         if replica is None or not replica.state.base.blocks.maps or not self._vouches(replica):
             return self.snapshot(slot.stream)
         member = self._services.network.table.get(peer)
         if member is None:
-            return None  # it asks again, and its record is on its way
+            return None  # its version is not known yet, and it will ask again
         if member.record.version >= BLOCKS_VERSION:
             return self.snapshot(slot.stream)
         if (flat := replica.state.base.flat) is not None:
@@ -117,7 +123,7 @@ class HeldLogs:
         return None
 
     def blocks(self, message: BlocksWant) -> Whole | None:
-        """The blocks that a peer asks for; to be closed. None: their snapshot is no longer offered."""
+        """Return the blocks that a peer asks for, or ``None`` if the offer has expired. The caller must close them."""
         replica = self._replicas.get(message.stream)
         if replica is None:
             return None

@@ -15,47 +15,50 @@ import msgspec
 
 from mesh.base.callbacks import log
 from mesh.base.state_config import TURN_NS_MAX
+from mesh.state.base.services import Services
 from mesh.state.disk.volume import directory_of
+from mesh.state.replica.state import SpaceState
+from mesh.state.replica.writer import Writer
 from mesh.transport.base import MILLISECOND, SECOND, StorageFault, Thread, Timer
 
 if TYPE_CHECKING:
     from crdt.tables.index import Index
     from mesh.state.disk.index_files import IndexFiles
-    from mesh.state.replica.replica import Replica
 
-STEPS_MAX = 16  # in one turn, also where the clock stands still
-UNSAVED_MAX = 8192  # records after which an index is committed: so many are read again after a crash
-CHECK_AFTER_NS = 2 * SECOND  # the start of the program goes first
-CHECK_PAUSE_NS = 2 * MILLISECOND  # between two steps of a check, which so takes a third of a core at most
-CACHE_SHARE = 8  # SQLite's cache for one index is this part of `cache_bytes_max`
+STEPS_MAX = 16  # in one turn; the limit on time does not work in the simulator, whose clock stands still
+UNSAVED_MAX = 8192  # an index is committed after this many records, which bounds the work after a crash
+CHECK_AFTER_NS = 2 * SECOND  # keeps the check of a stored index from slowing the start of the program
+CHECK_PAUSE_NS = 2 * MILLISECOND  # the shortest pause between two steps of that check
+CACHE_SHARE = 8  # SQLite's cache for one index is `cache_bytes_max` divided by this
 
 
 class Indexes:
-    """Of the tables that the program or a client has opened."""
+    """Maintains the indexes of the tables that the program or a client has opened in one space."""
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
-        self._services = replica.services
-        self._paths: dict[Index, Path | None] = {}  # of the large ones; None: it stays in memory
-        self._timer: Timer | None = None
-        self._checking: Timer | None = None
+    def __init__(self, services: Services, state: SpaceState, writer: Writer) -> None:
+        self._services = services
+        self._state = state
+        self._writer = writer
+        self._paths: dict[Index, Path | None] = {}  # the file of each large index, or None if it stays in memory
+        self._timer: Timer | None = None  # for the next turn of updates
+        self._checking: Timer | None = None  # for the next step of a check
         self._is_syncing = False  # a thread writes the log of an index into its file, and has its lock
         self._is_closed = False
-        self._turned = asyncio.Event()
+        self._turned = asyncio.Event()  # wakes ``ready`` after each turn
 
     def open(self, index: Index) -> None:
-        """A table with this index was opened."""
+        """Start to maintain ``index``, whose table was opened."""
         index.on_behind = self.wake
         if self._services.env.elsewhere() or self._is_closed:
             return
-        if (index not in self._paths or index.is_behind) and index.is_large(self._replica.doc):
+        if (index not in self._paths or index.is_behind) and index.is_large(self._state.doc):
             self._adopt(index)
             self.wake()
 
     def wake(self, pause_ns: int = 0) -> None:
-        """There may be work."""
+        """Schedule a turn of updates, unless one is scheduled."""
         env = self._services.env
-        if self._timer is None and not self._is_closed and self._replica.doc.stale.indexes and not env.elsewhere():
+        if self._timer is None and not self._is_closed and self._state.doc.stale.indexes and not env.elsewhere():
             self._timer = env.call_at(env.mono() + pause_ns, self._turn)
 
     async def ready(self, timeout_s: float | None) -> None:
@@ -72,20 +75,21 @@ class Indexes:
                         return
 
     def _large(self) -> list[Index]:
-        doc = self._replica.doc
+        doc = self._state.doc
         return [index for index in doc.stale.all_indexes() if index.on_behind is not None and index.is_large(doc)]
 
     def _turn(self) -> None:
         self._timer = None
         self._turned.set()
-        if self._replica.writer.open_transaction is not None:
+        if self._writer.open_transaction is not None:
             self._timer = self._services.env.call_at(self._services.env.mono() + TURN_NS_MAX, self._turn)
         elif not self._is_syncing:
             with suppress(StorageFault):  # the document is about to be replaced, which wakes this again
                 self._work()
 
     def _work(self) -> None:
-        doc, env = self._replica.doc, self._services.env
+        doc = self._state.doc
+        env = self._services.env
         began = env.mono()
         large = self._large()
         for index in large:
@@ -120,18 +124,21 @@ class Indexes:
             return None
         from mesh.state.disk.index_files import IndexFiles  # late, as only large tables need it
 
-        return IndexFiles(directory, self._replica.name)
+        return IndexFiles(directory, self._state.name)
 
     def _adopt(self, index: Index) -> None:
-        """Move it to its file, if this node has a disk."""
+        """Move ``index`` from memory to its file, if this node has a disk."""
         if index in self._paths:
             return
-        current = self._replica.doc.stale.all_indexes()
+        current = self._state.doc.stale.all_indexes()
         self._paths = {other: path for other, path in self._paths.items() if other in current}
         in_use = [path for path in self._paths.values() if path is not None]
         self._paths[index] = None
         files = self._files()
-        if files is None or (path := files.path(index.key, index.model)) in in_use:
+        if files is None:
+            return
+        path = files.path(index.key, index.model)
+        if path in in_use:
             return
         from crdt.tables.index_database import Failure
         from mesh.state.disk.index_definition import definition_of, has_own_code
@@ -142,7 +149,7 @@ class Indexes:
         for is_last in (False, True):  # a damaged file is replaced
             try:
                 connection = files.connect(path, cache_bytes, in_use)
-                index.move_to(self._replica.doc, connection, definition_of(index.model), on_failure)
+                index.move_to(self._state.doc, connection, definition_of(index.model), on_failure)
             except (Failure, OSError, msgspec.DecodeError) as failure:
                 files.remove(path)
                 if is_last:
@@ -150,12 +157,13 @@ class Indexes:
             else:
                 self._paths[index] = path
                 if has_own_code(index.model) and not was_built:
-                    self._doubt(index)
+                    self._schedule_check(index)
                 return
 
-    def _doubt(self, index: Index) -> None:
+    def _schedule_check(self, index: Index) -> None:
+        """Check a stored index in the background, since the model's own code may give other results in this run."""
         try:
-            index.doubt(self._replica.doc)
+            index.doubt(self._state.doc)
         except StorageFault:
             index.invalidate(None)
         env = self._services.env
@@ -163,14 +171,14 @@ class Indexes:
             self._checking = env.call_at(env.mono() + CHECK_AFTER_NS, self._check)
 
     def _check(self) -> None:
-        """One step of checking the rows that are presumed right, if there is nothing more urgent."""
+        """Check a few stored rows against the document, if there is no more urgent work."""
         env = self._services.env
         began = env.mono()
         unchecked = [index for index in self._paths if index.has_unchecked]
-        if unchecked and self._timer is None and not self._is_syncing and not self._replica.doc.is_in_transaction:
+        if unchecked and self._timer is None and not self._is_syncing and not self._state.doc.is_in_transaction:
             with suppress(StorageFault):
-                unchecked[0].check_step(self._replica.doc)
-        pause_ns = max(CHECK_PAUSE_NS, 2 * (env.mono() - began))
+                unchecked[0].check_step(self._state.doc)
+        pause_ns = max(CHECK_PAUSE_NS, 2 * (env.mono() - began))  # uses at most a third of a core
         self._checking = env.call_at(env.mono() + pause_ns, self._check) if unchecked else None
 
     def _on_failure(self, index: Index, files: IndexFiles, path: Path, failure: Exception) -> None:
@@ -184,15 +192,15 @@ class Indexes:
         )
 
     def close(self) -> None:
-        """The node stops. Save each index, so that the next start continues with it."""
-        doc = self._replica.doc
+        """Save and close each index, so that the next start continues with it."""
+        doc = self._state.doc
         for index in self._stop():
             if not doc.is_in_transaction:
                 index.save(doc)
             index.close()
 
     def remove(self) -> None:
-        """The space was dropped or closed."""
+        """Delete the indexes of a space that was dropped or closed."""
         for index in self._stop():
             index.close()
         if (files := self._files()) is not None:
@@ -203,6 +211,7 @@ class Indexes:
         for timer in (self._timer, self._checking):
             if timer is not None:
                 timer.cancel()
-        self._timer = self._checking = None
+        self._timer = None
+        self._checking = None
         self._turned.set()
         return [index for index in self._paths if index.is_in_file]

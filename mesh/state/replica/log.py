@@ -20,10 +20,9 @@ def follows(frame: SignedFrame, head: Head) -> bool:
     return frame.first == head.seq + 1 and head.hash in (frame.previous, UNKNOWN_HASH)
 
 
-def read_frames(there: Records, slot: Slot, after: int, up_to: int) -> Iterator[bytes]:
-    """The frames on disk that end in (``after``, ``up_to``], in order, up to the first one that is missing. Raises
-    ``StorageFault``."""
-    for _, raw in there.scan(records.FRAMES, records.frame_key(slot, after + 1), records.frame_key(slot, up_to + 1)):
+def read_frames(disk: Records, slot: Slot, after: int, up_to: int) -> Iterator[bytes]:
+    """Yield the stored frames that end in (``after``, ``up_to``], up to the first gap. Raises ``StorageFault``."""
+    for _, raw in disk.scan(records.FRAMES, records.frame_key(slot, after + 1), records.frame_key(slot, up_to + 1)):
         first, last = span_of(raw)
         if first > after + 1:
             return
@@ -32,13 +31,10 @@ def read_frames(there: Records, slot: Slot, after: int, up_to: int) -> Iterator[
 
 
 class Log:
-    """Positions in one log. The frames themselves are in storage, and in ``unsaved`` until they are there.
+    """The positions in one log. The frames themselves are on disk, or in ``unsaved`` until they are committed.
 
-    floor <= saved <= head. Up to ``floor`` frames were folded into the space's base; ``stub`` proves that one. What is
-    at or below ``saved`` is on disk. ``head`` is what was applied. Frame boundaries, all three.
-    ``tip`` proves the head, while it is known without the disk. ``fork``: from this sequence on the origin equivocated
-    and nothing is kept; 0: it did not. ``unchecked``: of a log of our own that this disk may have been written to
-    apart from the others, until a peer's history agreed with what it had at the start.
+    Invariant: ``floor <= saved <= head``, and each of them is the end of a frame. Only a base that is not on disk yet
+    can put the floor above ``saved``.
     """
 
     __slots__ = (
@@ -49,40 +45,42 @@ class Log:
     def __init__(self, slot: Slot, floor: Head = BOTTOM, stub: bytes = b"", fork: int = 0) -> None:
         self.slot = slot_of(*slot)
         self.actor = shared(str(slot.origin))
-        self.key = records.log_key(slot)  # what its records' keys begin with
-        self.floor = self.saved = self.head = floor
-        self.stub = stub
-        self.tip = b""
-        self.unchecked: Provenance | None = None
-        self.fork = fork
-        self.unsaved: dict[int, SignedFrame] = {}  # by first sequence, in order
-        self.frames = self.bytes = 0  # above the floor, about: what folding could gain
+        self.key = records.log_key(slot)  # the prefix of its keys on disk
+        self.floor = floor  # folded up to here
+        self.saved = floor  # on disk up to here
+        self.head = floor  # applied up to here
+        self.stub = stub  # of the frame that ends at the floor
+        self.tip = b""  # the stub of the last applied frame, kept in case its record is damaged later
+        self.unchecked: Provenance | None = None  # set for an own log until a peer agrees with it (``backup.py``)
+        self.fork = fork  # the first sequence number with two histories, or 0
+        self.unsaved: dict[int, SignedFrame] = {}  # by first sequence number, in order
+        self.frames = 0  # an estimate of the number of frames above the floor
+        self.bytes = 0  # an estimate of their size
 
     def place_of(self, frame: SignedFrame) -> tuple[Head, bytes]:
-        """The head after ``frame``, and the key of its record. Nodes that share the frame share these too."""
+        """Return the head after ``frame`` and the key of its record, and cache both in the frame."""
         place: tuple[Head, bytes] | None = frame.place
         if place is None:
-            place = frame.place = Head(frame.last, frame.digest), records.key_of(self.key, frame.last)
+            place = (Head(frame.last, frame.digest), records.key_of(self.key, frame.last))
+            frame.place = place
         return place
 
     def grow(self, frame: SignedFrame) -> Head:
-        """``frame`` follows the head and was applied; it is not on disk yet. It has its ``place`` from now on."""
+        """Append an applied frame that is not on disk yet, and return the new head. Sets ``frame.place``."""
         self.unsaved[frame.first] = frame
-        self.head, self.tip = (frame.place or self.place_of(frame))[0], frame.stub()
+        self.head, _ = frame.place or self.place_of(frame)
+        self.tip = frame.stub()
         self.frames += 1
         self.bytes += len(frame.raw)
         return self.head
 
     def frames_after(self, storage: Storage, after: int, up_to: int) -> Iterator[bytes]:
-        """The held frames that end in (``after``, ``up_to``], in order, up to the first one that is missing: a record
-        may have rotted. Raises ``StorageFault``.
-
-        Above ``saved`` the disk may still have another history, which was withdrawn a moment ago. (Found by
-        ``apart-backup``, seed 40005: it was served, and with it the proof that an honest node had signed two.)
-        """
+        """Yield the frames that end in (``after``, ``up_to``], up to the first gap. Raises ``StorageFault``."""
         seq = after
+        # Above ``saved`` the disk may still have a history that was just withdrawn. Sending it would prove a fork
+        # against an honest node (``apart-backup``, seed 40005).
         for raw in read_frames(storage, self.slot, after, min(up_to, self.saved.seq)):
-            seq = span_of(raw)[1]
+            _, seq = span_of(raw)
             yield raw
         for frame in tuple(self.unsaved.values()):
             if seq < frame.last <= up_to:
@@ -92,7 +90,7 @@ class Log:
                 yield frame.raw
 
     def frame_over(self, storage: Storage, seq: int) -> SignedFrame | None:
-        """The held frame that covers ``seq``, or ``None`` when it was folded away or never held."""
+        """Return the frame that contains ``seq``, or ``None`` if it is folded, damaged or not received yet."""
         if not self.floor.seq < seq <= self.head.seq:
             return None
         raw = next(self.frames_after(storage, seq - 1, self.head.seq), None)
@@ -100,21 +98,25 @@ class Log:
         return frame if frame is not None and frame.first <= seq <= frame.last else None
 
     def frames_beyond(self, storage: Storage, seq: int) -> list[SignedFrame]:
-        """All that is held after ``seq``, in order, also past a missing one. Raises ``StorageFault``."""
-        first, end = records.frame_key(self.slot, seq + 1), records.frame_key(self.slot, self.saved.seq + 1)
-        frames = {frame.first: frame for _, raw in storage.scan(records.FRAMES, first, end) for frame in (parse(raw),)}
+        """Return all frames after ``seq`` in order, including those behind a gap. Raises ``StorageFault``."""
+        first_key = records.frame_key(self.slot, seq + 1)
+        end_key = records.frame_key(self.slot, self.saved.seq + 1)
+        stored = (parse(raw) for _, raw in storage.scan(records.FRAMES, first_key, end_key))
+        frames = {frame.first: frame for frame in stored}
         frames.update((first, frame) for first, frame in self.unsaved.items() if seq < frame.last <= self.head.seq)
         return [frames[first] for first in sorted(frames)]
 
-    def fall(self, head: Head) -> None:
-        """Only what ends at or below ``head`` counts as held: a record above it broke, or is another history."""
-        self.head, self.saved = head, min(self.saved, head)
+    def truncate(self, head: Head) -> None:
+        """Move the head back to ``head``. This changes neither the disk nor the document."""
+        self.head = head
+        self.saved = min(self.saved, head)
         if head < self.floor:
-            self.floor, self.stub = head, b""
+            self.floor = head
+            self.stub = b""
         self.unsaved = {first: frame for first, frame in self.unsaved.items() if frame.last <= head.seq}
 
     def head_before(self, storage: Storage, seq: int) -> Head:
-        """The last frame boundary below ``seq``: where the log is cut when it forks there."""
+        """Return the last frame boundary below ``seq``."""
         head = self.floor
         for raw in self.frames_after(storage, self.floor.seq, seq - 1):
             frame = parse(raw)

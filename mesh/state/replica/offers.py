@@ -18,42 +18,41 @@ from mesh.state.base import records
 from mesh.state.disk import pieces
 from mesh.state.disk.pieces import Whole
 from mesh.state.replica import base
-from mesh.state.replica.actions import Actions, Bridge, Pause, Start, Work
+from mesh.state.replica.actions import Actions, Bridge, Pause, RunOnThread, Start
 from mesh.state.replica.snapshot import Snapshot
-from mesh.state.replica.state import SpaceState
+from mesh.state.replica.state import OfferedBase, SpaceState
 from mesh.state.replica.stored_blocks import BlockDamaged
 from mesh.transport.base import SECOND, StorageFault
 from mesh.transport.spool import Bytes
 
-OFFERED_NS = 30 * SECOND  # after its snapshot was sent, so long a peer may ask for the blocks of a base
-FLAT_NS = 60 * SECOND  # so long a snapshot with all records is kept for further peers
-AGAIN_NS = SECOND // 4  # a fold is under way
-
-Offer = tuple[bytes, Maps]
+OFFERED_NS = 30 * SECOND  # how long a peer may ask for blocks after their snapshot was sent
+FLAT_NS = 60 * SECOND  # how long a snapshot with all records is kept for further peers
+AGAIN_NS = SECOND // 4  # while a fold is running
 
 
-def begin(state: SpaceState) -> Offer:
-    """The snapshot of the base is being sent. Its blocks stay, until ``end``."""
-    offer = (state.base.signature, state.base.blocks.maps)
+def begin(state: SpaceState) -> OfferedBase:
+    """Keep the blocks of the present base until ``end``, because its snapshot is being sent."""
+    offer = OfferedBase(state.base.signature, state.base.blocks.maps)
     state.base.offers.append(offer)
-    state.base.blocks.lend(offer[1])
+    state.base.blocks.lend(offer.maps)
     return offer
 
 
-def end(state: SpaceState, offer: Offer) -> Actions:
+def end(state: SpaceState, offer: OfferedBase) -> Actions:
+    """Release the blocks of ``offer``, after the peer has had time to ask for them."""
     yield Pause(OFFERED_NS)
-    del state.base.offers[[other is offer for other in state.base.offers].index(True)]
-    yield from base.end_loan(state, offer[1])
+    state.base.offers = [other for other in state.base.offers if other is not offer]
+    yield from base.end_loan(state, offer.maps)
 
 
 def select(maps: Maps, wanted: bytes) -> list[Block]:
-    """The blocks whose bit in ``wanted`` says so. They count in the order of the maps' paths."""
+    """Return the blocks whose bit is set in ``wanted``. Blocks are numbered in the order of the maps' paths."""
     blocks = blocks_in(dict(sorted(maps.items())))
     return [block for at, block in enumerate(blocks) if at >> 3 < len(wanted) and wanted[at >> 3] >> (at & 7) & 1]
 
 
 def selection(maps: Maps, lacking: Maps) -> bytes:
-    """The ``wanted`` for which ``select`` returns the blocks of ``lacking``."""
+    """Return the bitmap for which ``select`` returns the blocks of ``lacking``."""
     wanted = bytearray((sum(map(len, maps.values())) + 7) // 8)
     at = 0
     for path, blocks in sorted(maps.items()):
@@ -65,18 +64,22 @@ def selection(maps: Maps, lacking: Maps) -> bytes:
 
 
 def blocks(state: SpaceState, signature: bytes, wanted: bytes, perform: Callable[[Actions], None]) -> Whole | None:
-    """The ``wanted`` blocks of the offer with this ``signature``, one after the other. None: that has ended."""
-    maps = next((maps for offered, maps in state.base.offers if offered == signature), None)
-    if maps is None or not (selected := select(maps, wanted)):
+    """Return the ``wanted`` blocks of the offer with ``signature``, concatenated, or ``None`` if it has expired."""
+    maps = next((offer.maps for offer in state.base.offers if offer.signature == signature), None)
+    if maps is None:
+        return None
+    selected = select(maps, wanted)
+    if not selected:
         return None
     starts = [0, *accumulate(block.size for block in selected)]
     state.base.blocks.lend(maps)
     read = partial(_piece, selected, starts, state.base.blocks.read)
-    parts = -(-starts[-1] // pieces.PIECE_BYTES)
+    parts = (starts[-1] + pieces.PIECE_BYTES - 1) // pieces.PIECE_BYTES
     return Whole(parts.to_bytes(4), read, lambda: perform(base.end_loan(state, maps)), blocks_of=signature)
 
 
 def _piece(blocks: list[Block], starts: list[int], read: Read, number: int) -> bytes:
+    """Return one piece of the concatenated ``blocks``, whose offsets are ``starts``."""
     start = number * pieces.PIECE_BYTES
     first = bisect_right(starts, start) - 1
     after = bisect_right(starts, start + pieces.PIECE_BYTES - 1)
@@ -99,7 +102,7 @@ def flatten(state: SpaceState, waiter: Hashable, on_ready: Callable[[], None]) -
     state.base.hold()
     raw: Bytes | None = None
     try:
-        raw = yield Work(partial(_flat, state))
+        raw = yield RunOnThread(partial(_flat, state))
         if raw is None:
             yield Bridge()
     except BlockDamaged:
@@ -120,11 +123,11 @@ def flatten(state: SpaceState, waiter: Hashable, on_ready: Callable[[], None]) -
 
 
 def _flat(state: SpaceState) -> Bytes | None:
-    with state.disk.reader() as there:
-        raw = pieces.load(there, records.BASE, state.key, state.spool)
+    with state.disk.reader() as disk:
+        raw = pieces.load(disk, records.BASE, state.key, state.host.spool)
     if raw is None:
         return None
     paged = Snapshot.parse(raw)
     document = paged.document("flat", state.base.blocks.read)
-    whole = state.spool().finish(document.state_in_steps(live=False))
-    return replace(paged, state=whole, maps={}).seal(state.identity, state.mesh, state.spool)
+    whole = state.host.spool().finish(document.state_in_steps(live=False))
+    return replace(paged, state=whole, maps={}).seal(state.host.identity, state.host.mesh, state.host.spool)

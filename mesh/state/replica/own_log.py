@@ -1,35 +1,40 @@
-"""Closes the log of this node when it cannot continue, and begins a new one."""
+"""Ends the log of this node when it cannot continue, and begins a new one.
+
+A log that has lost operations is never continued. A peer may have them, and other operations with the same sequence
+numbers would be a fork.
+"""
 
 from __future__ import annotations
 
 from mesh.protocol.effects import Head
 from mesh.protocol.facts import LogRenewed, StateLost
 from mesh.state.base import records
-from mesh.state.replica.actions import Actions, Discard, Rebuild, Refuse, Tell, TransactionEnd, Write
+from mesh.state.replica.actions import Actions, Discard, EmitFact, FailWrites, Rebuild, TransactionEnd, Write
 from mesh.state.replica.log import Log
 from mesh.state.replica.state import SpaceState
 from mesh.transport.identity import Origin
 
 
 def take_back(state: SpaceState, fault: str, reason: str, to: Head | None = None) -> Actions:
-    """Forget local writes that are not durable, or all after ``to``; say so to everyone who waits."""
+    """Undo the local writes that are not on disk, and also those after ``to``. Every waiting ``flush`` fails."""
     yield TransactionEnd("take back")
     log = state.own
-    first, last = log.saved.seq + 1, state.doc.clock.get(log.actor, 0)
+    first = log.saved.seq + 1
+    last = state.doc.clock.get(log.actor, 0)
     yield Discard()
-    log.fall(log.saved if to is None else min(log.saved, to))
+    log.truncate(log.saved if to is None else min(log.saved, to))
     yield from renew(state, reason)
     if last >= first:
         yield Write([], [records.cut_from(log.slot, first)])
     yield Rebuild()
     if last >= first:
-        yield Tell(StateLost(state.title, first, last, fault))
-    yield Refuse(fault, first, last)
+        yield EmitFact(StateLost(state.title, first, last, fault))
+    yield FailWrites(fault, first, last)
 
 
-def seen(state: SpaceState, origin: Origin, seq: int) -> Actions:
-    """A peer holds ``seq`` of one of our logs. Nothing leaves us before it is durable, so if that is more than we have
-    on disk, this disk is an older one (a restored backup): go on in a new log."""
+def on_peer_head(state: SpaceState, origin: Origin, seq: int) -> Actions:
+    """Begin a new log if a peer has the current one up to ``seq``, and this disk does not."""
+    # A frame is sent only after it is on disk, so this disk must be an older copy.
     if origin == state.own.slot.origin and seq > state.own.saved.seq:
         reason = "peers hold more of it than this disk"
         yield from take_back(state, "peers hold more of this log than this disk", reason)
@@ -40,44 +45,45 @@ def renew(state: SpaceState, reason: str) -> Actions:
     old = state.own.slot.origin
     yield from _begin(state)
     state.doc.renew(state.own.actor)
-    yield Tell(LogRenewed(old, state.own.slot.origin, reason))
+    yield EmitFact(LogRenewed(old, state.own.slot.origin, reason))
 
 
-def broke(state: SpaceState, reason: str) -> Actions:
-    """The log fell on this disk, not elsewhere: written on from there it would get a second history."""
+def on_damaged(state: SpaceState, reason: str) -> Actions:
+    """Begin a new log after damage has truncated the current one."""
     log = state.own
-    first, last = log.head.seq + 1, state.doc.clock.get(log.actor, 0)
+    first = log.head.seq + 1
+    last = state.doc.clock.get(log.actor, 0)
     yield from renew(state, reason)
-    yield Refuse(reason, first, last)
+    yield FailWrites(reason, first, last)
 
 
-def closed(state: SpaceState, reason: str) -> Actions:
-    """The log was closed, so the document takes no more writes: go on in a new one, on what base and heads say.
-    Whatever was not signed yet goes too."""
+def on_closed(state: SpaceState, reason: str) -> Actions:
+    """Begin a new log after the current one was closed. Unsigned writes are discarded, and the document is rebuilt."""
     log = state.own
-    first, last = log.head.seq + 1, state.doc.clock.get(log.actor, 0)
+    first = log.head.seq + 1
+    last = state.doc.clock.get(log.actor, 0)
     yield Discard()
     yield from _begin(state)
     yield Rebuild()
-    yield Tell(LogRenewed(log.slot.origin, state.own.slot.origin, reason))
-    yield Refuse(reason, first, last)
+    yield EmitFact(LogRenewed(log.slot.origin, state.own.slot.origin, reason))
+    yield FailWrites(reason, first, last)
 
 
 def _begin(state: SpaceState) -> Actions:
-    """That the old log agrees with no peer's yet outlives a restart."""
+    """Switch to a new log. If the old one is unchecked, record that, so that it is still checked after a restart."""
     log = state.own
-    if log.unchecked and log.slot.origin not in state.apart:
-        state.apart.add(log.slot.origin)
+    if log.unchecked and log.slot.origin not in state.backup.apart:
+        state.backup.apart.add(log.slot.origin)
         yield Write([(records.APART, log.key, b"")])
     state.own = state.log(state.new_origin())
 
 
-def settle(state: SpaceState, log: Log) -> Actions:
-    """This log of ours is the others' history, as far as it is here. On disk before what rests on it leaves."""
+def mark_checked(state: SpaceState, log: Log) -> Actions:
+    """Record that an own log agrees with the history of the mesh, which ends any doubt about it."""
     if log.unchecked and (cuts := log.unchecked.on_checked()):
         yield Write([], cuts)
     log.unchecked = None
-    state.doubted.pop(log.slot.origin, None)
-    if log.slot.origin in state.apart:
-        state.apart.remove(log.slot.origin)
+    state.backup.doubted.pop(log.slot.origin, None)
+    if log.slot.origin in state.backup.apart:
+        state.backup.apart.remove(log.slot.origin)
         yield Write([], [(records.APART, log.key, log.key + b"\0")])

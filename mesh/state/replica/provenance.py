@@ -1,12 +1,13 @@
-"""What a node records of its own log, so that it can find later where a restored backup parted from the mesh.
+"""What a node records about its own log, to find later where a restored backup diverged from the mesh.
 
-A restored disk looks like any other at a start. So each log that the disk brought is *unchecked* until the history of a
-peer agrees with it (``backup.py``). The frames show where two histories part, unless one side has folded them:
+At a start, a restored disk looks like any other. So an own log is *unchecked* until the history of a peer agrees with
+it (``backup.py``). The frames show where two histories diverge, unless one side has folded them:
 
-- If the peer has: they part at a start of this node, since the original continued from all that the backup has. It is
-  the present start, or an earlier one after which no frame was sent. The table ``unsent`` has the first of those.
-- If this node has: a peer with our history holds it up to a frame that was sent, or that ended a snapshot. The table
-  ``folded`` has a few bytes of the hash of each such frame. A peer that has any other one has another history.
+- If the peer has folded them, the histories diverge at a start of this node, since the original continued from all that
+  the backup has. That is the present start, or an earlier one after which no frame was sent. The table ``unsent`` has
+  the position at the first such start.
+- If this node has folded them, a peer with the same history ends at a frame that was sent, or that ended a snapshot.
+  The table ``folded`` has a prefix of the hash of each such frame. A peer that ends elsewhere has another history.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ PREFIX_BYTES = 4  # of a hash
 PREFIXES_BYTES_MAX = 256 << 10
 
 
-class Folded(Struct, frozen=True):
+class FoldedFrames(Struct, frozen=True):
     """The frames that end in (``after``, ``last``], and the hash prefixes of those that a peer may have."""
 
     after: int
@@ -39,24 +40,24 @@ class Folded(Struct, frozen=True):
         return self.after.to_bytes(records.SEQ_BYTES) + self.last.to_bytes(records.SEQ_BYTES) + self.prefixes
 
     @classmethod
-    def unpack(cls, raw: bytes) -> Folded:
+    def unpack(cls, raw: bytes) -> FoldedFrames:
         size = records.SEQ_BYTES
         return cls(int.from_bytes(raw[:size]), int.from_bytes(raw[size : 2 * size]), raw[2 * size :])
 
 
 class Provenance:
-    """The records of the unchecked log with ``key``, which the disk had up to ``brought`` at the start."""
+    """The records of one unchecked log."""
 
     def __init__(self, disk: Storage, key: bytes, brought: int) -> None:
         unsent = disk.get(records.UNSENT, key)
         folded = disk.get(records.FOLDED, key)
-        self.brought = brought
+        self.brought = brought  # how far the disk had the log when the node started
         self.shared = brought if unsent is None else int.from_bytes(unsent)  # up to here both histories are the same
         if (records.UNSENT, key) in disk.damaged():
             self.shared = 0
-        self.folded = None if folded is None else Folded.unpack(folded)
+        self.folded = None if folded is None else FoldedFrames.unpack(folded)
         self._key = key
-        self._has_unsent = unsent is not None
+        self._has_unsent = unsent is not None  # the table ``unsent`` has a record for this log
         self._has_sent = False  # since the start
 
     def on_write(self) -> list[Put]:
@@ -75,12 +76,12 @@ class Provenance:
 
     def on_fold(self, old_floor: Head, floor: Head, frames: Iterable[Head]) -> list[Put]:
         """Return the records to commit with the base into which ``frames`` were folded."""
-        before = self.folded or Folded(old_floor.seq, old_floor.seq)
+        before = self.folded or FoldedFrames(old_floor.seq, old_floor.seq)
         if before.last != old_floor.seq or len(before.prefixes) >= PREFIXES_BYTES_MAX:
             return []
         sent = [frame for frame in frames if self._has_sent or frame.seq <= self.brought]
         prefixes = b"".join(head.hash[:PREFIX_BYTES] for head in (*sent, floor))
-        self.folded = Folded(before.after, floor.seq, before.prefixes + prefixes)
+        self.folded = FoldedFrames(before.after, floor.seq, before.prefixes + prefixes)
         return [(records.FOLDED, self._key, self.folded.pack())]
 
     def on_checked(self) -> list[Cut]:

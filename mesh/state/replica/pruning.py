@@ -5,7 +5,7 @@ which depends on all of it. So members that agree on the other logs agree on thi
 both are folded, it is *pruned*: it has no stub in the base, no ``Log`` and no entry in a vector. A member that lacks it
 also lacks the closing, asks for that, and gets the snapshot.
 
-Each member prunes when it suits it. Should a later frame of a pruned log turn up, ``SpaceState.log`` continues the log.
+Each member prunes independently. If a later frame of a pruned log arrives, ``SpaceState.log`` continues the log.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from mesh.state.replica.actions import Actions, Feed
 from mesh.state.replica.state import SpaceState
 from mesh.transport.identity import Origin
 
-BASE_BYTES_PER_LOG = 32 << 10  # guess: so much of a base is worth writing anew to prune one log
+BASE_BYTES_PER_LOG = 32 << 10  # guess: pruning one log justifies rewriting this much of a base
 
 
 def is_worth(state: SpaceState, cut: Mapping[Origin, Head] | None = None) -> bool:
     """Whether enough logs are finished to fold for their sake. With ``cut``, only those count that end within it."""
-    needed = max(state.prune_logs_min, state.base.size // BASE_BYTES_PER_LOG)
+    needed = max(state.folds.prune_logs_min, state.base.size // BASE_BYTES_PER_LOG)
     needed = min(needed, max(1, state.config.origins_max // 4))
     if len(state.visitor_logs) < needed:
         return False
@@ -34,7 +34,7 @@ def is_worth(state: SpaceState, cut: Mapping[Origin, Head] | None = None) -> boo
 
 
 def forget(state: SpaceState) -> Actions:
-    """Drop the logs of which the base has all that is held here."""
+    """Remove from memory the pruned logs that the base contains completely."""
     if not state.pruned:
         return
     for origin, log in list(state.visitor_logs.items()):

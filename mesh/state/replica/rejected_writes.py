@@ -1,8 +1,8 @@
-"""``space.rejected_writes()``: writes of this node that others can never get. They are returned to the program.
+"""Keeps the writes of this node that the mesh can never accept, for ``space.rejected_writes()``.
 
-Two things bring that about. A backup that was restored where nobody could be reached, and written to: the others go on
-from another history of that log. And a record that rotted before anybody else had it, found at a start: what follows
-it in its log can never be applied. The frames stay on disk until the application has looked at them and says so.
+Writes are rejected if they were made on a restored backup, or lie beyond a fork, a retirement or the end of a right.
+Writes behind a damaged record are listed too, since they cannot be applied unless a peer has that record. The frames
+stay on disk until the program clears them.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from mesh.protocol.effects import Slot
 from mesh.protocol.facts import WritesLost
 from mesh.state.base import records
 from mesh.state.disk import pieces
-from mesh.state.replica.actions import Actions, Tell, Write
+from mesh.state.replica.actions import Actions, EmitFact, Write
 from mesh.state.replica.log import Log
 from mesh.state.replica.replay import changes_of
 from mesh.state.replica.snapshot import load
@@ -48,56 +48,55 @@ class LostWrite:
 
     origin: str
     seq: int
-    at_ms: int  # wall clock of the writer
-    path: tuple[Step, ...]  # an object in a list by who put it in, with which operation, and the offset in that
-    type: str  # "" for the deletion of a key
+    at_ms: int
+    path: tuple[Step, ...]
+    type: str
     act: str
     fields: dict[str, Any]
 
 
 def keep(state: SpaceState, slot: Slot, frames: Iterable[SignedFrame], reason: str) -> Actions:
-    """Move these frames of one log out of it, in one commit, and tell. Nothing is told of no frames."""
+    """Move ``frames`` from their log to the rejected writes in one commit, and report them."""
     taken = list(frames)
     if not taken:
         return
-    state.lost.add(slot.origin)
-    state.handed_back.update(frame.digest for frame in taken)
+    state.rejected.own_logs.add(slot.origin)
+    state.rejected.recent.update(frame.digest for frame in taken)
     yield Write(
         [(records.LOST, records.frame_key(slot, frame.last), frame.raw) for frame in taken],
         [(records.FRAMES, records.frame_key(slot, frame.last), records.frame_key(slot, frame.last + 1))
          for frame in taken],
     )  # fmt: skip
-    yield told(state, slot, taken, reason)
+    yield _loss_report(state, slot, taken, reason)
 
 
 def keep_document(state: SpaceState, log: Log, reason: str) -> Actions:
     """The rejected frames of ``log`` were folded. Replace the space on disk by its document, and report it."""
-    parts, head = pieces.split(records.UNDONE, log.key, state.doc.snapshot(), state.entropy)
+    parts, head = pieces.split(records.UNDONE, log.key, state.doc.snapshot(), state.host.entropy)
     # In one commit, or a crash could leave the base without the records that show it to be another history.
     # The document reads its blocks until it is replaced.
     spare = (*records.REJECTED, records.FORKS, records.ENDS, records.BLOCKS, records.SPARE)
     yield Write([*parts, head], records.cut_all(state.name, spare=spare))
     first = log.unchecked.shared + 1 if log.unchecked else 1
     text = f"{reason}; these writes were compacted, so one entry has the former value of the space; {REMEDY}"
-    yield Tell(WritesLost(state.title, log.slot.origin, min(first, log.floor.seq), log.head.seq, text))
+    yield EmitFact(WritesLost(state.title, log.slot.origin, min(first, log.floor.seq), log.head.seq, text))
 
 
-def returned(state: SpaceState, slot: Slot, frame: SignedFrame) -> Actions:
-    """This one came back: others have taken it in after all."""
+def on_accepted(state: SpaceState, slot: Slot, frame: SignedFrame) -> Actions:
+    """Remove ``frame`` from the rejected writes if it is among them, because the mesh has accepted it after all."""
     key = records.frame_key(slot, frame.last)
-    is_recent = frame.digest in state.handed_back  # perhaps it is not on disk yet
-    if is_recent or (slot.origin in state.lost and state.disk.get(records.LOST, key) == frame.raw):
-        state.handed_back.discard(frame.digest)
+    is_recent = frame.digest in state.rejected.recent  # perhaps it is not on disk yet
+    if is_recent or (slot.origin in state.rejected.own_logs and state.disk.get(records.LOST, key) == frame.raw):
+        state.rejected.recent.discard(frame.digest)
         yield Write([], [(records.LOST, key, key + b"\0")])
 
 
-def told(state: SpaceState, slot: Slot, frames: list[SignedFrame], reason: str) -> Tell:
-    """Say that these frames of a log cannot be applied here."""
-    return Tell(WritesLost(state.title, slot.origin, frames[0].first, frames[-1].last, f"{reason}; {REMEDY}"))
+def _loss_report(state: SpaceState, slot: Slot, frames: list[SignedFrame], reason: str) -> EmitFact:
+    return EmitFact(WritesLost(state.title, slot.origin, frames[0].first, frames[-1].last, f"{reason}; {REMEDY}"))
 
 
-def stuck(state: SpaceState, frames: list[SignedFrame]) -> Actions:
-    """Own frames among these that lie behind a damaged record: lost, unless a peer has what is missing."""
+def report_stuck(state: SpaceState, frames: list[SignedFrame]) -> Actions:
+    """Report the own ``frames`` that lie behind a damaged record. They are lost unless a peer has that record."""
     for origin, log in state.logs.items():
         behind = (frame for frame in frames if frame.origin == origin and frame.first > log.head.seq)
         waiting = sorted(behind, key=lambda frame: frame.first)
@@ -106,11 +105,11 @@ def stuck(state: SpaceState, frames: list[SignedFrame]) -> Actions:
             if waiting[0].first == log.head.seq + 1:
                 hole = "what they rest on is"
             reason = f"{hole} damaged on this disk, and these wait until a peer brings them"
-            yield told(state, log.slot, waiting, reason)
+            yield _loss_report(state, log.slot, waiting, reason)
 
 
 def writes(state: SpaceState) -> list[LostWrite]:
-    """What was lost, and what waits behind a damaged record; the oldest first. Raises ``StorageFault``."""
+    """Return the rejected writes, and then those that wait behind a damaged record. Raises ``StorageFault``."""
     kept = (parse(raw) for _, raw in state.disk.scan(records.LOST, state.key, records.after_prefix(state.key)))
     found = list(_documents(state))
     for frame in (*kept, *(frame for _, frame in _stuck(state))):
@@ -121,7 +120,7 @@ def writes(state: SpaceState) -> list[LostWrite]:
 def _documents(state: SpaceState) -> Iterator[LostWrite]:
     for key, _ in state.disk.scan(records.UNDONE, state.key, records.after_prefix(state.key)):
         is_piece = len(key) > len(state.key) + records.ORIGIN_BYTES
-        if not is_piece and (raw := pieces.load(state.disk, records.UNDONE, key, state.spool)) is not None:
+        if not is_piece and (raw := pieces.load(state.disk, records.UNDONE, key, state.host.spool)) is not None:
             doc = load(raw, "rejected")
             actor = str(records.read_origin(key))
             at_ms = doc.hlc.now >> LOGICAL_BITS
@@ -129,8 +128,7 @@ def _documents(state: SpaceState) -> Iterator[LostWrite]:
 
 
 def _stuck(state: SpaceState) -> Iterator[tuple[Slot, SignedFrame]]:
-    """Own frames on disk beyond what is held: a record before them, or one they rest on, is damaged and not here
-    yet."""
+    """Yield the own stored frames beyond the head of their log. They follow or depend on a damaged record."""
     for origin, log in state.logs.items():
         if origin.node == state.node and not log.fork:
             end = records.after_prefix(records.log_key(log.slot))
@@ -140,10 +138,9 @@ def _stuck(state: SpaceState) -> Iterator[tuple[Slot, SignedFrame]]:
 
 
 def forget(state: SpaceState) -> Actions:
-    """The application has seen them. What waited behind a damaged record is removed too: a peer that has it all the
-    same may still bring it."""
+    """Delete all that ``writes`` returns. A frame behind a damaged record may still come back from a peer."""
     cuts = [(table, state.key, records.after_prefix(state.key)) for table in records.REJECTED]
-    state.handed_back.clear()
+    state.rejected.recent.clear()
     for slot, frame in list(_stuck(state)):
         key = records.frame_key(slot, frame.last)
         cuts.append((records.FRAMES, key, key + b"\0"))
@@ -162,15 +159,14 @@ def _writes_of(frame: SignedFrame) -> list[LostWrite]:
         for at, op in enumerate(change.ops):
             kind = op.store.kind if op.store is not None else ""
             fields = _fields_of(op)
-            found.append(
-                LostWrite(origin, change.seq + at, change.hlc >> LOGICAL_BITS,
-                          as_steps(op.path, [origin, *change.names]), kind, type(op).__name__.lower(), fields)
-            )  # fmt: skip
+            at_ms = change.hlc >> LOGICAL_BITS
+            path = as_steps(op.path, [origin, *change.names])
+            found.append(LostWrite(origin, change.seq + at, at_ms, path, kind, type(op).__name__.lower(), fields))
     return found
 
 
 def _fields_of(op: Op) -> dict[str, Any]:
-    """An operation's values, without what only orders it."""
+    """Return the arguments of an operation, without its path and its causal metadata."""
     plain: dict[str, Any] = {}
     for name in op.__struct_fields__:
         if name in ("path", "seen", "totals"):

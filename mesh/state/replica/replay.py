@@ -16,14 +16,14 @@ from mesh.transport.frame import SignedFrame, parse_stub
 from mesh.transport.identity import Origin
 from mesh.transport.spool import Spool, Spools
 
-SMALL_BYTES_MAX = 512  # of frames that keep what was read from them, as long as they are kept themselves
+SMALL_BYTES_MAX = 512  # a frame up to this size caches its decoded changes
 
 
 class Replay:
-    """Puts the frames of several logs on top of a document, in an order their causes allow.
+    """Applies the frames of several logs to a document, in causal order.
 
-    ``forks``: actor -> sequence from which on it equivocated, or had no right to write. What others built on dropped
-    operations is kept, with that dependency taken as met: every node drops the same ones, so all read the rest alike.
+    ``forks`` has the first sequence number of each actor that is dropped, because of a fork or a revocation. A
+    dependency on a dropped operation counts as met. All nodes drop the same operations, so they still converge.
     """
 
     def __init__(self, document: Document, forks: Mapping[str, int]) -> None:
@@ -38,15 +38,16 @@ class Replay:
         """Apply what can be applied. Returns the frames that lack a cause or break the order of their log."""
         rests = {origin: iter(frames) for origin, frames in logs.items()}  # read as they are needed
         fronts = {origin: next(rest, None) for origin, rest in rests.items()}
-        moved = True
-        while moved:
-            moved = False
+        has_progressed = True
+        while has_progressed:
+            has_progressed = False
             for origin, frame in fronts.items():
                 while frame is not None:
                     if frame.last > self.seqs.get(str(origin), 0):  # else it is in the document already
                         if not self._apply(frame):
                             break
-                        self.tips[origin], moved = frame, True
+                        self.tips[origin] = frame
+                        has_progressed = True
                         if on_applied is not None:
                             on_applied(frame)
                     frame = next(rests[origin], None)
@@ -60,7 +61,7 @@ class Replay:
         try:
             changes = changes_of(frame, actor, self.forks)
         except CrdtError:
-            return False  # of a newer version, or written by a bug: it must not keep a node from starting
+            return False  # a newer version or a bug wrote it, which must not keep the node from starting
         if missing_cause(changes, self.seqs) is not None:
             return False
         self.document.apply(changes, events=False, admitted=True)
@@ -69,8 +70,10 @@ class Replay:
 
 
 def changes_of(frame: SignedFrame, actor: str, forks: Mapping[str, int]) -> list[Change]:
-    """The changes in ``frame``'s body, to be read only. Raises ``CrdtError`` when they are none, or not what the header
-    counts."""
+    """Return the changes in ``frame``. They may be cached, so the caller must not modify them.
+
+    Raises ``CrdtError`` if the body is malformed, or has another number of operations than the header.
+    """
     if forks or (len(frame.raw) > SMALL_BYTES_MAX and not frame.is_shared):
         return _changes_of(frame, actor, forks)
     if frame.read is None:
@@ -90,14 +93,14 @@ def _changes_of(frame: SignedFrame, actor: str, forks: Mapping[str, int]) -> lis
 
 
 def missing_cause(changes: Iterable[Change], seqs: Mapping[str, int]) -> tuple[str, int] | None:
-    """The first operation (actor, sequence) these changes rest on and that is not in ``seqs``."""
+    """Return the actor and sequence number of the first dependency of ``changes`` that ``seqs`` lacks."""
     for change in changes:
         needs = change.needs
         try:
             if all(map(le, needs.values(), map(seqs.__getitem__, needs))):
-                continue  # nearly always; in C, since in a large mesh a change may rest on one of each member
+                continue  # the usual case; checked in C, since a change may depend on every member of a large mesh
         except KeyError:
-            pass  # of somebody unknown
+            pass  # an unknown actor, which the loop below handles
         for actor, seq in needs.items():
             if seqs.get(actor, 0) < seq and actor != change.actor:
                 return actor, seq
@@ -107,9 +110,9 @@ def missing_cause(changes: Iterable[Change], seqs: Mapping[str, int]) -> tuple[s
 def fold(
     snapshot: Snapshot, logs: SpooledLogs, forks: Mapping[str, int], spool: Spools = Spool, read: Read = no_blocks
 ) -> Snapshot:
-    """``snapshot`` with the frames of ``logs`` folded in: all whose causes are there too. ``read`` has its blocks.
+    """Return ``snapshot`` with all frames of ``logs`` whose dependencies are met. ``read`` reads its blocks.
 
-    Pure; as slow as its trunk is large: run it off the loop.
+    It has no side effects. Its time grows with the trunk, so run it on a thread.
     """
     document = snapshot.document("fold", read)
     replay = Replay(document, forks)

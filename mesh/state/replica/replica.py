@@ -1,24 +1,26 @@
-"""One space on this node: its document, its logs, and how changes get from one to the other.
+"""One space on this node: applies received frames to its document, serves its logs, and performs its actions.
 
-    local    document -> sealer -> frame -> journal -> (durable) -> Held, so that it is pushed   (``writer.py``)
-    remote   frame, verified -> document -> Held, so that it is relayed -> journal
+    local    document -> signer -> frame -> journal -> (durable) -> Held, so that it is pushed   (``writer.py``)
+    remote   verified frame -> document -> Held, so that it is relayed -> journal
 
-Invariant: a log's head is the document's clock for that actor. A frame whose causes are missing is not held but set
-aside (``early_frames.py``), so equal heads are equal states, and whatever a peer asks for can be served.
+Invariant: the head of a log equals the document's clock for that actor. A frame whose dependencies are missing does
+not enter its log, but waits in ``early_frames.py``. So equal heads mean equal states, and this node can serve all that
+it announces. Any frame outside a log may be dropped, because anti-entropy fetches it again.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import assert_never
 
 from crdt import Change, CrdtError, Document, UnknownOperation
 from crdt.core.hlc import WEAK_STAMP_MAX
 from crdt.engine.events import Event as Changed
 from crdt.engine.paging import has_large_maps
-from mesh.base.errors import AccessDenied, Closed, SpaceDropped
+from mesh.base.errors import AccessDenied, Closed, SpaceDropped, SpaceReadOnly
 from mesh.base.reader import Readers
 from mesh.base.state_config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX
 from mesh.protocol.effects import Gap, Head, Held, Implied, Repeated, slot_of
@@ -28,6 +30,7 @@ from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.pieces import Whole, named
+from mesh.state.replica import actions as do
 from mesh.state.replica import (
     backup,
     base,
@@ -38,74 +41,78 @@ from mesh.state.replica import (
     offers,
     own_log,
     pruning,
+    rebuilding,
     rejected_writes,
     retirement,
     revocation,
 )
+from mesh.state.replica.actions import Action, Actions
 from mesh.state.replica.fork_proof import Proof
 from mesh.state.replica.indexes import Indexes
 from mesh.state.replica.log import Log, follows
-from mesh.state.replica.performer import Performer
 from mesh.state.replica.replay import Replay, changes_of, missing_cause
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.state.replica.stored_blocks import BlockDamaged
 from mesh.state.replica.watch import Watch
 from mesh.state.replica.writer import Writer
-from mesh.transport.base import MILLISECOND, SECOND, Storage, StorageFault
+from mesh.transport.base import MILLISECOND, SECOND, Cut, Put, Storage, StorageFault, Thread
 from mesh.transport.frame import SignedFrame, is_marked, parse, span_of
 from mesh.transport.identity import LOG_BYTES, NodeId, Origin
 from mesh.trust.policy import SHUT_OUT, space_need
 from mesh.trust.privacy import of_space
 from mesh.trust.statements import is_own_space
 
-FOLD_EVERY_NS = SECOND  # at most one attempt
-CHECKPOINT_EVERY_NS = SECOND // 20  # the same with checkpoints: a start replays what a bulk load writes in between
+FOLD_EVERY_NS = SECOND  # the shortest time between two attempts to fold
+CHECKPOINT_EVERY_NS = SECOND // 20  # shorter, since a restart replays all that a bulk load wrote after the last one
 BULK_BYTES = 256 << 10  # of frames since the last flush: about a thousand records
 BULK_WAIT_NS = SECOND // 4  # a fold of scattered records takes longer, and gains by collecting more of them
-LOOK_S = 0.002
+POLL_S = 0.002
 
 
 class Replica:
-    """See the module. Made in two steps: ``load``, which is as slow as the trunk and the logs are large and may run
-    away from the loop, and ``settle``. ``watches`` get what changed, local and remote.
+    """Connects the state of a space to the event loop, the disk and the network.
 
-    ``state`` is what is known of the space. The functions of this folder decide about it and return actions, which
-    ``perform`` does. ``writer`` takes the local writes.
+    It is created in two steps. ``load`` reads the disk, which is slow and may run on a thread. ``activate`` then runs
+    on the event loop.
     """
 
-    __slots__ = (  # and a dict, where injected faults take the place of methods
-        "__dict__", "_free", "_is_due", "_is_new", "_loose", "_passed", "_skipped", "_stalled", "doc", "early",
-        "fold_after", "indexes", "logs", "name", "perform", "performer", "services", "state", "title", "watches",
+    __slots__ = (  # the dict lets the simulator replace methods to inject faults
+        "__dict__", "_is_new", "_is_retry_due", "_loose", "_resumed_ns", "_skipped", "_stalled", "_to_retry",
+        "_unswept", "doc", "early", "fold_after", "indexes", "logs", "name", "services", "state", "title", "watches",
         "writer",
     )  # fmt: skip
 
     def __init__(self, services: Services, name: str, disk: Storage | None = None) -> None:
-        self.services, self.name = services, name  # of its stream
+        self.services = services
+        self.name = name  # of the stream
         self.has_been_ready = False  # for the requests of clients
-        self.watches = Readers[Watch](lambda: self.writer.check_home())
+        self.watches = Readers[Watch](lambda: self.writer.check_home())  # they receive local and remote changes
         self.state = SpaceState(
             name, services, self.load_document, self.watches, services.storage if disk is None else disk
         )
-        self.performer = Performer(self)
-        self.perform = self.performer.perform
-        self.title, self.logs, self.early = self.state.title, self.state.logs, self.state.early
+        self.title = self.state.title
+        self.logs = self.state.logs
+        self.early = self.state.early
         self.writer = Writer(self)
-        self.indexes = Indexes(self)
+        self.indexes = Indexes(services, self.state, self.writer)
         self.fold_after = 0  # monotonic ns of the next attempt to fold
-        self._free: deque[Origin] = deque()  # whose frames may have become possible
-        self._is_due = False  # the next turn goes on with them
-        self._stalled: set[Origin] = set()
+        self._resumed_ns = 0  # when a generator of actions was last resumed after a wait
+        self._to_retry: deque[Origin] = deque()  # logs whose next early frame may have become applicable
+        self._is_retry_due = False  # a timer is set for them
+        self._stalled: set[Origin] = set()  # logs that were reported for an operation of a newer version
         self._skipped: set[str] = set()  # actors that were reported for a forged purge
-        self._loose: list[SignedFrame] = []  # read, but they do not continue their logs
-        self._passed: dict[Origin, None] = {}  # logs with frames below their floors
-        self._is_new = False  # on this disk
+
+        # What ``load`` has found, for ``activate``.
+        self._loose: list[SignedFrame] = []  # stored frames that could not be applied
+        self._unswept: dict[Origin, None] = {}  # logs with frames below their floors
+        self._is_new = False  # the disk names no own log in this space
 
     # -- opening -----------------------------------------------------------------------------------------------------
 
     @classmethod
     def load(cls, services: Services, name: str, disk: Storage | None = None) -> Replica:
-        """One that has read what the disk has. Nothing else changes, and nobody else may read the disk meanwhile."""
+        """Read a replica from disk. It changes nothing else. No other thread may read the disk meanwhile."""
         while True:
             replica = cls(services, name, disk)
             with suppress(BlockDamaged):  # the next attempt does without that block
@@ -121,7 +128,7 @@ class Replica:
         for origin, stub in folded.stubs.items():
             state.add_log(origin, Head(stub.last, stub.digest), stub.stub())
         state.pruned = folded.pruned
-        chained, loose, self._passed = state.read_frames()
+        chained, loose, self._unswept = state.read_frames()
         found = state.disk.get(records.OWN, self.state.key)
         self._is_new = found is None
         if found is not None and found[LOG_BYTES:] == self.services.restore_id:
@@ -130,7 +137,8 @@ class Replica:
             # A log from a backup may have continued. Writing to it would give it a second history.
             origin = state.new_origin()
         state.own = self.log(origin)
-        self.doc = state.doc = self.load_document(folded)
+        self.doc = self.load_document(folded)
+        state.doc = self.doc
         self.doc.guard = self.writer.check_writable
         if not folded.maps and has_large_maps(self.doc):
             # A base from before there were blocks. The next fold converts it, and a crash leaves one or the other.
@@ -141,29 +149,32 @@ class Replica:
         state.seqs = replay.seqs
         for origin, log in self.logs.items():
             if log.head.seq and origin.node == state.node:
-                backup.brings(state, log)
+                backup.mark_unchecked(state, log)
 
     def _on_read(self, frame: SignedFrame) -> None:
         log = self.logs[frame.origin]
         log.saved = self.grow(log, frame)
         log.unsaved.clear()
 
-    def settle(self) -> None:
-        """Take up what was read: from now on the space is used."""
-        loose, self._loose = self._loose, []
-        passed, self._passed = self._passed, {}
+    def activate(self) -> None:
+        """Put the loaded replica to use, and start the repairs that it needs."""
+        loose = self._loose
+        unswept = self._unswept
+        self._loose = []
+        self._unswept = {}
         self.doc.pager.cache = self.services.cache
         self.state.base.blocks.on_damage = self._on_damage
-        self.perform(base.tidy(self.state, passed))
+        self.perform(base.tidy(self.state, unswept))
+        # Peers may have the frames that this disk has lost. To continue the log would fork it.
         if not self._is_new and self._is_own_broken(loose):
             self.perform(own_log.renew(self.state, "its tail on this disk is damaged"))
         for frame in loose:
             self.offer(frame, None)
-        self.perform(rejected_writes.stuck(self.state, loose))
+        self.perform(rejected_writes.report_stuck(self.state, loose))
         self.perform(revocation.review(self.state))
 
     def _on_damage(self) -> None:
-        if not self.services.env.elsewhere():  # else the work on that thread fails, and its owner knows what to do
+        if not self.services.env.elsewhere():  # on another thread the job fails, and its caller handles the damage
             self.services.later(self._repair)
 
     def _repair(self) -> None:
@@ -185,27 +196,28 @@ class Replica:
         return not self._is_new and not self.services.storage.damaged()
 
     def log(self, origin: Origin) -> Log:
-        """The log of ``origin``, empty if it is new."""
+        """Return the log of ``origin``, and create it if needed."""
         return self.state.log(origin)
 
     def grow(self, log: Log, frame: SignedFrame) -> Head:
-        """``frame`` was applied and follows ``log``'s head."""
+        """Append an applied frame to its log, and return the new head."""
         self.state.frames += 1
         self.state.bytes += len(frame.raw)
         return log.grow(frame)
 
     def read_denial(self) -> AccessDenied | None:
-        """The error if this node has no right to this space any more, and so gets no changes."""
-        rights, me = self.services.rights, self.services.identity.id
+        """Return an error if this node has lost the right to read this space, and so receives no changes."""
+        rights = self.services.rights
+        me = self.services.identity.id
         if rights is None:
             return None
-        # A refusal may end, so the extensions go on watching their own spaces.
+        # The members may accept this node again, so the extensions keep watching their own spaces.
         if self.services.is_shut_out() and of_space(rights.trust, self.title) and not is_own_space(self.title):
             return AccessDenied(rights.trust.standings[me].name, space_need(self.title, "read").action, SHUT_OUT)
         return rights.read_denial(me, self.title)
 
     def load_document(self, snapshot: Snapshot) -> Document:
-        """What ``snapshot`` says, as a document of this space."""
+        """Build a document of this space from ``snapshot``."""
         doc = snapshot.document(self.state.own.actor, self.state.base.blocks.read, self._clock_ms, self._on_change)
         doc.hlc.ahead_ms_max = int(self.services.config.clock_ahead_max_s * 1000)
         doc.hlc.now = max(doc.hlc.now, WEAK_STAMP_MAX)  # also with an unset clock, a write beats a weak one
@@ -223,9 +235,9 @@ class Replica:
     # -- receiving ---------------------------------------------------------------------------------------------------
 
     def holds(self, frame: SignedFrame) -> bool | None:
-        """Whether these very bytes are held; ``None``: nothing is, at that place. False: others are, so verify it.
+        """Whether the log has exactly this frame. ``False`` means another frame at its position, and ``None`` none.
 
-        Below the floor nothing is left to compare: there it counts as held, unless this disk is a restored backup.
+        Below the floor nothing is left to compare, so the frame counts as held, unless this disk is a restored backup.
         """
         log = self.logs.get(frame.origin)
         if log is None:
@@ -242,77 +254,89 @@ class Replica:
         return self.services.storage.get(records.FRAMES, records.key_of(log.key, frame.last)) == frame.raw
 
     def offer(self, frame: SignedFrame, peer: NodeId | None) -> None:
-        """Take a genuine frame that ``peer`` sent (``None``: from our own disk), and what it makes possible."""
+        """Accept a verified frame, and apply those that waited for it. ``peer`` is ``None`` if it is from this disk."""
         self._take(frame, peer)
-        if self._free:
+        if self._to_retry:
             self.retry(())
 
     def retry(self, origins: Iterable[Origin]) -> None:
-        """Take from aside what has become possible for these, and what that makes possible: much of it in several
-        turns of the loop, and no faster than the disk takes it."""
-        self._free.extend(origins)
-        operations, began = 0, self.services.env.mono()
-        while self._free and not self._is_due and self.services.journal.has_spare_room:
+        """Apply the early frames of these logs, and all that they unblock.
+
+        The work is spread over several turns of the event loop, and pauses while the disk is behind.
+        """
+        self._to_retry.extend(origins)
+        operations = 0
+        began = self.services.env.mono()
+        while self._to_retry and not self._is_retry_due and self.services.journal.has_spare_room:
             is_long = operations and self.services.env.mono() - began >= TURN_NS_MAX
             if is_long or operations >= self.services.config.apply_ops_per_turn:
-                self.go_on_soon(self.services.journal.give_way_ns(began))
+                self.retry_soon(self.services.journal.give_way_ns(began))
                 return
-            origin = self._free.popleft()
+            origin = self._to_retry.popleft()
             log = self.logs.get(origin)  # it may have been pruned meanwhile
             found = None if log is None else self.early.take(origin, log.head.seq + 1)
             if found is not None:
-                operations += FRAME_OPERATIONS + found[0].count + len(found[0].raw) // OPERATION_BYTES
-                self._take(*found)
+                frame, peer = found
+                operations += FRAME_OPERATIONS + frame.count + len(frame.raw) // OPERATION_BYTES
+                self._take(frame, peer)
 
-    def go_on_soon(self, pause_ns: int = 0) -> None:
-        """With ``retry``, in the next turn of the loop or after a pause."""
-        if self._free and not self._is_due:
-            self._is_due = True
-            self.services.env.call_at(self.services.env.mono() + pause_ns, self._go_on)
+    def retry_soon(self, pause_ns: int = 0) -> None:
+        """Continue ``retry`` in the next turn of the event loop, or after a pause."""
+        if self._to_retry and not self._is_retry_due:
+            self._is_retry_due = True
+            self.services.env.call_at(self.services.env.mono() + pause_ns, self._on_retry_due)
 
-    def _go_on(self) -> None:
-        self._is_due = False
+    def _on_retry_due(self) -> None:
+        self._is_retry_due = False
         if self.writer.open_transaction is not None:
-            self.writer.defer("retry", self._go_on)
+            self.writer.defer("retry", self._on_retry_due)
             return
         try:
             self.retry(())
-        except StorageFault:  # not held, so repair brings it again once the disk can be read
-            self.services.tell_dropped(DropReason.DISK_UNREADABLE)
+        except StorageFault:  # the frame is in no log, so anti-entropy fetches it again
+            self.services.emit_dropped(DropReason.DISK_UNREADABLE)
 
     def _take(self, frame: SignedFrame, peer: NodeId | None) -> None:
-        origin, services, state = frame.origin, self.services, self.state
-        if (log := self.logs.get(origin)) is None:
+        """Apply a verified frame, keep it for later, or reject it."""
+        origin = frame.origin
+        services = self.services
+        state = self.state
+        log = self.logs.get(origin)
+        if log is None:
             if frame.first <= state.pruned_end(origin):
                 return
             if len(self.logs) >= services.config.origins_max:
                 services.tell(Dropped(DropReason.ORIGINS_MAX, 1))
                 return
             log = self.log(origin)
+
+        # A log ends where it forked, where its writer's right ended, or where it was retired.
         if log.fork and frame.last >= log.fork:
             return
-        if state.ends and frame.last >= state.ends.get(log.actor, frame.last + 1):
+        if state.revoked.ends and frame.last >= state.revoked.ends.get(log.actor, frame.last + 1):
             return
         seq = log.head.seq
         if frame.last > seq and retirement.is_beyond(state, log, frame):
-            self.perform(retirement.refused(state, origin, frame.first, frame.last))
+            self.perform(retirement.report_refused(state, origin, frame.first, frame.last))
             return
+
         if frame.first > seq + 1:
             self._on_early(log, frame, peer)
             return
         if log is state.own:
-            self.perform(own_log.seen(state, origin, frame.last))
+            self.perform(own_log.on_peer_head(state, origin, frame.last))
         held = None if frame.first > seq else self.holds(frame)
         if held is None and follows(frame, log.head):
             if state.ahead and origin in state.ahead:
-                self.early.put(frame, peer)  # no room: not held, so repair brings it again
+                # The stale document still has truncated operations with these numbers. Wait for its rebuild.
+                self.early.put(frame, peer)
             else:
                 self._apply(log, frame, peer)
         elif held:
             if peer is not None:
                 services.feed(Repeated(peer, log.slot, frame.last))
         else:
-            self.perform(forks.differs(state, log, frame, peer))
+            self.perform(forks.on_conflict(state, log, frame, peer))
 
     def _on_early(self, log: Log, frame: SignedFrame, peer: NodeId | None) -> None:
         other = self.early.get(frame.origin, frame.first)
@@ -320,28 +344,32 @@ class Replica:
         if proof is not None and proof.has_one_predecessor:
             self.perform(forks.prove(self.state, log, proof))
             return
-        self.early.put(frame, peer)  # no room: not held, so repair brings it again
+        self.early.put(frame, peer)
         if peer is not None:
             self.services.feed(Gap(peer, log.slot, frame.first))
 
     def _apply(self, log: Log, frame: SignedFrame, peer: NodeId | None) -> None:
-        services, state = self.services, self.state
+        """Apply the next frame of ``log``, unless it depends on operations that are missing."""
+        services = self.services
+        state = self.state
         try:
-            changes = changes_of(frame, log.actor, state.dropped if state.ends else state.forks)
+            changes = changes_of(frame, log.actor, state.dropped if state.revoked.ends else state.forks.starts)
         except UnknownOperation as newer:
+            # A newer version wrote it. Skipping it would make the replicas diverge, so the log stops here.
             if log.slot.origin not in self._stalled:
                 self._stalled.add(log.slot.origin)
                 services.tell(SpaceStalled(self.title, log.slot.origin, frame.first, str(newer)))
             return
-        except CrdtError as wrong:
+        except CrdtError as error:
             if peer is not None:
-                services.on_fault(peer, f"a frame's body holds well-formed changes ({wrong})")
+                services.on_fault(peer, f"a frame's body holds well-formed changes ({error})")
             return
-        is_ready = len(changes) == 1 and self.doc.is_ready(changes[0])  # nearly always, and asked once for both
+        is_ready = len(changes) == 1 and self.doc.is_ready(changes[0])  # the usual case, and the cheaper check
         cause = None if is_ready else missing_cause(changes, state.seqs)
         if cause is not None:
             self._block(frame, peer, *cause)
             return
+
         events = self.doc.apply(changes, events=bool(self.watches), admitted=True)
         if log.actor in self.doc.actors.skipped and log.actor not in self._skipped:
             self._skipped.add(log.actor)
@@ -349,50 +377,53 @@ class Replica:
             services.tell(PeerMisbehaved(log.slot.origin.node, rule))
         head = self.grow(log, frame)
         if log.unchecked and peer is not None:
-            self.perform(own_log.settle(state, log))  # what a peer has of it follows what is here
+            self.perform(own_log.mark_checked(state, log))  # the peer's history continues this disk's, so they agree
         state.seqs[log.actor] = head.seq
-        services.journal.add((records.FRAMES, frame.place[1], frame.raw), self._on_saved, (log, frame))
-        if services.awaited and log.slot in services.awaited:  # the question overtook it
+        _, key = frame.place
+        services.journal.add((records.FRAMES, key, frame.raw), self._on_saved, (log, frame))
+        if services.awaited and log.slot in services.awaited:  # a request to confirm it arrived before the frame
             services.journal.hasten()
+        # Unlike an own frame, it may be relayed before it is on this disk: its writer has stored it.
         services.feed(Held(log.slot, frame.first, head, peer, len(frame.raw)))
-        if state.lost:
-            self.perform(rejected_writes.returned(state, log.slot, frame))
+
+        if state.rejected.own_logs:
+            self.perform(rejected_writes.on_accepted(state, log.slot, frame))
         if log.fork:
-            self.perform(forks.grown(state, log))
-        if self.early.frames:  # something waits
-            self.early.take(log.slot.origin, frame.first)  # it came again before what was set aside had its turn
-            self._free.append(log.slot.origin)
-            self._free.extend(self.early.freed(log.actor, head.seq))
+            self.perform(forks.on_grown(state, log))
+        if self.early.frames:
+            self.early.take(log.slot.origin, frame.first)  # discards a duplicate that still waits
+            self._to_retry.append(log.slot.origin)
+            self._to_retry.extend(self.early.freed(log.actor, head.seq))
         if self.doc.stale.defaults:
             self.doc.reconcile()
         if events:
             self.emit(events)
         if self.doc.end_of(state.own.actor) is not None:
-            self.perform(retirement.look(state))
+            self.perform(retirement.check_own_log(state))
 
     def _block(self, frame: SignedFrame, peer: NodeId | None, actor: str, seq: int) -> None:
-        """``frame`` waits for ``actor``'s operations up to ``seq``. ``peer`` has these, so it can be asked."""
-        self.early.block(frame, peer, actor, seq)  # no room: not held, so repair brings it again
+        """Keep ``frame`` until ``actor``'s operations up to ``seq`` arrive. ``peer`` has them, so it can be asked."""
+        self.early.block(frame, peer, actor, seq)
         try:
             origin = Origin.parse(actor)
-        except ValueError:  # the name of no log
+        except ValueError:  # no log can have that name
             return
         if self.state.rights is not None:
-            self.perform(revocation.awaited(self.state, origin, seq))
+            self.perform(revocation.on_missing_cause(self.state, origin, seq))
         if peer is not None and origin not in self.early.frames:
             self.services.feed(Implied(peer, slot_of(self.name, origin), seq))
 
     def _on_saved(self, frames: list[tuple[Log, SignedFrame]]) -> None:
         grown = []
         for log, frame in frames:
-            if log.unsaved.get(frame.first) is frame:
+            if log.unsaved.get(frame.first) is frame:  # otherwise it was truncated, or replaced by a snapshot
                 del log.unsaved[frame.first]
-                log.saved = frame.place[0]
+                log.saved, _ = frame.place
                 grown.append(log.slot.origin)
         self.services.on_durable(self.name, grown)
 
     def emit(self, events: list[Changed]) -> None:
-        """Tell watchers."""
+        """Pass ``events`` to all watches."""
         if events:
             if self.doc.has_paged_maps:
                 self._read_late_from_live_document(events)
@@ -400,10 +431,111 @@ class Replica:
                 watch.feed(events)
 
     def _read_late_from_live_document(self, events: list[Changed]) -> None:
-        """The value of a large map is read when it is asked for. The blocks that it has now may be removed by then."""
+        """Make lazy values of large maps read the live document, since the present blocks may be deleted by then."""
         for event in events:
             if event._later is not None and not event.path and event.type == "map":
                 event._later = partial(self.doc.get, event.key, {})
+
+    # -- performing actions ------------------------------------------------------------------------------------------
+
+    def perform(self, actions: Actions, answer: object = None) -> None:
+        """Run a generator of actions until it ends or has to wait. A callback resumes it then, so it needs no task."""
+        is_done = True
+        while is_done:
+            try:
+                action = actions.throw(answer) if isinstance(answer, BaseException) else actions.send(answer)
+            except StopIteration:
+                return
+            answer = None
+            try:
+                is_done = self._perform_one(action, actions)
+            except Exception as error:  # noqa: BLE001 - it is raised again in the generator
+                answer = error
+
+    def _resume(self, actions: Actions, answer: object = None) -> None:
+        if not self.writer.is_closed:
+            self._resumed_ns = self.services.env.mono()
+            self.perform(actions, answer)
+
+    def _perform_one(self, action: Action, actions: Actions) -> bool:
+        """Start ``action``, and return whether it is done. If it is not, its completion resumes ``actions``."""
+        services = self.services
+        writer = self.writer
+        match action:
+            case do.Write(puts, cuts):
+                services.journal.append(puts, cuts, saved=nothing)
+            case do.Sweep(cuts):
+                services.sweeper.sweep(cuts)
+            case do.Feed(event):
+                services.feed(event)
+            case do.EmitFact(fact):
+                services.tell(fact)
+            case do.EmitDropped(reason):
+                services.emit_dropped(reason)
+            case do.Notify(events):
+                self.emit(events)
+                self.doc.reconcile()
+            case do.SendToPeer(peer, message):
+                services.send(peer, message)
+            case do.SendToHolders(message):
+                services.spread(self.name, message)
+            case do.Seal():
+                writer.seal()
+            case do.Discard():
+                writer.discard()
+            case do.FailWrites(reason, first, last):
+                writer.fail(SpaceReadOnly(self.title, reason, first, last))
+            case do.FailConfirms():
+                writer.undone.add()
+            case do.FailFlushes(error):
+                writer.fail_flushes(error)
+            case do.EndFlushes():
+                writer.end_flushes()
+            case do.LogSaved(slot):
+                services.on_durable(slot.stream, [slot.origin])
+            case do.Reindex():
+                self.indexes.wake()
+            case do.Rebuild(is_forced):
+                self.perform(rebuilding.follow(self.state, is_forced=is_forced))
+            case do.ReviewRights():
+                self.perform(revocation.review(self.state))
+            case do.Bridge():
+                self.perform(bridge.on_damage(self.state))
+            case do.OfferFrame(frame, sender):
+                self.offer(frame, sender)
+            case do.Retry(origins):
+                self.retry(origins)
+            case do.Start(others):
+                self.perform(others)
+            case do.Pause(pause_ns):
+                services.env.call_at(services.env.mono() + pause_ns, partial(self._resume, actions))
+                return False
+            case do.YieldTurn():
+                return self._perform_one(do.Pause(services.journal.give_way_ns(self._resumed_ns)), actions)
+            case do.TransactionEnd(key):
+                if writer.open_transaction is not None:
+                    writer.defer(key, partial(self._resume, actions))
+                    return False
+            case do.RunOnThread(function):
+                services.env.offload(function, partial(self._resume, actions), Thread.LONG)
+                return False
+            case do.Save(puts):
+                self._save(puts, partial(self._resume, actions))
+                return False
+            case do.SaveWithRetry(puts, cuts):
+                self._keep(puts, cuts, partial(self._resume, actions))
+                return False
+            case _:
+                assert_never(action)
+        return True
+
+    def _save(self, puts: Sequence[Put], resume: Callable[..., None]) -> None:
+        self.services.journal.append(puts, saved=resume, lost=resume)
+
+    def _keep(self, puts: Sequence[Put], cuts: Sequence[Cut], resume: Callable[..., None]) -> None:
+        self.services.journal.append(puts, cuts, saved=resume)
+        if cuts:  # they may free a full volume
+            self.services.journal.retry_soon()
 
     # -- folding -----------------------------------------------------------------------------------------------------
 
@@ -411,7 +543,7 @@ class Replica:
         """Whether a fold is worth it now."""
         state = self.state
         is_long = folding.is_worth(state, self.services.holders(self.name), state.frames, state.bytes)
-        return (is_long or state.checkpoint is not None or pruning.is_worth(state)) and state.may_replace_base
+        return (is_long or state.folds.checkpoint is not None or pruning.is_worth(state)) and state.may_replace_base
 
     def fold(self, cut: Mapping[Origin, Head]) -> None:
         """Fold the logs up to ``cut``, which every member that counts has on disk, if that gains enough. Raises
@@ -427,13 +559,14 @@ class Replica:
             self.perform(folding.fold_stable(self.state, cut, self.services.holders(self.name)))
 
     async def end_of_fold(self, deadline_ns: int) -> None:
-        """Wait until no fold is under way, or the disk refuses it, but not beyond ``deadline_ns``."""
-        env, state = self.services.env, self.state
-        while not state.base.is_free and state.journal.fault is None and env.mono() < deadline_ns:
-            await env.sleep(LOOK_S)
+        """Wait until no fold is running or writing to disk has failed, but not beyond ``deadline_ns``."""
+        env = self.services.env
+        state = self.state
+        while not state.base.is_free and state.host.journal.fault is None and env.mono() < deadline_ns:
+            await env.sleep(POLL_S)
 
     async def flush(self) -> None:
-        """Wait for the disk. After many writes to a large space, also give the fold of those a moment.
+        """Wait until the local writes are on disk. After a bulk load, also wait briefly for their fold.
 
         A bulk load leaves the loop few turns, and a fold needs several. It would fall behind, and what is not folded
         stays in memory, and has to be replayed after a crash.
@@ -441,14 +574,16 @@ class Replica:
         written = self.writer.take_unflushed_bytes()
         await self.writer.flush()
         if written >= BULK_BYTES and self.doc.has_paged_maps:
-            await self.services.env.sleep(LOOK_S)  # in which it begins
+            await self.services.env.sleep(POLL_S)  # lets the fold begin
             await self.end_of_fold(self.services.env.mono() + BULK_WAIT_NS)
 
     # -- serving -----------------------------------------------------------------------------------------------------
 
     def snapshot(self) -> Whole:
-        """The base as this node vouches for it, for peers that are behind the floors. To be closed by who sends it: as
-        long as it is not, its pieces stay on disk. Raises ``StorageFault``."""
+        """Return the signed base, for a peer that lacks folded frames. Raises ``StorageFault``.
+
+        The caller must close the result. Until then its pieces stay on disk.
+        """
         whole = self._stored_snapshot()
         if not self.state.base.blocks.maps:
             return whole
@@ -462,8 +597,8 @@ class Replica:
         head = state.disk.get(records.BASE, state.key)
         if head is None:
             if state.has_floors:
-                self.perform(bridge.needed(self.state))
-            return Whole(Snapshot(self.name, {}, b"").seal(state.identity, state.mesh))
+                self.perform(bridge.on_damage(self.state))
+            return Whole(Snapshot(self.name, {}, b"").seal(state.host.identity, state.host.mesh))
         cuts = named(records.BASE, state.key, head)
         if not cuts:
             return Whole(head)
@@ -473,19 +608,19 @@ class Replica:
         def read(number: int) -> bytes | None:
             part = state.disk.get(table, name + number.to_bytes(4, "big"))
             if part is None:
-                self.perform(bridge.needed(self.state))
+                self.perform(bridge.on_damage(self.state))
             return part
 
-        return Whole(head, read, lambda: self.perform(base.lend_no_more(state, cuts)))
+        return Whole(head, read, lambda: self.perform(base.end_piece_loan(state, cuts)))
 
     def servable(self, log: Log) -> int:
-        """How far a log may leave this node: what it wrote itself only once it could not forget it."""
-        if self.state.doubted and log.slot.origin.node == self.state.node:
-            return log.floor.seq  # also a new one: it may rest on what will be taken back
+        """Return how far ``log`` may be sent to peers. Own writes are sent only after they are on disk."""
+        if self.state.backup.doubted and log.slot.origin.node == self.state.node:
+            return log.floor.seq  # even a new own log may depend on writes that will be withdrawn
         return log.saved.seq if log is self.state.own else log.head.seq
 
     def frame_at(self, log: Log, first: int) -> bytes | None:
-        """The held frame that begins at ``first``; mostly the one that was just taken in."""
+        """Return the frame that begins at ``first``, if it may be sent. It is usually the newest one."""
         frame = log.unsaved.get(first)
         if frame is not None:
             if frame.last > self.servable(log) or frame.former:
@@ -496,18 +631,20 @@ class Replica:
         return raw if raw is not None and parse(raw).first == first else None
 
     def frames_after(self, log: Log, after: int) -> Iterator[bytes]:
-        """The held frames of ``log`` after ``after`` that may leave this node, in order. Not past a damaged one, nor
-        past one signed under a former id of the mesh: that leaves in a snapshot, folded when it is first asked for."""
+        """Yield the frames of ``log`` after ``after`` that may be sent, in order.
+
+        It stops at a frame that is damaged or signed under a former secret, and starts a fold (``bridge.py``).
+        """
         upto = self.servable(log)
         for raw in log.frames_after(self.services.storage, after, upto):
             if is_marked(raw):
-                self.perform(bridge.vouch(self.state))
+                self.perform(bridge.on_former_secret(self.state))
                 return
             after = span_of(raw)[1]
             self._on_send(log)
             yield raw
         if after < upto:
-            self.perform(bridge.needed(self.state))
+            self.perform(bridge.on_damage(self.state))
 
     def _on_send(self, log: Log) -> None:
         if log.unchecked and (cuts := log.unchecked.on_send()):
@@ -516,23 +653,27 @@ class Replica:
     # -- ending ------------------------------------------------------------------------------------------------------
 
     def end(self, over: SpaceDropped | Closed, on_saved: Callable[[], None]) -> None:
-        """The space was dropped or closed: remove it from memory and disk. Further use raises ``over``. The rejected
-        writes of a closed space stay, since no other member has them."""
+        """Remove a dropped or closed space from memory and disk. Further use raises ``over``.
+
+        The rejected writes of a closed space stay, since no other member has them.
+        """
         if self.writer.open_transaction is not None:
             self.writer.defer("end", partial(self.end, over, on_saved))
             return
         self.writer.end(over)
         self.state.base.is_outdated = True
-        self.state.frames = self.state.bytes = 0
-        self.state.doubted.clear()
+        self.state.frames = 0
+        self.state.bytes = 0
+        self.state.backup.doubted.clear()
         for log in self.logs.values():
             self.early.drop(log.slot.origin, since=0)
             log.unsaved.clear()
         self.logs.clear()
         self.state.visitor_logs.clear()
-        self._free.clear()
+        self._to_retry.clear()
         self.watches.end()
         self.indexes.remove()
+        # The program's handles keep the document alive, so it is emptied in place to free its memory.
         guard = self.doc.guard
         vars(self.doc).update(vars(self.load_document(Snapshot(self.name, {}, b""))))
         self.doc.guard = guard

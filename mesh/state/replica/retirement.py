@@ -1,10 +1,11 @@
-"""Handles closed logs: refuses their frames, and deletes what is no longer needed.
+"""Closes the logs of writers that will not return, so that garbage collection need not wait for them.
 
-Closing is an act of ``crdt.engine.retirement``: an operation in a writer's log. A node closes by itself only logs that
-no node writes any more: its own former ones (a lost disk, a restored backup), and those of a node without a disk that
-has signed that it left. Those of any other member that does not come back are closed by ``gossamer retire``. If it
-comes back all the same it finds its log closed: it goes on in a new one, on what the others have. What it had written
-beyond the end is handed back to its application (``lost``), and those who refused it say so too.
+A log is closed by an operation in another writer's log (``crdt.engine.retirement``). A node closes a log by itself only
+if no node can write to it any more: its own former logs, and those of visitors that have ended. The logs of any other
+member are closed by ``gossamer retire``.
+
+If that member returns after all, it continues in a new log. Its writes beyond the end of the old log are returned to
+its program (``rejected_writes.py``), and the members that refuse them report that too.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from mesh.protocol.effects import Held
 from mesh.protocol.facts import WritesRefused
 from mesh.state.base import records
 from mesh.state.replica import own_log, rejected_writes
-from mesh.state.replica.actions import Actions, Feed, GiveWay, Rebuild, Seal, Tell, TransactionEnd, Write
+from mesh.state.replica.actions import Actions, EmitFact, Feed, Rebuild, Seal, TransactionEnd, Write, YieldTurn
 from mesh.state.replica.log import Log
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import StorageFault
@@ -30,19 +31,19 @@ CLOSED_AT_ONCE = 256  # logs in one change, which names each in 70 bytes
 
 
 def is_beyond(state: SpaceState, log: Log, frame: SignedFrame) -> bool:
-    """Whether ``frame`` lies beyond the end of its closed log, and no frame that waits here rests on it."""
+    """Whether ``frame`` lies beyond the end of its closed log, and no early frame depends on it."""
     end = state.doc.end_of(log.actor)
     if end is None or frame.last <= end or frame.last <= state.early.needed(log.actor):
         return False
     # The last frames of a node that has ended may be late, and cannot be handed back to it.
-    return not state.has_ended(log.slot.origin)
+    return not state.host.has_ended(log.slot.origin)
 
 
-def refused(state: SpaceState, origin: Origin, first: int, last: int) -> Actions:
-    """Operations of a closed log were refused: say so, once for each."""
-    if last > state.refused.get(origin, 0):
-        state.refused[origin] = last
-        yield Tell(WritesRefused(state.title, origin, first, last))
+def report_refused(state: SpaceState, origin: Origin, first: int, last: int) -> Actions:
+    """Report that operations of a closed log were refused, unless they were reported before."""
+    if last > state.rejected.reported.get(origin, 0):
+        state.rejected.reported[origin] = last
+        yield EmitFact(WritesRefused(state.title, origin, first, last))
 
 
 def is_closed(state: SpaceState, node: NodeId) -> bool:
@@ -52,8 +53,9 @@ def is_closed(state: SpaceState, node: NodeId) -> bool:
 
 
 def actor_of(state: SpaceState, name: str) -> str:
-    """Who is meant by ``name`` here: an actor, or a node by the one log it has open. Raises ``ValueError``."""
-    end_of, logs = state.doc.end_of, state.logs.values()
+    """Resolve ``name``, which is an actor or a node with exactly one open log. Raises ``ValueError``."""
+    end_of = state.doc.end_of
+    logs = state.logs.values()
     found = [log.actor for log in logs if str(log.slot.origin.node) == str(name) and end_of(log.actor) is None]
     if len(found) == 1:
         return found[0]
@@ -65,13 +67,12 @@ def actor_of(state: SpaceState, name: str) -> str:
 
 
 def is_snapshot_beyond(state: SpaceState, peer: NodeId, beyond: LogClosed) -> bool:
-    """Whether one that holds more of closed logs is refused: all of ``peer`` are closed, and no frame that waits here
-    rests on what lies beyond."""
+    """Whether to refuse a snapshot that goes beyond closed logs: its sender is retired, and no early frame needs it."""
     return is_closed(state, peer) and not any(map(state.early.needed, beyond.refused))
 
 
 def retire(state: SpaceState, node: NodeId) -> None:
-    """Close all logs of ``node`` here: a write like any other. Raises what a write raises."""
+    """Close all logs of ``node`` in this space. This is an ordinary write, and raises what a write raises."""
     logs = [log for log in state.logs.values() if log.slot.origin.node == node and log.head.seq]
     open_ones = [log.actor for log in logs if log is not state.own and state.doc.end_of(log.actor) is None]
     if open_ones:
@@ -79,15 +80,17 @@ def retire(state: SpaceState, node: NodeId) -> None:
 
 
 def close(state: SpaceState, logs: Sequence[Log]) -> None:
-    """Close these logs where they end, unless the space takes no writes at present."""
+    """Close these logs at their heads, unless the space is read-only at present."""
     with contextlib.suppress(AccessDenied, BacklogFull, Closed, LogClosed, SpaceReadOnly):
         for at in range(0, len(logs), CLOSED_AT_ONCE):
             state.doc.retire(*(log.actor for log in logs[at : at + CLOSED_AT_ONCE]))
 
 
 def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId], is_awaited: Callable[[str], bool]) -> Actions:
-    """Write what is due: close one's own former logs, answer who asks, ask and forget if this node leads. In a large
-    space that takes many turns of the loop."""
+    """Close this node's former logs, and take part in garbage collection, over many turns of the event loop.
+
+    Every writer answers the requests of the leader. With ``lead``, this node makes these requests and purges.
+    """
 
     def is_enough(answered: Collection[str]) -> bool:
         known = {Origin.parse(actor).node for actor in answered}
@@ -95,24 +98,31 @@ def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId], is_await
 
     state.is_tended = True
     try:
-        if state.restore is None or state.restore.has_former_writes:
+        if state.host.restore is None or state.host.restore.has_former_writes:
             retire(state, state.node)
-        if ended := [actor for actor, first in state.ends.items() if state.seqs.get(actor, 0) == first - 1 > 0]:
+        # These writers have lost their right, and this node has all that they wrote before.
+        ended = [
+            actor for actor, first in state.revoked.ends.items() if first > 1 and state.seqs.get(actor, 0) == first - 1
+        ]
+        if ended:
             state.doc.retire(*ended)  # else garbage collection would wait for their answers
         for _ in state.doc.collect_garbage_in_steps(lead=lead, is_enough=is_enough, is_awaited=is_awaited):
-            yield GiveWay()
+            yield YieldTurn()
             yield TransactionEnd("tend")
             if state.is_stale:
                 break
     except (AccessDenied, BacklogFull, Closed, LogClosed, SpaceReadOnly, StorageFault):
-        pass  # it takes no writes at present, or a block cannot be read: next time
+        pass  # the space is read-only, or a block cannot be read; the next round tries again
     finally:
         state.is_tended = False
 
 
 def tend_as_reader(state: SpaceState) -> Actions:
-    """A node without the right to write cannot raise the end of a log of which it has accepted more. It takes that
-    back, unless its own entries may rest on it: then a change that does makes the writers raise the end."""
+    """Handle closed logs of which this node has accepted too much. Unlike a writer, it cannot raise their ends.
+
+    It truncates them, unless its own entries may depend on the excess. In that case it writes a change that does depend
+    on it, which makes the writers raise the ends.
+    """
     logs = [state.log(Origin.parse(actor)) for actor in state.doc.overtaken]
     if logs and state.own.head.seq:
         with contextlib.suppress(AccessDenied, BacklogFull, Closed, SpaceReadOnly):
@@ -121,42 +131,42 @@ def tend_as_reader(state: SpaceState) -> Actions:
         with contextlib.suppress(StorageFault):  # the next round tries again
             for log in logs:
                 end = state.doc.retired[log.actor]
-                yield from refused(state, log.slot.origin, end + 1, log.head.seq)
+                yield from report_refused(state, log.slot.origin, end + 1, log.head.seq)
                 yield from cut(state, log, end, f"this log was retired at {end}")
                 yield Feed(Held(log.slot, 0, log.head, None, 0))
         yield Rebuild()
 
 
-def look(state: SpaceState) -> Actions:
-    """A closing may have arrived: go on in a new log if it is this node's."""
+def check_own_log(state: SpaceState) -> Actions:
+    """Continue in a new log if a member has closed the current log of this node."""
     yield TransactionEnd("look")
     end = state.doc.end_of(state.own.actor)
     if end is None:
         return
-    yield Seal()  # so that all of it is in frames
-    taken: list[Log] = []
+    yield Seal()  # only frames can be kept as rejected writes
+    truncated: list[Log] = []
     # A member that has not heard of another grant closes the log at a withdrawal. These writes count all the same.
     is_early = state.rights is not None and state.rights.outlasts(*state.own.slot, end)
     for log in [] if is_early else list(state.logs.values()):
         last = state.doc.end_of(log.actor)
         if last is not None and log.head.seq > last:
-            taken.append(log)
+            truncated.append(log)
             yield from cut(state, log, last, f"this log was retired at {last}")
-    yield from own_log.closed(state, f"it was retired at {end}")
-    for log in taken:
-        yield Feed(Held(log.slot, 0, log.head, None, 0))  # if others have it all the same, they bring it
+    yield from own_log.on_closed(state, f"it was retired at {end}")
+    for log in truncated:
+        yield Feed(Held(log.slot, 0, log.head, None, 0))  # peers that have accepted the rest send it again
     if beyond := state.doc.overtaken:  # kept, or folded here before the closing came
-        with contextlib.suppress(AccessDenied, BacklogFull, Closed, SpaceReadOnly):  # then ``tend`` does
+        with contextlib.suppress(AccessDenied, BacklogFull, Closed, SpaceReadOnly):  # garbage collection tries again
             state.doc.retire(*beyond)
 
 
 def cut(state: SpaceState, log: Log, end: int, reason: str) -> Actions:
-    """Take back what lies beyond the end of a log. What this node wrote is handed back, with ``reason``."""
+    """Truncate ``log`` after ``end``. Own frames are kept as rejected writes, with ``reason``."""
     head = log.head_before(state.disk, end + 1)
     if log.slot.origin.node == state.node:
         frames = [parse(raw) for raw in log.frames_after(state.disk, head.seq, log.head.seq)]
         yield from rejected_writes.keep(state, log.slot, frames, reason)
     else:
         yield Write([], [records.cut_from(log.slot, head.seq + 1)])
-    log.fall(head)
+    log.truncate(head)
     state.early.drop(log.slot.origin, since=head.seq + 1)

@@ -1,9 +1,10 @@
 """Ends the logs of a space where the right of their author ends (``rights.py``).
 
-Unlike a retirement, such an end is not raised by a member that had accepted more: that member takes it back. What
-others have built on it stays, as after a fork. Only what was folded cannot be taken back. That needs the report of
-every member that counts, or of those on the larger side of a partition (``reports.py``), and the node that made the cut
-has no more than the cut.
+Unlike the end of a retired log, this end is not raised by a member that had accepted more. That member truncates its
+copy. Writes of others that depend on the removed operations stay, as they do after a fork.
+
+Folded operations cannot be removed. But a fold needs the report of every counted member, or of the larger side of a
+partition (``reports.py``), and the node that made the cut has nothing beyond it.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from mesh.state.replica.actions import (
     Pause,
     Rebuild,
     Retry,
-    Review,
+    ReviewRights,
     Seal,
     TransactionEnd,
     Write,
@@ -31,7 +32,7 @@ from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND, StorageFault
 from mesh.transport.identity import Origin
 
-PATIENCE_NS = 2 * SECOND  # guess: by then a peer has sent the statements that it knew when it sent a frame
+STATEMENTS_WAIT_NS = 2 * SECOND  # guess: by then a peer has sent the statements that it knew when it sent a frame
 ENDED = "the right to write it has ended"
 
 
@@ -43,65 +44,70 @@ def check_write(state: SpaceState, op: Op) -> None:
 
 
 def review(state: SpaceState) -> Actions:
-    """Let the logs and the document follow the rights as they are now. Call it whenever these or the base changed."""
+    """Apply the present rights to the logs and the document. Call it whenever the rights or the base have changed."""
     if state.rights is None:
         return
     yield TransactionEnd("review")
     yield Seal()
-    before, fallen = dict(state.ends), list[Log]()
+    before = dict(state.revoked.ends)
+    truncated: list[Log] = []
     is_unreadable = False
     for log in list(state.logs.values()):
         end = _end_of(state, log)
         if log.head.seq > end:
             try:
-                yield from retirement.refused(state, log.slot.origin, end + 1, log.head.seq)
+                yield from retirement.report_refused(state, log.slot.origin, end + 1, log.head.seq)
                 yield from retirement.cut(state, log, end, ENDED)
             except StorageFault:
                 is_unreadable = True
                 continue
-            fallen.append(log)
-        if end == UNLIMITED or log is not state.own or log.head.seq or log in fallen:
+            truncated.append(log)
+        if end == UNLIMITED or log is not state.own or log.head.seq or log in truncated:
             yield from _record(state, log, end)
-    has_risen = any(state.ends.get(actor, UNLIMITED) > first for actor, first in before.items())
-    if fallen or has_risen:
+
+    has_risen = any(state.revoked.ends.get(actor, UNLIMITED) > first for actor, first in before.items())
+    if truncated or has_risen:
         state.base.is_outdated = True  # a fold that is under way has read the logs as they were
-        state.weigh()
-    if any(log.slot.origin.node == state.node for log in fallen):
+        state.recount_size()
+    if any(log.slot.origin.node == state.node for log in truncated):
         yield FailConfirms()
-    if state.own in fallen:
+    if state.own in truncated:
         yield FailFlushes(state.rights.denial(state.node, state.title))
-        yield from own_log.closed(state, ENDED)
-    elif fallen or has_risen:
+        yield from own_log.on_closed(state, ENDED)
+    elif truncated or has_risen:
         yield Rebuild(is_forced=has_risen)  # changes were applied without causes that count again
-    for log in fallen:
+    for log in truncated:
         yield Feed(Held(log.slot, 0, log.head, None, 0))
     yield from _choose_own_log(state)
     yield Retry(state.early.unblock())
     if is_unreadable:
         yield Pause(SECOND)
-        yield Review()
+        yield ReviewRights()
 
 
 def on_statements(state: SpaceState) -> Actions:
-    """Rights may have ended, also below the floor of a log. The others then take the snapshot of a writer that has
-    folded so far. A reader has to ``start_over``."""
+    """Review the space after new statements, which may end a right below the floor of a log.
+
+    If a writer has folded that far, the other members join its snapshot. They accept no snapshot from a reader, so a
+    reader has to ``start_over``.
+    """
     assert state.rights is not None
     if not state.rights.vouches(state.node, state.title):
-        logs = (log for log in state.logs.values() if log.actor not in state.ends)
-        state.is_tainted |= any(state.rights.limit(*log.slot) < _end_of(state, log) < UNLIMITED for log in logs)
+        logs = (log for log in state.logs.values() if log.actor not in state.revoked.ends)
+        state.revoked.is_tainted |= any(state.rights.limit(*log.slot) < _end_of(state, log) < UNLIMITED for log in logs)
     yield from review(state)
 
 
 def start_over(state: SpaceState) -> Actions:
-    """A writer has this space: fetch it again. Not if this node has written to it, since it may have the only copy."""
+    """Discard the space to fetch it from a writer, unless this node may have the only copy of its own writes."""
     yield TransactionEnd("start over")
     yield Seal()
-    state.is_tainted = False
+    state.revoked.is_tainted = False
     if any(log.head.seq and origin.node == state.node for origin, log in state.logs.items()):
         return
     yield from base.clear(state)
     yield Rebuild()
-    yield Review()
+    yield ReviewRights()
 
 
 def _end_of(state: SpaceState, log: Log) -> int:
@@ -112,12 +118,12 @@ def _end_of(state: SpaceState, log: Log) -> int:
 
 
 def _record(state: SpaceState, log: Log, end: int) -> Actions:
-    """The next start needs the end before it applies the frames that depend on operations beyond it."""
+    """Store the end of ``log``. The next start needs it to apply the frames that depend on operations beyond it."""
     if end == UNLIMITED:
-        if state.ends.pop(log.actor, 0):
+        if state.revoked.ends.pop(log.actor, 0):
             yield Write([], [(records.ENDS, log.key, log.key + b"\0")])
-    elif state.ends.get(log.actor) != end + 1:
-        state.ends[log.actor] = end + 1
+    elif state.revoked.ends.get(log.actor) != end + 1:
+        state.revoked.ends[log.actor] = end + 1
         state.early.drop(log.slot.origin, since=end + 1)
         yield Write([(records.ENDS, log.key, (end + 1).to_bytes(records.SEQ_BYTES))])
 
@@ -135,18 +141,18 @@ def _choose_own_log(state: SpaceState) -> Actions:
     state.doc.check_op = None if rights.writes(state.node, state.title) else lambda op: check_write(state, op)
 
 
-def awaited(state: SpaceState, origin: Origin, seq: int) -> Actions:
-    """A frame waits for the operation ``seq`` of a log. If that does not count, let the frame go on without it."""
+def on_missing_cause(state: SpaceState, origin: Origin, seq: int) -> Actions:
+    """Unblock the frames that wait for the operation ``seq`` of a log, if its writer had no right to write it."""
     assert state.rights is not None
     if (
         seq <= state.rights.limit(state.name, origin)
-        or origin in state.awaited
+        or origin in state.revoked.awaited
         or not state.rights.is_judged(origin.node)
     ):
         return
-    if len(state.logs) + len(state.awaited) < state.config.origins_max:
-        state.awaited.add(origin)
-        yield Pause(0 if state.rights.trust.is_revoked(origin.node) else PATIENCE_NS)
-        state.awaited.remove(origin)
+    if len(state.logs) + len(state.revoked.awaited) < state.config.origins_max:
+        state.revoked.awaited.add(origin)
+        yield Pause(0 if state.rights.trust.is_revoked(origin.node) else STATEMENTS_WAIT_NS)
+        state.revoked.awaited.remove(origin)
         state.log(origin)
-        yield Review()
+        yield ReviewRights()

@@ -1,14 +1,14 @@
 """Keeps the state of a data directory when its mesh gets another secret.
 
-The id of a mesh comes from its name and its secret, and lies under every signature. So with another secret the frames
-on this disk prove nothing to others any more. They stay, each with a mark that says under which id it was signed
-(``transport.frame``), and are never sent: who lacks them gets a snapshot, which this node signs as a member of today
-(``bridge.py``). The logs themselves go on, with their names, chains, heads and rights; so members who hold the same
-agree without a word, whoever of them was here when the secret changed.
+Every signature covers the id of the mesh, which is derived from its name and its secret. So after a change of the
+secret, peers no longer accept the frames on this disk. Each of them gets a *mark* with the id under which it was signed
+(``transport.frame``), and is never sent again. A peer that lacks it receives a snapshot, which this node signs under
+the new id (``bridge.py``). The logs keep their names, hash chains and rights. So members with the same frames still
+agree, whether or not they were online when the secret changed.
 
-The stubs in a snapshot and in a proof of two histories travel with their marks, and can be checked by who never knew
-the former secret. Where the id itself is not known, since data of format 1 does not have it, a snapshot's
-stubs count by the word of the member who sends them, and a proof counts for this node alone.
+The stubs in snapshots and in proofs of forks are sent with their marks, so a node can verify them without the former
+secret. Data of format 1 does not record the id. Its stubs are accepted on trust in the sender of the snapshot, and its
+proofs are valid only for this node.
 """
 
 from __future__ import annotations
@@ -29,15 +29,17 @@ from mesh.transport.identity import MESH_ID_BYTES, Identity, Mesh
 from mesh.transport.mesh_keys import admission
 from mesh.transport.spool import Bytes
 
-META, KEY = "node", b"mesh"  # what a node remembers of itself, and there: a ``Record``
+META = "node"  # the table in which a node stores facts about itself
+KEY = b"mesh"  # in ``META``: a ``Record``
 NODE_NAME = b"name"  # in ``META``: the name at its latest start, for backups
-COMMIT_BYTES = 8 << 20  # of frames that are marked in one go: what a node holds in memory for it
+COMMIT_BYTES = 8 << 20  # of frames that are marked in one commit, which bounds the memory for it
 
 
 class Record(NamedTuple):
-    """What a disk says of its mesh. ``ids``: under which of them the frames without a mark were signed; more than one
-    while they are marked, in more than one commit, and ``NO_LONGER_KNOWN`` for data of format 1."""
+    """Names the mesh to which a data directory belongs."""
 
+    # The ids under which the unmarked frames may be signed. There are several while the marking is unfinished.
+    # Data of format 1 has ``NO_LONGER_KNOWN``.
     ids: tuple[bytes, ...]
     name: str
 
@@ -51,30 +53,32 @@ class Record(NamedTuple):
 
 
 def name_of(storage: Storage) -> str | None:
-    """The name of the mesh that ``storage`` belongs to; None if it says none."""
+    """Return the name of the mesh that ``storage`` belongs to, if it records one."""
     kept = storage.get(META, KEY)
     return None if kept is None else Record.unpack(kept).name
 
 
 def belong(storage: Storage, identity: Identity, mesh: Mesh, data: str, entropy: Callable[[int], bytes]) -> None:
-    """Let what ``storage`` holds, from the directory ``data``, go on in ``mesh``.
+    """Prepare ``storage``, from the directory ``data``, for use in ``mesh``.
 
-    Raises ``DataOfAnotherMesh``, and nothing is changed then. A crash harms nothing, whatever secret comes next. Reads
-    all frames if the id changed, so run it off the loop.
+    Raises ``DataOfAnotherMesh`` before it changes anything. It is safe to crash meanwhile, even if the next start has
+    yet another secret. It reads all frames if the id has changed, so run it on a thread.
     """
     kept = storage.get(META, KEY)
     now = Record((mesh.id,), mesh.name)
     if kept is None:
         _check_tags(storage, mesh, data)
-        _Change(storage, identity, mesh, entropy, (NO_LONGER_KNOWN,)).make(now)
-    elif (before := Record.unpack(kept)).name != mesh.name:
+        _SecretChange(storage, identity, mesh, entropy, (NO_LONGER_KNOWN,)).run(now)
+        return
+    before = Record.unpack(kept)
+    if before.name != mesh.name:
         raise DataOfAnotherMesh(data, before.name, mesh.name)
-    elif before != now:
-        _Change(storage, identity, mesh, entropy, before.ids).make(now)
+    if before != now:
+        _SecretChange(storage, identity, mesh, entropy, before.ids).run(now)
 
 
 def _check_tags(storage: Storage, mesh: Mesh, data: str) -> None:
-    """Data of format 1 does not record to which mesh it belongs: each frame has the hash of the name."""
+    """Check the mesh of data of format 1, which has no record of it, by the hash of its name in each frame."""
     tags = set()
     for frame in _signed(storage):
         if frame.mesh_tag == mesh.tag:
@@ -86,7 +90,7 @@ def _check_tags(storage: Storage, mesh: Mesh, data: str) -> None:
 
 
 def _signed(storage: Storage) -> Iterator[SignedFrame]:
-    """All frames and stubs."""
+    """Yield all stored frames and stubs."""
     for _, raw in storage.scan(records.FRAMES, b""):
         yield parse(raw)
     for _, base in _bases(storage):
@@ -94,7 +98,7 @@ def _signed(storage: Storage) -> Iterator[SignedFrame]:
 
 
 def _bases(storage: Storage) -> Iterator[tuple[bytes, Bytes]]:
-    """The key and the folded history of each space; a damaged one is left as it is, and found when the space loads."""
+    """Yield the key and the base of each space. A damaged base is skipped, and handled when its space is loaded."""
     for key, _ in storage.scan(records.BASE, b""):
         if key == records.stream_key(records.read_stream(key)):  # else it is a piece
             raw = pieces.load(storage, records.BASE, key)
@@ -102,39 +106,46 @@ def _bases(storage: Storage) -> Iterator[tuple[bytes, Bytes]]:
                 yield key, raw
 
 
-class _Change:
-    """To the id of ``mesh``. ``ids`` are those of ``Record``."""
+class _SecretChange:
+    """Converts a disk whose unmarked frames are signed under one of ``ids`` to the id of ``mesh``."""
 
     def __init__(
         self, storage: Storage, identity: Identity, mesh: Mesh, entropy: Callable[[int], bytes], ids: tuple[bytes, ...]
     ) -> None:
-        self._storage, self._identity, self._mesh, self._entropy, self._ids = storage, identity, mesh, entropy, ids
+        self._storage = storage
+        self._identity = identity
+        self._mesh = mesh
+        self._entropy = entropy
+        self._ids = ids
 
-    def make(self, now: Record) -> None:
-        """Mark what was signed under another id. ``now`` becomes durable with the end of it."""
+    def run(self, now: Record) -> None:
+        """Mark all that was signed under another id, and store ``now`` in the last commit."""
         under_way = Record(tuple(dict.fromkeys((*self._ids, self._mesh.id))), self._mesh.name)
         puts: list[Put] = []
         size = 0
         for key, raw in self._storage.scan(records.FRAMES, b""):
-            if (kept := self._marked(parse(raw), raw)) != raw:
+            kept = self._marked(parse(raw), raw)
+            if kept != raw:
                 puts.append((records.FRAMES, key, kept))
                 size += len(kept)
                 if size >= COMMIT_BYTES:
                     self._storage.commit([*puts, (META, KEY, under_way.pack())])
-                    puts, size = [], 0
+                    puts = []
+                    size = 0
         cuts: list[Cut] = []
         for key, base in _bases(self._storage):
-            parts, head = pieces.split(records.BASE, key, self._vouched(Snapshot.parse(base)), self._entropy)
+            parts, head = pieces.split(records.BASE, key, self._sign_again(Snapshot.parse(base)), self._entropy)
             cuts += pieces.named(records.BASE, key, self._storage.get(records.BASE, key) or b"")
             puts += [*parts, head]
         for key, raw in self._storage.scan(records.FORKS, b""):
-            puts.append((records.FORKS, key, self._proof(unpack(raw))))
+            puts.append((records.FORKS, key, self._mark_proof(unpack(raw))))
         self._storage.commit([*puts, (META, KEY, now.pack())], cuts)
 
     def _marked(self, frame: SignedFrame, raw: bytes) -> bytes:
-        """``raw``, which is ``frame`` or its stub, as it is kept from now on: with a mark, unless it was signed under
-        the present id. That may be a former one, which is back: after a mistake in a secret, say."""
-        plain, signed_under = raw[MARK_BYTES:] if frame.former else raw, self._signed_under(frame)
+        """Return ``raw``, which is ``frame`` or its stub, with a mark unless it is signed under the present id."""
+        # A mark may have to be removed: a former id returns when a mistyped secret is corrected.
+        plain = raw[MARK_BYTES:] if frame.former else raw
+        signed_under = self._signed_under(frame)
         return plain if signed_under == self._mesh.id else marked(plain, signed_under)
 
     def _signed_under(self, frame: SignedFrame) -> bytes:
@@ -142,11 +153,14 @@ class _Change:
         if len(ids) == 1 and ids[0] != NO_LONGER_KNOWN:
             return ids[0]
         suite = self._identity.suite
-        return next((each for each in (*ids, self._mesh.id) if frame.is_signed_under(each, suite)), NO_LONGER_KNOWN)
+        for mesh_id in (*ids, self._mesh.id):
+            if frame.is_signed_under(mesh_id, suite):
+                return mesh_id
+        return NO_LONGER_KNOWN
 
-    def _vouched(self, base: Snapshot) -> Bytes:
+    def _sign_again(self, base: Snapshot) -> Bytes:
         stubs = {origin: parse_stub(self._marked(stub, stub.stub())) for origin, stub in base.stubs.items()}
         return replace(base, stubs=stubs).seal(self._identity, self._mesh)
 
-    def _proof(self, proof: Evidence) -> bytes:
+    def _mark_proof(self, proof: Evidence) -> bytes:
         return pack(Evidence(*(self._marked(parse_stub(stub), stub) for stub in (proof.one, proof.other))))

@@ -1,8 +1,8 @@
-"""Frees a full volume of what was deleted from a space.
+"""Reclaims the disk space of deleted data when the volume is full.
 
-A delete is one more frame, and frees nothing until the space is folded. But a usual fold needs free space, and waits
-for frames that this disk can no longer take. So the document is folded as it stands. If that is much smaller, it
-replaces the old base and all frames in one commit, also those that still wait in the journal (``base.py``).
+A delete is one more frame, and frees nothing until the space is folded. But an ordinary fold needs free space, and
+waits for frames that can no longer be stored. So the live document is folded instead. If the result is much smaller, it
+replaces the old base and all frames in one commit, including those that still wait in the journal (``base.py``).
 """
 
 from __future__ import annotations
@@ -12,29 +12,30 @@ from mesh.state.replica.actions import Actions, Pause, Seal, TransactionEnd
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND
 
-AGAIN_NS = SECOND // 4  # a fold is under way, or the document is being read again
+AGAIN_NS = SECOND // 4  # while a fold or a rebuild is running
 BYTES_MIN = 64 << 10  # a smaller space is not worth it
 
 
 def shrink(state: SpaceState) -> Actions:
-    """To be called as often as the volume is found full. It does nothing unless the space has changed."""
+    """Fold the live document, unless it is unchanged since the last attempt. Call it whenever the volume is full."""
     is_small = not state.is_paged and state.base.size + state.bytes < BYTES_MIN
-    if is_small or state.awaits_shrink or state.doubted or state.shrunk_at == _position(state):
+    if is_small or state.awaits_shrink or state.backup.doubted or state.folds.shrunk_at == _position(state):
         return
     state.awaits_shrink = True
     while True:
         yield TransactionEnd("shrink")
         yield Seal()
-        # A write that the disk may still refuse must not be folded, since it could not be taken back.
+        # A write is undone if its commit fails, which is impossible once it is folded.
         may_lose_writes = bool(state.own.unsaved) and not state.keeps_writes
         if not (may_lose_writes or state.is_stale or state.base.is_held):
             break
         yield Pause(AGAIN_NS)
     state.awaits_shrink = False
-    if state.shrunk_at == _position(state):
+    if state.folds.shrunk_at == _position(state):
         return
-    state.shrunk_at = _position(state)
-    if pending := (yield from checkpoints.take(state, with_trunk=True)):
+    state.folds.shrunk_at = _position(state)
+    pending = yield from checkpoints.take(state, with_trunk=True)
+    if pending:
         yield from folding.fold_checkpoint(state, pending)
 
 

@@ -1,11 +1,11 @@
-"""Snapshots: the state of a space up to a cut that all members have, signed.
+"""The format of a snapshot: the signed state of a space at a cut, which replaces the frames below that cut.
 
     snapshot   version, stream, sender key, stubs of the last folded frame of every log, document state
     signature  Ed25519 over purpose "snapshot", mesh id, hash(snapshot); 64 bytes, last
 
-The clock of the document state is exactly the stubs' sequences. Each stub is the signed header of a frame, so nobody
-invents sequences or chain heads for another; the state itself is believed on the word of its sender, an admitted
-member. A snapshot is joined. Only one with exactly the changes that are held here is adopted (``divergence.py``).
+The clock of the state must equal the sequence numbers of the stubs. Each stub is signed by its writer, so the sender
+cannot invent a position in another node's log. The state itself is accepted on trust in the sender, which is a member.
+A snapshot is joined with the local state. It replaces that state only if both have equal heads (``divergence.py``).
 
 Pruned logs (``pruning.py``) are the exception: they are in the clock, and have no stub. Their names can be most of the
 state, which is then compressed. A stored snapshot of version 1 may have an unsigned stub for a pruned log instead.
@@ -55,7 +55,7 @@ class _Parts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stream: Annotated[str, Meta(min_length=1, max_length=128)]
     sender: Annotated[bytes, Meta(min_length=32, max_length=32)]
     stubs: Annotated[list[Annotated[bytes, Meta(max_length=STUB_BYTES_MAX)]], Meta(max_length=ORIGINS_MAX)]
-    state: memoryview  # of the bytes it is read from: one call that copies 100 MB stops all threads for 0.1 s
+    state: memoryview  # a view, because one call that copies 100 MB stops all threads for 0.1 s
 
 
 Compute = Callable[..., Any]
@@ -82,7 +82,7 @@ class Snapshot:
     blocks: Mapping[bytes, bytes] = field(default_factory=dict)  # those of ``maps`` that this node's disk may lack
 
     def seal(self, identity: Identity, mesh: Mesh, spool: Spools = Spool) -> Bytes:
-        """The snapshot as this node vouches for it."""
+        """Return the encoded snapshot, signed by this node."""
         ordered = [self.stubs[origin].stub() for origin in sorted(self.stubs)]
         version = VERSION_PRUNED if self.pruned else VERSION
         state = [self.state]
@@ -93,6 +93,7 @@ class Snapshot:
         elif len(self.state) < min(COMPRESSED_BYTES_MAX, len(self.pruned) * COMPRESSED_BYTES_PER_LOG):
             version = VERSION_COMPRESSED
             state = [_compress(self.state)]
+        # To avoid a copy of the state, encode an empty one, and replace its two bytes by the real header.
         without = _encode(_Parts(version, self.stream, bytes(identity.id), ordered, memoryview(b"")))
         opening = without[:-2] + _bytes_header(sum(map(len, state)))
         digest = hashlib.sha256(opening)
@@ -102,7 +103,7 @@ class Snapshot:
 
     @property
     def bare(self) -> Snapshot:
-        """It without the state, which may be large: for those who keep it for the stubs."""
+        """A copy without the state, which may be large, for callers that need only the stubs."""
         return replace(self, state=b"", blocks={})
 
     @property
@@ -111,9 +112,11 @@ class Snapshot:
         return {str(origin): stub.last for origin, stub in self.stubs.items()} | dict(self.pruned)
 
     def reading(self, read: Read) -> Read:
-        """Reads its own ``blocks``, and all others by ``read``."""
+        """Return a function that reads a block from ``blocks``, or else with ``read``."""
         blocks = self.blocks
-        return (lambda digest: blocks[digest] if digest in blocks else read(digest)) if blocks else read
+        if not blocks:
+            return read
+        return lambda digest: blocks[digest] if digest in blocks else read(digest)
 
     def document(
         self,
@@ -122,27 +125,27 @@ class Snapshot:
         clock_ms: Callable[[], int] | None = None,
         on_change: Callable[[Change], None] | None = None,
     ) -> Document:
-        """A document at this snapshot that writes as ``actor``. It calls ``read`` when it needs a block."""
+        """Return a document with this state that writes as ``actor``. It calls ``read`` when it needs a block."""
         doc = load(self.state, actor, clock_ms, on_change)
         doc.pager.read = self.reading(read)
         paging.attach(doc, self.maps)
         return doc
 
     def with_state_of(self, doc: Document, spool: Spools) -> Snapshot:
-        """It with the state of ``doc``, whose large maps become blocks."""
+        """Return a copy with the state of ``doc``, whose large maps become blocks."""
         if not paging.has_large_maps(doc):
             return replace(self, state=spool().finish(doc.snapshot_parts()), maps={})
         return self.at(Checkpoint(doc), doc.pager.read, spool)
 
     def at(self, checkpoint: Checkpoint, read: Read, spool: Spools) -> Snapshot:
-        """It with the state of ``checkpoint``, which has its trunk."""
+        """Return a copy with the state of ``checkpoint``, which must include its trunk."""
         assert checkpoint.trunk is not None
         written = BundleWriter(spool())
         maps = checkpoint.encode_maps(read, written.write)
         return replace(self, state=checkpoint.trunk, maps=maps, blocks=written.finish())
 
     def finished(self) -> dict[str, int]:
-        """The last sequence of each visitor whose log is closed exactly there. Raises ``CrdtError``."""
+        """Return the end of each visitor's log that is closed exactly at its end. Raises ``CrdtError``."""
         if not self.state:
             return {}
         state = read_state(self.state)
@@ -150,14 +153,14 @@ class Snapshot:
         return {actor: count for actor, count in counts if state.closed.get(actor) == count and is_visitor(actor)}
 
     def without(self, pruned: Mapping[str, int]) -> Snapshot:
-        """It with these logs pruned, except those whose stubs reach further."""
+        """Return a copy with these logs pruned, except those whose stubs reach further."""
         stubs = {origin: stub for origin, stub in self.stubs.items() if stub.last > pruned.get(str(origin), 0)}
         kept = set(map(str, stubs))
         ends = {actor: end for actor, end in pruned.items() if actor not in kept}
         return replace(self, stubs=stubs, pruned=ends)
 
     def joined(self, other: Snapshot, spool: Spools = Spool, read: Read = no_blocks) -> Snapshot:
-        """Both, in one: of each log what reaches further. ``read`` has the blocks that neither brings along."""
+        """Return the join of both snapshots. ``read`` reads the blocks that neither of them carries."""
         stubs = dict(self.stubs)
         for origin, stub in other.stubs.items():
             if origin not in stubs or stub.last > stubs[origin].last:
@@ -182,11 +185,11 @@ class Snapshot:
 
     @classmethod
     def parse(cls, raw: Bytes) -> Snapshot:
-        """Read bytes of our own disk, or such as ``check`` let pass. Raises ``PeerFault`` on anything else."""
+        """Decode a snapshot without checking its signatures. Raises ``PeerFault`` if it is malformed."""
         try:
             parts = _decode(memoryview(raw)[:-SIGNATURE_BYTES])
             stubs = [parse_stub(stub) for stub in parts.stubs]
-            # Its length is wrong as msgspec 0.19 makes it.
+            # The cast corrects the length of the view, which msgspec 0.19 gets wrong.
             state: Bytes = parts.state.cast("B") if parts.state.nbytes else b""
             if parts.version == VERSION_COMPRESSED:
                 state = _decompress(state)
@@ -201,8 +204,8 @@ class Snapshot:
                 return snapshot
             kept = set(map(str, signed))
             pruned = {actor: end for actor, end in snapshot.finished().items() if actor not in kept}
-        except (msgspec.MsgspecError, FrameInvalid, ValueError, CrdtError, zlib.error) as wrong:
-            raise PeerFault(None, f"a snapshot must be well formed ({wrong})") from None
+        except (msgspec.MsgspecError, FrameInvalid, ValueError, CrdtError, zlib.error) as error:
+            raise PeerFault(None, f"a snapshot must be well formed ({error})") from None
         return replace(snapshot, pruned=pruned)
 
     @classmethod
@@ -216,15 +219,15 @@ class Snapshot:
         compute: Compute = _at_once,
         spool: Spools = Spool,
     ) -> Snapshot:
-        """The snapshot ``peer`` sent: signed by it, for this stream, with genuine stubs and a clock that fits them.
+        """Decode a snapshot from ``peer``, and verify its signature, stream, stubs and clock. Raises ``PeerFault``.
 
-        If it names blocks, these are still to be fetched and checked. If it came whole, its large maps become blocks.
-        Pure, and slow (40 us a log, and the state is decoded, by ``compute``: see ``Env``): run it off the loop. Raises
-        ``PeerFault``.
+        If it names blocks, the caller must still fetch and check them. If it came whole, its large maps become blocks.
+        Run it on a thread: it takes 40 us for each log, and decodes the state with ``compute`` (see ``Env``).
         """
         if not SIGNATURE_BYTES < len(raw) <= SNAPSHOT_BYTES_MAX:
             raise PeerFault(peer, f"a snapshot of {len(raw)} bytes")
-        body, signature = memoryview(raw)[:-SIGNATURE_BYTES], bytes(raw[-SIGNATURE_BYTES:])
+        body = memoryview(raw)[:-SIGNATURE_BYTES]
+        signature = bytes(raw[-SIGNATURE_BYTES:])
         if not verify(suite, peer, PURPOSE, mesh.id, hashlib.sha256(body).digest(), signature):
             raise PeerFault(peer, "a snapshot is signed by its sender")
         try:
@@ -242,23 +245,23 @@ class Snapshot:
 
 
 def _check_state(snapshot: Snapshot, spool: Spools) -> Snapshot | str | None:
-    """The rule that its state breaks, if any. Else it in blocks, if it has large maps that are not."""
+    """Return the rule that the state breaks, or a copy whose large maps are blocks, or ``None`` to use it as it is."""
     try:
         doc = load(snapshot.state, "check")
         paging.check_maps(doc, snapshot.maps)
-    except CrdtError as wrong:
-        return f"a snapshot's state must be one ({wrong})"
+    except CrdtError as error:
+        return f"a snapshot's state must be one ({error})"
     if dict(doc.clock) != snapshot.clock:
         return "a snapshot's state is exactly what its logs say"
     return snapshot.with_state_of(doc, spool) if not snapshot.maps and paging.has_large_maps(doc) else None
 
 
 def check_blocks(maps: Maps, clock: Mapping[str, int], blocks: Mapping[bytes, bytes]) -> str | None:
-    """The rule that the ``blocks`` of a snapshot with this ``clock`` break, if any."""
+    """Return the rule that the ``blocks`` of a snapshot with this ``clock`` break, if any."""
     try:
         paging.check_blocks(maps, clock, blocks.__getitem__)
-    except CrdtError as wrong:
-        return f"a snapshot's blocks must be those that it names, and well formed ({wrong})"
+    except CrdtError as error:
+        return f"a snapshot's blocks must be those that it names, and well formed ({error})"
     return None
 
 
@@ -277,14 +280,21 @@ def _decompress(compressed: Bytes) -> bytes:
 
 
 def _bytes_header(size: int) -> bytes:
-    """What MessagePack puts before so many bytes."""
-    width = 1 if size < 1 << 8 else 2 if size < 1 << 16 else 4
-    return bytes((0xC4 + width // 2,)) + size.to_bytes(width, "big")
+    """Return MessagePack's header for a byte string of ``size`` bytes: bin 8, bin 16 or bin 32."""
+    if size < 1 << 8:
+        return b"\xc4" + size.to_bytes(1)
+    if size < 1 << 16:
+        return b"\xc5" + size.to_bytes(2)
+    return b"\xc6" + size.to_bytes(4)
 
 
-def load(state: Bytes, actor: str, clock_ms: Callable[[], int] | None = None,
-         on_change: Callable[[Change], None] | None = None) -> Document:  # fmt: skip
-    """A document at ``state`` (empty: at the beginning) that writes as ``actor``."""
+def load(
+    state: Bytes,
+    actor: str,
+    clock_ms: Callable[[], int] | None = None,
+    on_change: Callable[[Change], None] | None = None,
+) -> Document:
+    """Return a document with ``state``, which may be empty, that writes as ``actor``."""
     doc = Document(actor, clock_ms, on_change, keep_history=False)
     doc.reconciles_at_once = False  # nothing may be written while logs are read or folded
     if state:

@@ -1,4 +1,4 @@
-"""The frames of several logs in one spool: they may be as large as the space, and are needed one at a time."""
+"""Keeps the frames for a replay in one spool: they may be too large for memory, and are needed only one at a time."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from mesh.transport.spool import Spool, Spools
 
 
 class SpooledLogs:
-    """``frames`` are in the order of their logs. It can be passed to another process."""
+    """The frames of several logs, each log in order. It can be passed to another process."""
 
     def __init__(self, frames: Iterable[tuple[Origin, bytes]], spool: Spools = Spool) -> None:
         self._places: dict[Origin, list[slice]] = {}
-        self.size, whole = 0, spool()
+        self.size = 0
+        whole = spool()
         for origin, raw in frames:
             self._places.setdefault(origin, []).append(slice(self.size, self.size + len(raw)))
             self.size += len(raw)
@@ -22,5 +23,5 @@ class SpooledLogs:
         self._raw = whole.finish()
 
     def read(self) -> dict[Origin, Iterator[SignedFrame]]:
-        """The frames of each log, parsed when they are asked for."""
+        """Return an iterator for each log, which parses its frames on demand."""
         return {origin: (parse(bytes(self._raw[at])) for at in places) for origin, places in self._places.items()}

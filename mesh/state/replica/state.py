@@ -1,6 +1,8 @@
-"""The state of one space on this node: its logs, and what is known about them. Plain data.
+"""The state of one space on this node, as plain data.
 
-The functions of this folder read and change it, and return ``actions`` for the world outside. The disk is read only.
+The functions of this folder change it directly, and may read the disk. For all other effects they yield ``actions``,
+so they can be tested without an event loop. ``SpaceState`` has what most of them need. What belongs to one kind of
+repair has a small class of its own.
 """
 
 from __future__ import annotations
@@ -35,126 +37,164 @@ PRUNE_LOGS_MIN = 8  # guess: fewer finished logs add less to a join than the mem
 
 
 class Watcher(Protocol):
-    """Somebody who wants the events of ``key``; ``None``: of all keys."""
+    """Receives the events of ``key``, or of all keys if that is ``None``."""
 
     key: str | None
 
     def _follow(self, former: Document) -> Iterator[None]:
-        """The document has taken the place of ``former``. Yields between the steps of what this has to do about it."""
+        """Catch up after a new document has replaced ``former``. Yields between its steps."""
+
+
+class NodeResources:
+    """The part of the node's services that this folder's functions use directly. It has no clock and no network."""
+
+    def __init__(self, services: Services) -> None:
+        self.identity = services.identity
+        self.mesh = services.mesh
+        self.entropy = services.env.entropy
+        self.compute = services.env.compute  # runs a pure function, in another process if its input is large
+        self.spool = services.env.spool  # creates a buffer that moves to a file when it grows large
+        self.cache = services.cache
+        self.journal = services.journal  # only to check for a fault: writes are actions
+        self.restore = services.restore
+        self.in_place_bytes_max = services.in_place_bytes_max
+        self.visitor_numbers = services.visitor_numbers
+        self.has_ended = services.has_ended
+
+
+class OfferedBase(NamedTuple):
+    """A base whose snapshot was sent to a peer, which may now ask for its blocks."""
+
+    signature: bytes
+    maps: Maps
 
 
 class Base:
-    """What lies below the floors: one signed snapshot on disk (``base.py``).
-
-    ``pieces``: where it is, if it is large; ``lent``: pieces that are being sent, and how often. ``unsaved``: all of
-    it, while it is on its way to disk. ``is_held``: another one, or another document, is being made away from the loop,
-    and it is the only one. ``is_outdated``: this one was replaced all the same since then.
-    """
+    """Describes the signed snapshot on disk that contains everything below the floors (``base.py``)."""
 
     def __init__(self, blocks: StoredBlocks) -> None:
-        self.size = 0  # without its blocks
+        self.size = 0  # in bytes, without its blocks
         self.trunk_size = 0
         self.signature = b""
         self.blocks = blocks
-        self.comparisons = 0  # of a former document with the present one, which read the blocks of both
-        self.offers: list[tuple[bytes, Maps]] = []  # bases whose blocks a peer may ask for, with their signatures
-        self.flat: Bytes | None = None  # the base without blocks, for members that do not read them
+        self.pieces: list[Cut] = []  # the range of its keys, if it is too large for one record
+        self.unsaved: Bytes | None = None  # its bytes, until they are on disk
+
+        # Readers, whose records must not be deleted yet.
+        self.comparisons = 0  # running comparisons of a former document with the live one; they read the blocks of both
+        self.offers: list[OfferedBase] = []
+        self.lent: Counter[Cut] = Counter()  # the number of running transfers of each range of pieces
+
+        self.flat: Bytes | None = None  # the base as one snapshot, for members that cannot read blocks
         self.awaiting_flat: dict[Hashable, Callable[[], None]] = {}
-        self.unsaved: Bytes | None = None
-        self.pieces: list[Cut] = []
-        self.lent: Counter[Cut] = Counter()
-        self.is_held = self.is_outdated = False
+
+        self.is_held = False  # a lock: one job at a time builds a new base or document from this base
+        self.is_outdated = False  # the base or the logs were changed under that job, so it must discard its result
 
     def hold(self) -> None:
-        """Another one is being made from here on."""
-        self.is_held, self.is_outdated = True, False
+        """Take the lock for a job that reads this base on a thread."""
+        self.is_held = True
+        self.is_outdated = False
 
     @property
     def is_free(self) -> bool:
-        """Whether no other one is being made, and this one is on disk."""
+        """Whether the base is on disk, and no job holds it."""
         return not self.is_held and self.unsaved is None
 
 
 class PendingFold(NamedTuple):
-    """A ``checkpoint`` of the document that waits to become the base. ``cut`` has its stubs, and no state."""
+    """A checkpoint of the document that waits to become the base."""
 
     checkpoint: Checkpoint
-    cut: Snapshot
+    cut: Snapshot  # the stubs at the checkpoint, without state
+
+
+class FoldState:
+    """The folds that are pending."""
+
+    def __init__(self, origins_max: int) -> None:
+        self.prune_logs_min = max(1, min(PRUNE_LOGS_MIN, origins_max // 4))  # finished logs that justify a fold
+        self.checkpoint: PendingFold | None = None
+        self.is_bridging = False  # frames cannot be sent, and are about to be folded (``bridge.py``)
+        self.is_readable = False  # these frames are not damaged, but only signed under a former secret
+        self.shrunk_at = 0  # the sum of the heads when ``shrinking.py`` last tried to free the volume
+
+
+class IncomingSnapshots:
+    """The snapshots of peers that are not joined yet (``joining.py``)."""
+
+    def __init__(self) -> None:
+        self.sender: NodeId | None = None  # of the large snapshot that is being joined
+        self.waiting: tuple[Snapshot, NodeId] | None = None  # the next snapshot and its sender
+
+
+class ForkState:
+    """The logs whose writer has signed two histories (``forks.py``)."""
+
+    def __init__(self, disk: Storage, key: bytes) -> None:
+        self.starts: dict[str, int] = {}  # the first forked sequence number, by actor
+        self.proofs: dict[Origin, Evidence] = {}  # only those that other nodes can still verify
+        self.asked: set[tuple[Origin, NodeId]] = set()  # peers that were asked for their history on the present link
+        for origin, raw in _scan_by_origin(disk, records.FORKS, key):
+            proof = unpack(raw)
+            stub = parse_stub(proof.one)
+            self.starts[str(origin)] = stub.first
+            if stub.former != NO_LONGER_KNOWN:
+                self.proofs[origin] = proof
+
+
+class RevocationState:
+    """The logs whose writer has lost the right to write (``revocation.py``)."""
+
+    def __init__(self, ends: dict[str, int]) -> None:
+        self.ends = ends  # the first sequence number that does not count, by actor
+        self.awaited: set[Origin] = set()  # logs that a frame depends on beyond their known right
+        self.is_tainted = False  # the base has writes that do not count, and this node cannot vouch for it
+
+
+class BackupState:
+    """What is needed to detect that this disk is a restored backup (``backup.py``)."""
+
+    def __init__(self, disk: Storage, key: bytes) -> None:
+        # Own logs of which a peer reports another history, with the peers that were asked for it. While there is
+        # such a log, this node sends none of its own frames.
+        self.doubted: dict[Origin, set[NodeId]] = {}
+        # Former own logs that ended before any peer had agreed with them.
+        self.apart = {origin for origin, _ in _scan_by_origin(disk, records.APART, key)}
+        # If the records that name them are damaged, any own log may be one of them.
+        self.all_apart = any(table in (records.OWN, records.APART) for table, _ in disk.damaged())
+        # The disk knows other members, and none has reported on an own log since the start.
+        self.is_unheard = next(iter(disk.scan(records.COUNTED, b"")), None) is not None
+        self.awaits_answer = False  # the space is partial, and no holder has listed its logs yet
+
+
+class RejectionState:
+    """The writes that were rejected (``rejected_writes.py``, ``retirement.py``)."""
+
+    def __init__(self, disk: Storage, key: bytes) -> None:
+        self.own_logs = {origin for origin, _ in _scan_by_origin(disk, records.LOST, key)}  # with rejected frames
+        self.recent: set[bytes] = set()  # the digests of the own frames that were rejected since the start
+        self.reported: dict[Origin, int] = {}  # how far the refused frames of each closed log were reported
+
+
+def _scan_by_origin(disk: Storage, table: str, stream_key: bytes) -> Iterator[tuple[Origin, bytes]]:
+    for key, raw in disk.scan(table, stream_key, records.after_prefix(stream_key)):
+        yield records.read_origin(key), raw
 
 
 class SpaceState:
-    """``seqs`` says up to where each actor's operations count: the document's clock, but for logs that fell since.
-
-    ``forks``: from which sequence on an actor signed two histories; ``proofs`` of it, as stubs, but for those that no
-    other node can check any more. ``doubted``: own logs of which a peer holds another history, and which peers were
-    asked for it; as long as there is one, nothing this node wrote leaves it. ``apart``: own logs that were left before
-    any peer agreed with them. ``ends``: from which sequence on an actor had no right to write (``revocation.py``).
-    """
+    """The document of a space, and the base and logs from which it was built."""
 
     __slots__ = (
-        "ahead",
-        "all_apart",
-        "apart",
-        "asked",
-        "awaited",
-        "awaits_answer",
-        "awaits_shrink",
-        "base",
-        "bytes",
-        "cache",
-        "checkpoint",
-        "compute",
-        "config",
-        "disk",
-        "doc",
-        "doubted",
-        "early",
-        "ends",
-        "entropy",
-        "fault",
-        "forks",
-        "frames",
-        "handed_back",
-        "has_ended",
-        "identity",
-        "in_place_bytes_max",
-        "is_bridging",
-        "is_readable",
-        "is_rebuilding",
-        "is_stale",
-        "is_tainted",
-        "is_tended",
-        "is_unheard",
-        "joining",
-        "journal",
-        "keeps_writes",
-        "key",
-        "load",
-        "logs",
-        "lost",
-        "mesh",
-        "name",
-        "next_snapshot",
-        "node",
-        "own",
-        "proofs",
-        "prune_logs_min",
-        "pruned",
-        "rebuilds",
-        "refused",
-        "restore",
-        "rights",
-        "seqs",
-        "shrunk_at",
-        "spool",
-        "title",
-        "visitor_logs",
-        "visitor_numbers",
-        "watches",
+        "ahead", "awaits_shrink", "backup", "base", "bytes", "config", "disk", "doc", "early", "fault", "folds",
+        "forks", "frames", "host", "incoming", "is_rebuilding", "is_stale", "is_tended", "keeps_writes", "key", "load",
+        "logs", "name", "node", "own", "pruned", "rebuilds", "rejected", "revoked", "rights", "seqs", "title",
+        "visitor_logs", "watches",
     )  # fmt: skip
 
+    # ``Replica.load`` sets these two.
     doc: Document
-    own: Log  # what this node writes goes there
+    own: Log  # the log to which this node writes
 
     def __init__(
         self,
@@ -164,90 +204,74 @@ class SpaceState:
         watches: Iterable[Watcher],
         disk: Storage,
     ) -> None:
-        """``load`` makes a document of this space; ``watches`` is true while somebody watches it."""
-        self.name, self.load, self.watches = name, load, watches
-        self.title, _ = read_stream(name)  # what people call it
-        self.key = key = records.stream_key(name)
-        self.identity, self.mesh, self.node = services.identity, services.mesh, services.identity.id
-        self.config, self.disk, self.journal = services.config, disk, services.journal
-        self.entropy, self.compute, self.spool = services.env.entropy, services.env.compute, services.env.spool
-        self.early = EarlyFrames(services.early)
-        self.base = Base(StoredBlocks(name, lambda: self.disk, services.damaged_blocks))
-        self.cache = services.cache
-        self.in_place_bytes_max = services.in_place_bytes_max
-        self.checkpoint: PendingFold | None = None
-        self.frames = self.bytes = 0  # above the floors, about
-        self.fault: SpaceReadOnly | None = None  # why the space takes no writes at present
-        self.keeps_writes = False  # its unsaved writes are deletes, which wait for a full volume and are not undone
-        self.awaits_shrink = False  # see ``shrinking.py``; meanwhile it takes only deletes
-        self.shrunk_at = 0  # the sum of its heads at the last attempt
-
-        self.logs: dict[Origin, Log] = {}
-        self.visitor_logs: dict[Origin, Log] = {}  # those of them that may be pruned one day
-        self.visitor_numbers = services.visitor_numbers
-        self.pruned: Mapping[str, int] = {}  # as in the base
-        self.prune_logs_min = max(1, min(PRUNE_LOGS_MIN, self.config.origins_max // 4))
-        self.has_ended = services.has_ended
-        self.restore = services.restore
-        self.seqs: dict[str, int] = {}
-        self.forks: dict[str, int] = {}
-        self.proofs: dict[Origin, Evidence] = {}
-        self.asked: set[tuple[Origin, NodeId]] = set()  # for another history; once a link is enough
-        self.doubted: dict[Origin, set[NodeId]] = {}
-        self.awaits_answer = False  # it is partial, and no holder has listed its logs yet
-        self.refused: dict[Origin, int] = {}  # up to where it was reported that frames of closed logs were refused
-
-        self.is_stale = False  # the document shows what does not count any more, until another takes its place
-        self.ahead: dict[Origin, Head] = {}  # the logs of which it shows more than they hold
-        self.is_rebuilding = False  # away from the loop
-        self.rebuilds = 0  # how often it became stale
-        self.joining: NodeId | None = None  # whose large snapshot is being joined
-        self.next_snapshot: tuple[Snapshot, NodeId] | None = None  # it waits for that
-        self.is_bridging = False
-        self.is_tended = False  # its garbage is being collected
-        self.is_readable = False  # all frames can be read, though not sent
-
-        end = records.after_prefix(key)
-        for found, raw in disk.scan(records.FORKS, key, end):
-            origin, proof = records.read_origin(found), unpack(raw)
-            one = parse_stub(proof.one)
-            self.forks[str(origin)] = one.first
-            if one.former != NO_LONGER_KNOWN:
-                self.proofs[origin] = proof
+        self.name = name  # of the stream
+        self.title, _ = read_stream(name)
+        self.key = records.stream_key(name)  # the prefix of all its keys on disk
+        self.node = services.identity.id
+        self.config = services.config
         self.rights = services.rights
-        self.is_tainted = False  # the base has writes that do not count, and this node cannot vouch for it
-        self.awaited: set[Origin] = set()  # logs that a frame waits for, though they do not count so far
-        ends = () if self.rights is None else disk.scan(records.ENDS, key, end)
-        self.ends = {self.log(records.read_origin(found)).actor: int.from_bytes(raw) for found, raw in ends}
-        self.apart = {records.read_origin(found) for found, _ in disk.scan(records.APART, key, end)}
-        self.all_apart = any(table in (records.OWN, records.APART) for table, _ in disk.damaged())
-        self.lost = {records.read_origin(found) for found, _ in disk.scan(records.LOST, key, end)}
-        self.handed_back: set[bytes] = set()  # digests of the frames of these that were rejected since the start
-        self.is_unheard = next(iter(disk.scan(records.COUNTED, b"")), None) is not None  # it had met members
+        self.host = NodeResources(services)
+        self.disk = disk
+        self.load = load  # builds a document of this space from a snapshot
+        self.watches = watches  # false while there are none
+
+        self.base = Base(StoredBlocks(name, lambda: self.disk, services.damaged_blocks))
+        self.logs: dict[Origin, Log] = {}
+        self.visitor_logs: dict[Origin, Log] = {}  # the subset that may be pruned
+        self.pruned: Mapping[str, int] = {}  # the last sequence number of each log that the base has pruned
+        self.seqs: dict[str, int] = {}  # the document's clock, without what was truncated since it was built
+        self.early = EarlyFrames(services.early)
+        self.frames = 0  # an estimate of the number of frames above the floors
+        self.bytes = 0  # an estimate of their size
+
+        # What decides whether a local write is accepted.
+        self.fault: SpaceReadOnly | None = None  # why the space is read-only
+        self.keeps_writes = False  # the unsaved writes are deletes, which wait on a full volume and are not undone
+        self.awaits_shrink = False  # only deletes are accepted until ``shrinking.py`` has its checkpoint
+        self.is_tended = False  # garbage is being collected, which writes even if the program has closed the space
+
+        # A CRDT cannot undo an operation, so the document is rebuilt after a log was truncated (``rebuilding.py``).
+        self.is_stale = False  # a rebuild is needed
+        self.is_rebuilding = False  # it runs on a thread
+        self.rebuilds = 0  # how many were requested, by which a running one detects that it is outdated
+        self.ahead: dict[Origin, Head] = {}  # the heads of the logs of which the document has too much
+
+        self.folds = FoldState(self.config.origins_max)
+        self.incoming = IncomingSnapshots()
+        self.forks = ForkState(disk, self.key)
+        ends = () if self.rights is None else _scan_by_origin(disk, records.ENDS, self.key)
+        self.revoked = RevocationState({self.log(origin).actor: int.from_bytes(raw) for origin, raw in ends})
+        self.backup = BackupState(disk, self.key)
+        self.rejected = RejectionState(disk, self.key)
 
     @property
     def dropped(self) -> dict[str, int]:
-        """From which sequence on the operations of an actor do not count, for either reason."""
-        if not self.ends or not self.forks:
-            return self.ends or self.forks
-        return self.ends | {actor: min(seq, self.ends.get(actor, seq)) for actor, seq in self.forks.items()}
+        """The first sequence number of each actor that does not count, because of a fork or a revocation."""
+        ends = self.revoked.ends
+        forks = self.forks.starts
+        if not ends or not forks:
+            return ends or forks
+        return ends | {actor: min(seq, ends.get(actor, seq)) for actor, seq in forks.items()}
 
     def new_origin(self) -> Origin:
-        """The name of a new log of this node, under the right that it has."""
-        if self.rights is None and (number := next(self.visitor_numbers, None)) is not None:
-            return visitor_origin(self.node, number)
-        if self.rights is None or not (prefixes := self.rights.log_prefixes(self.node, self.title)):
-            return Origin.new(self.node, self.entropy)
-        return Origin.of(self.node, prefixes[0] + self.entropy(LOG_BYTES - len(prefixes[0])))
+        """Return the id for a new log of this node. Its prefix marks a visitor, or names the right to write."""
+        entropy = self.host.entropy
+        if self.rights is None:
+            number = next(self.host.visitor_numbers, None)
+            if number is not None:
+                return visitor_origin(self.node, number)
+        elif prefixes := self.rights.log_prefixes(self.node, self.title):
+            return Origin.of(self.node, prefixes[0] + entropy(LOG_BYTES - len(prefixes[0])))
+        return Origin.new(self.node, entropy)
 
     @property
     def has_floors(self) -> bool:
-        """Whether any log begins above the base."""
+        """Whether any log is partly folded, so that a base must exist."""
         return any(log.floor.seq for log in self.logs.values())
 
     @property
     def is_large(self) -> bool:
-        """Whether the loop should not wait for all of it to be read or written."""
+        """Whether reading or writing the whole space would block the event loop for too long."""
         return self.is_paged or self.base.size + self.bytes > self.config.join_inline_bytes
 
     @property
@@ -257,21 +281,21 @@ class SpaceState:
 
     @property
     def may_replace_base(self) -> bool:
-        """Whether another base can be made: no other one is, and the disk takes it."""
-        return self.base.is_free and self.journal.fault is None
+        """Whether a new base can be built and written now."""
+        return self.base.is_free and self.host.journal.fault is None
 
     @property
     def prunes(self) -> bool:
         """Whether a new base omits the stubs of finished logs. A few visitors are not worth the loss of the proofs."""
-        return len(self.visitor_logs) + len(self.pruned) >= self.prune_logs_min
+        return len(self.visitor_logs) + len(self.pruned) >= self.folds.prune_logs_min
 
-    def weigh(self) -> None:
-        """Logs were cut."""
+    def recount_size(self) -> None:
+        """Recompute ``frames`` and ``bytes`` after logs were folded or truncated."""
         self.frames = sum(log.frames for log in self.logs.values())
         self.bytes = sum(log.bytes for log in self.logs.values())
 
     def log(self, origin: Origin) -> Log:
-        """The log of ``origin``, empty if it is new. A pruned one continues at its end."""
+        """Return the log of ``origin``, and create it if needed. A pruned log continues where it ended."""
         log = self.logs.get(origin)
         if log is None:
             end = self.pruned.get(str(origin))
@@ -279,7 +303,8 @@ class SpaceState:
         return log
 
     def add_log(self, origin: Origin, floor: Head, stub: bytes = b"") -> Log:
-        log = self.logs[origin] = Log(Slot(self.name, origin), floor, stub, self.forks.get(str(origin), 0))
+        log = Log(Slot(self.name, origin), floor, stub, self.forks.starts.get(str(origin), 0))
+        self.logs[origin] = log
         if is_visitor(log.actor):
             self.visitor_logs[origin] = log
         return log
@@ -289,14 +314,18 @@ class SpaceState:
         return self.doc.is_finished(actor) and is_visitor(actor)
 
     def pruned_end(self, origin: Origin) -> int:
-        """Up to where a log was pruned; 0 if it was not."""
+        """Return the last sequence number of a pruned log, or 0 if it is not pruned."""
         return self.pruned.get(str(origin), 0) if self.pruned else 0
 
     def read_frames(self) -> tuple[dict[Origin, Iterator[SignedFrame]], list[SignedFrame], dict[Origin, None]]:
-        """The frames on disk: those that continue their log's floor in one chain, and the others. And the logs that
-        have some below it, which the last life had not removed yet."""
+        """Read the frames on disk, and return three things.
+
+        1. For each log, the frames that form an unbroken chain from its floor.
+        2. The *loose* frames, which lie behind a gap.
+        3. The logs that still have frames below their floor, which the previous run did not get to delete.
+        """
         loose: list[SignedFrame] = []
-        passed: dict[Origin, None] = {}
+        unswept: dict[Origin, None] = {}
 
         def chained() -> Iterator[tuple[Origin, bytes]]:
             heads: dict[Origin, Head] = {}
@@ -304,11 +333,11 @@ class SpaceState:
                 frame = parse(raw)
                 floor = self.log(frame.origin).floor
                 if frame.last <= floor.seq:
-                    passed[frame.origin] = None
+                    unswept[frame.origin] = None
                 elif follows(frame, heads.get(frame.origin, floor)):
                     heads[frame.origin] = Head(frame.last, frame.digest)
                     yield frame.origin, raw
                 else:
                     loose.append(frame)
 
-        return SpooledLogs(chained(), self.spool).read(), loose, passed
+        return SpooledLogs(chained(), self.host.spool).read(), loose, unswept

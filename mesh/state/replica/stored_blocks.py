@@ -1,4 +1,4 @@
-"""The blocks of one space on this node's disk: which ones are there, who still reads them, and which are damaged.
+"""Tracks the blocks of one space on this disk: which are stored, which are still in use, and which are damaged.
 
 A block is written before the first base that names it, and removed once no base, document or loan does. The record
 ``spare`` lists those that are on disk without being in the base, so that a start finds them without a search.
@@ -29,29 +29,29 @@ def digests_in(maps: Maps) -> set[bytes]:
 
 
 class StoredBlocks:
-    """``maps`` are those of the base. ``damaged`` has the keys of such records, of all spaces of the node."""
+    """Reads blocks by digest, and returns the puts and cuts that store or delete them."""
 
     def __init__(self, stream: str, disk: Callable[[], Records], damaged: set[bytes]) -> None:
-        self.maps: Maps = {}
-        self.on_damage: Callable[[], None] = lambda: None  # on the thread that has found it
+        self.maps: Maps = {}  # the blocks of the base
+        self.on_damage: Callable[[], None] = lambda: None  # called on the thread that finds the damage
         self._stream = stream
         self._key = records.stream_key(stream)
         self._disk = disk
-        self._damaged = damaged
+        self._damaged = damaged  # the keys of damaged blocks, shared by all spaces of the node
         self._stored: set[bytes] = set()
-        self._doubtful: set[bytes] = set()  # the last life may have stored them, or removed them
-        self._loans: list[Maps] = []
-        self.unsaved: dict[bytes, bytes] = {}  # blocks that count already, and still wait in the journal
+        self._doubtful: set[bytes] = set()  # spare blocks of the previous run, which may or may not be on disk
+        self._loans: list[Maps] = []  # blocks that are kept for a reader
+        self.unsaved: dict[bytes, bytes] = {}  # blocks that are in use, and still wait in the journal
 
     def open(self, maps: Maps) -> None:
-        """The base on disk has ``maps``. Raises ``StorageFault``."""
+        """Start from the stored base, which has ``maps``. Raises ``StorageFault``."""
         self.maps = maps
         self._stored = digests_in(maps)
         spare = self._disk().get(records.SPARE, self._key) or b""
         self._doubtful = {spare[at : at + DIGEST_BYTES] for at in range(0, len(spare), DIGEST_BYTES)} - self._stored
 
     def read(self, digest: bytes) -> bytes:
-        """It may be called on any thread. Raises ``StorageFault``."""
+        """Return a block. It may be called on any thread. Raises ``StorageFault``."""
         raw = self.unsaved.get(digest) or self._disk().get(records.BLOCKS, self._key + digest)
         if raw is not None:
             return raw
@@ -76,13 +76,13 @@ class StoredBlocks:
         return bool(self._damaged) and any(self.is_damaged(block.digest) for block in blocks_in(maps))
 
     def without_damaged(self, maps: Maps) -> Maps:
-        kept = {path: [each for each in blocks if not self.is_damaged(each.digest)] for path, blocks in maps.items()}
+        kept = {path: [block for block in blocks if not self.is_damaged(block.digest)] for path, blocks in maps.items()}
         return {path: blocks for path, blocks in kept.items() if blocks}
 
     # -- a new base ----------------------------------------------------------------------------------------------------
 
     def lacking(self, maps: Maps) -> list[bytes]:
-        """The digests that a base with ``maps`` has to write."""
+        """Return the digests of the blocks that a base with ``maps`` has to write."""
         digests = dict.fromkeys(block.digest for block in blocks_in(maps))
         return [digest for digest in digests if digest not in self._stored or self.is_damaged(digest)]
 
@@ -97,12 +97,12 @@ class StoredBlocks:
                 self._damaged.discard(key)
 
     def on_queued(self, puts: Sequence[Put]) -> None:
-        """These are read from memory until the base that names them is on disk."""
+        """Keep the blocks among ``puts`` in memory until the base that names them is on disk."""
         self.unsaved.update((key[-DIGEST_BYTES:], raw) for table, key, raw in puts if table == records.BLOCKS)
         self.on_saved(puts)
 
     def spare_record(self, maps: Maps, coming: Iterable[bytes] = ()) -> list[Put]:
-        """The record ``spare`` for a base with ``maps``, while the blocks ``coming`` are written, if any."""
+        """Return the record ``spare`` for a base with ``maps``, including the blocks ``coming`` of the next base."""
         spare = (self._stored | self._doubtful).union(coming) - digests_in(maps)
         return [(records.SPARE, self._key, b"".join(sorted(spare)))] if spare else []
 
@@ -113,7 +113,8 @@ class StoredBlocks:
         self._loans.append(maps)
 
     def take_back(self, maps: Maps) -> None:
-        del self._loans[[loan is maps for loan in self._loans].index(True)]
+        index = [loan is maps for loan in self._loans].index(True)
+        del self._loans[index]
 
     @property
     def has_loans(self) -> bool:
@@ -125,7 +126,7 @@ class StoredBlocks:
             return []
         unused = self._stored | self._doubtful
         lists = {id(blocks): blocks for maps in (self.maps, document_maps, *self._loans) for blocks in maps.values()}
-        for blocks in lists.values():  # mostly, all of them have the same few
+        for blocks in lists.values():  # the maps usually share their lists, so each list is visited only once
             unused.difference_update(map(_digest, blocks))
         removed = sorted(unused)[:count_max]
         self._stored.difference_update(removed)
@@ -138,7 +139,7 @@ class StoredBlocks:
 
 
 def copy_blocks(stored: StoredBlocks, maps: Maps, spool: Spools) -> Read:
-    """Reads the blocks of ``maps`` from a copy. For one that could not be copied, it raises ``StorageFault``."""
+    """Copy the blocks of ``maps``, and return a reader. It raises ``StorageFault`` for one that was not copied."""
     written = BundleWriter(spool())
     for block in blocks_in(maps):
         with suppress(StorageFault):

@@ -9,28 +9,29 @@ from mesh.base.errors import MeshError, WritesUndone
 
 
 class Undone:
-    """Of one space. Every ``confirm`` that waits at that time raises, or else the next one."""
+    """Fails every ``confirm`` of one space that waits when writes are undone, or else the next one."""
 
     __slots__ = ("_is_unseen", "_title", "_waiting")
 
     def __init__(self, title: str) -> None:
         self._title = title
-        self._is_unseen = False
-        self._waiting: list[asyncio.Timeout] = []
+        self._is_unseen = False  # writes were undone, and the program has not learned of it
+        self._waiting: list[asyncio.Timeout] = []  # each interrupts one ``confirm`` when it is set to expire
 
     def add(self) -> None:
-        """Writes were undone."""
+        """Record that writes were undone, and interrupt the waiting calls."""
         self._is_unseen = True
-        waiting, self._waiting = self._waiting, []
-        for each in waiting:
-            each.reschedule(0)
+        waiting = self._waiting
+        self._waiting = []
+        for timeout in waiting:
+            timeout.reschedule(0)
 
     def clear(self) -> None:
-        """The program knows of them."""
+        """Record that the program has learned of the undone writes."""
         self._is_unseen = False
 
     async def guard(self, confirm: Callable[[], Awaitable[None]]) -> None:
-        """Wait for ``confirm``. Raises ``WritesUndone`` in the place of its outcome, which is about what is left."""
+        """Await ``confirm``. Raises ``WritesUndone`` if its outcome would cover only the writes that remain."""
         if not self._is_unseen:
             wait = asyncio.timeout(None)
             try:

@@ -26,11 +26,12 @@ class Watch(Reader[Event]):
 
     def __init__(self, readers: Readers[Watch], key: str | None, events_max: int) -> None:
         super().__init__(readers)
-        self.key, self._events_max = key, events_max
+        self.key = key
+        self._events_max = events_max
         self._events: OrderedDict[int, Event] = OrderedDict()
         self._latest: dict[Place, int] = {}  # the number of the latest waiting event of each place
-        self._number = 0
-        self._is_behind = False
+        self._number = 0  # of the last event that was queued
+        self._is_behind = False  # the queue has overflowed, and has not been empty since
         self.coalesced = 0
 
     @property
@@ -39,7 +40,7 @@ class Watch(Reader[Event]):
         return len(self._events)
 
     def feed(self, events: list[Event]) -> None:
-        """What changed just now."""
+        """Queue the events that concern this watch."""
         for event in events:
             if self.key is not None and event.key != self.key:
                 continue
@@ -58,7 +59,7 @@ class Watch(Reader[Event]):
             self._filled.set()
 
     def _follow(self, former: Document) -> Iterator[None]:
-        """It receives the differences as events."""
+        """Do nothing, since a plain watch receives the differences as events."""
         return iter(())
 
     def _coalesce(self) -> None:

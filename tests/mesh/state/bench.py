@@ -314,7 +314,7 @@ def slot_of(peer: Peer, name: str = "main") -> Slot:
 def own_log_seen(peer: Peer, slot: Slot, seq: int) -> None:
     """Somebody holds one of its own logs up to ``seq``."""
     if (replica := inside.replicas(peer.spaces).get(slot.stream)) is not None:
-        replica.perform(own_log.seen(replica.state, slot.origin, seq))
+        replica.perform(own_log.on_peer_head(replica.state, slot.origin, seq))
 
 
 def frames_of(a: Peer, count: int) -> list[bytes]:

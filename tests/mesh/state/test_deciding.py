@@ -10,7 +10,7 @@ import pytest
 from mesh.base.state_config import StateConfig
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.replica import base, folding
-from mesh.state.replica.actions import Actions, Bridge, Keep, Save, Start, Sweep, Work
+from mesh.state.replica.actions import Actions, Bridge, RunOnThread, Save, SaveWithRetry, Start, Sweep
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import Base
 from mesh.state.replica.stored_blocks import StoredBlocks
@@ -54,12 +54,12 @@ def making(state: Any) -> tuple[Actions, list[base.NewBase | None]]:
         results.append((yield from base.make(state, lambda: None)))
 
     actions = whole()
-    assert isinstance(next(actions), Work) and state.base.is_held
+    assert isinstance(next(actions), RunOnThread) and state.base.is_held
     return actions, results
 
 
 def test_a_new_base_is_written_piece_by_piece() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=empty_base(), in_place_bytes_max=lambda: 0)
+    state: Any = SimpleNamespace(prunes=False, base=empty_base(), host=SimpleNamespace(in_place_bytes_max=lambda: 0))
     actions, results = making(state)
     new = made(state)
     assert actions.send(new) == Save(new.commits[0])
@@ -70,7 +70,7 @@ def test_a_new_base_is_written_piece_by_piece() -> None:
 
 
 def test_a_new_base_is_dropped_when_the_old_one_was_replaced_meanwhile() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=empty_base(), in_place_bytes_max=lambda: 0)
+    state: Any = SimpleNamespace(prunes=False, base=empty_base(), host=SimpleNamespace(in_place_bytes_max=lambda: 0))
     actions, results = making(state)
     actions.send(made(state))
     state.base.is_outdated = True
@@ -82,7 +82,7 @@ def test_a_new_base_is_dropped_when_the_old_one_was_replaced_meanwhile() -> None
 
 
 def test_a_new_base_is_dropped_when_the_disk_refuses_it() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=empty_base(), in_place_bytes_max=lambda: 0)
+    state: Any = SimpleNamespace(prunes=False, base=empty_base(), host=SimpleNamespace(in_place_bytes_max=lambda: 0))
     actions, results = making(state)
     actions.send(made(state))
     assert isinstance(actions.throw(StorageFault("full")), Sweep)
@@ -93,14 +93,14 @@ def test_a_new_base_is_dropped_when_the_disk_refuses_it() -> None:
 
 
 def test_a_damaged_base_is_replaced_by_the_document() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=empty_base(), in_place_bytes_max=lambda: 0)
+    state: Any = SimpleNamespace(prunes=False, base=empty_base(), host=SimpleNamespace(in_place_bytes_max=lambda: 0))
     actions, _ = making(state)
     assert actions.send(None) == Bridge()
     assert state.base.is_free
 
 
 def test_what_failed_on_a_thread_leaves_the_base_free() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=empty_base(), in_place_bytes_max=lambda: 0)
+    state: Any = SimpleNamespace(prunes=False, base=empty_base(), host=SimpleNamespace(in_place_bytes_max=lambda: 0))
     actions, _ = making(state)
     with pytest.raises(MemoryError):
         actions.throw(MemoryError())
@@ -124,4 +124,4 @@ def test_only_what_the_document_shows_already_is_written_again_later() -> None:
 
     peer.decide(put(is_joined=True))
     peer.decide(put(is_joined=False))
-    assert [type(action) for action in taken] == [Keep, Save]
+    assert [type(action) for action in taken] == [SaveWithRetry, Save]

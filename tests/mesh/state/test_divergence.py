@@ -102,7 +102,7 @@ def test_purges_that_nobody_was_asked_about_leave_all_replicas_equal(kind: str, 
                 case 1 | 2:
                     tell(other, peer)
                 case 3:
-                    other.decide(bridge.vouch)  # it folds, and so sends a snapshot
+                    other.decide(bridge.on_former_secret)  # it folds, and so sends a snapshot
                     tell(other, peer)
                 case _:
                     edit(rng, replica(peer).doc, kind)

@@ -95,5 +95,5 @@ def test_proofs_of_ever_new_logs_stay_within_the_bound_of_a_space() -> None:
         )  # fmt: skip
         b.receive(a.id, encode(Evidence(one.stub(), other.stub())))
     replica = inside.replicas(b.spaces)["main"]
-    assert len(replica.logs) == 4 and len(replica.state.proofs) == 3  # and its own log
+    assert len(replica.logs) == 4 and len(replica.state.forks.proofs) == 3  # and its own log
     assert len(b.told(Dropped)) == 17 and b.faults == []

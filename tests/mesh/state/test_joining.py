@@ -11,7 +11,7 @@ from mesh import Node, NodeConfig
 from mesh.base.state_config import StateConfig
 from mesh.state.disk.journal import Journal
 from mesh.state.replica import new_document
-from mesh.state.replica.actions import Work
+from mesh.state.replica.actions import RunOnThread
 from mesh.state.replica.rebuilding import rebuild
 from mesh.state.replica.state import Base
 from mesh.transport.base import SECOND
@@ -143,7 +143,7 @@ def test_many_small_frames_are_put_on_a_new_document_away_from_the_loop(frames, 
     new = new_document.NewDocument(state)
     new.read(state.disk)
     frames_of(a, frames)
-    worked = [action.function() for action in new_document.catch_up(state, new) if isinstance(action, Work)]
+    worked = [action.function() for action in new_document.catch_up(state, new) if isinstance(action, RunOnThread)]
     assert (bool(worked), new.replay.document.value) == (is_aside, {"n": frames})
 
 
@@ -170,7 +170,7 @@ def test_watchers_of_single_keys_have_only_these_compared(monkeypatch):
 def told_slowly(monkeypatch):
     """A newcomer has joined a snapshot, and its watcher is told of one key in a hundred seconds."""
     table, a, new = folded()
-    monkeypatch.setattr(new_document, "SHOWN_KEYS", 1)
+    monkeypatch.setattr(new_document, "COMPARE_STEPS", 1)
     monkeypatch.setattr(Journal, "give_way_ns", lambda journal, began_ns: 100 * SECOND)
     watch = new.space().watch()
     table.repair()
@@ -192,7 +192,7 @@ def test_watchers_miss_nothing_when_a_document_is_replaced_while_they_are_told_o
     """The second comparison is quick, so it overtakes the first, and then its old document is released."""
     table, a, new, watch = told_slowly(monkeypatch)
     table.env.run_for(told_s)
-    monkeypatch.setattr(new_document, "SHOWN_KEYS", 1000)
+    monkeypatch.setattr(new_document, "COMPARE_STEPS", 1000)
     replica = inside.replicas(new.spaces)["main"]
     replica.perform(rebuild(replica.state))
     table.env.run_for(1.0)

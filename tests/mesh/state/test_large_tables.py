@@ -227,7 +227,7 @@ def test_a_folded_record_keeps_no_object_and_a_start_reads_no_block():
     a.crash()
     again = Peer(table, "a", disk=a.disk, **FOLDING)
     sales_in(again.space()).watch()
-    assert not state_of(again.space()).cache.size
+    assert not state_of(again.space()).host.cache.size
     assert "s1" not in sales_in(again.space())
 
 

@@ -16,6 +16,6 @@ def test_a_rejected_write_that_comes_back_is_not_listed(later_s):
     replica.perform(rejected_writes.keep(replica.state, slot_of(a), frames, "its log was retired"))
     if later_s:
         table.env.run_for(later_s)
-    replica.perform(rejected_writes.returned(replica.state, slot_of(a), frames[0]))
+    replica.perform(rejected_writes.on_accepted(replica.state, slot_of(a), frames[0]))
     table.env.run_for(1.0)
     assert [each.seq for each in a.space().rejected_writes()] == [2]

@@ -27,7 +27,7 @@ def missing_dedup() -> Iterator[None]:
     def again(self: Any, frame: Any, peer: Any) -> None:
         log = self.logs.get(frame.origin)
         if peer is not None and log is not None and frame.last <= log.head.seq:
-            for change in replay.changes_of(frame, log.actor, self.state.forks):
+            for change in replay.changes_of(frame, log.actor, self.state.forks.starts):
                 index = self.doc.actors.find(change.actor)
                 self.doc._admit(change, index, None)
                 self.doc._clock[index] -= change.count
@@ -73,7 +73,7 @@ def gossip_before_journal() -> Iterator[None]:
     with (
         patch.object(Writer, "seal", at_once),
         patch.object(Replica, "servable", lambda self, log: log.head.seq),
-        patch.object(own_log, "seen", lambda state, origin, seq: (each for each in ())),
+        patch.object(own_log, "on_peer_head", lambda state, origin, seq: (each for each in ())),
     ):
         yield
 
@@ -93,7 +93,7 @@ def sequence_used_again() -> Iterator[None]:
 
     with (
         patch.object(SpaceState, "read_frames", short),
-        patch.object(own_log, "seen", lambda state, origin, seq: (each for each in ())),
+        patch.object(own_log, "on_peer_head", lambda state, origin, seq: (each for each in ())),
     ):
         yield
 
