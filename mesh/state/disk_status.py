@@ -22,7 +22,8 @@ class DiskStatus:
     def __init__(self, services: Services) -> None:
         self._services = services
         self._timer: Timer | None = None
-        self._has_recurred = self._is_announced = False
+        self._has_recurred = False  # another commit has failed in the present period
+        self._is_announced = False
         services.journal.on_fault = self._on_fault
 
     def _on_fault(self) -> None:
@@ -39,7 +40,8 @@ class DiskStatus:
     def _check(self) -> None:
         services = self._services
         is_full = self._has_recurred or services.journal.fault is not None
-        self._timer, self._has_recurred = None, False
+        self._timer = None
+        self._has_recurred = False
         me = services.network.table.get(services.identity.id)
         if (is_full or self._is_announced) and me is not None and me.record.status != "stopping":
             self._is_announced = is_full

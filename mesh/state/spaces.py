@@ -29,7 +29,7 @@ from mesh.state.holders.holders import Holders
 from mesh.state.holders.holding import Holding
 from mesh.state.intake.authorization import Authorization
 from mesh.state.intake.reception import Reception
-from mesh.state.intake.snapshot_transfers import Transfers
+from mesh.state.intake.snapshot_transfers import SnapshotTransfers
 from mesh.state.members.comparisons import Comparisons
 from mesh.state.members.confirm import Confirmations
 from mesh.state.members.decisions import SPACE as DECISIONS
@@ -126,7 +126,7 @@ class Spaces:
                 services, replicas, self.holders, self.quorum, generations, self._authorization, self._seal_all
             )
         self.reception = Reception(services, replicas, self._claim, self._is_elsewhere, self._authorization)
-        self._transfers = Transfers(services, self._on_snapshot, self._authorization, self._wanted_by)
+        self._transfers = SnapshotTransfers(services, self._on_snapshot, self._authorization, self._wanted_by)
         self.handles: Handled = {
             SnapshotPart: self._transfers.take,
             Durable: self._on_report,
@@ -355,7 +355,7 @@ class Spaces:
     def _on_retired(self) -> None:
         """Members were retired, or are back; perhaps this one."""
         self._recount()
-        self._services.later(self._decisions.return_)
+        self._services.later(self._decisions.clear_retired)
 
     def _on_dropped(self, name: str, generation: int) -> None:
         """Streams of ``name`` before ``generation`` are over."""
@@ -469,7 +469,7 @@ class Spaces:
             for replica in self._replicas.values()
             if replica.state.incoming.sender is not None
         ]
-        return list(dict.fromkeys((*self.reception.verifier.senders, *self._transfers.moved(), *joined)))
+        return list(dict.fromkeys((*self.reception.verifier.senders, *self._transfers.active_senders(), *joined)))
 
     # -- messages ----------------------------------------------------------------------------------------------------
 

@@ -1,10 +1,10 @@
-"""The format number of a data directory.
+"""The format number of a data directory, which keeps an older version from misreading newer data.
 
-    1  release 0.1
-    2  release 0.2: snapshots in pieces, marked frames after a change of the secret, records of tasks and blobs
-    3  release 0.3: task records that name their keepers
-    4  release 0.4: snapshots with pruned logs
-    5  since then: large maps in blocks
+    1  the first format
+    2  snapshots in pieces, marked frames after a change of the secret, records of tasks and blobs
+    3  task records that name their keepers
+    4  snapshots with pruned logs
+    5  large maps in blocks
 
 Formats 1 and 2 stored no number. Raise ``FORMAT`` when a node may store something that the last release would misread.
 
@@ -30,9 +30,12 @@ _NUMBER = re.compile(rb"\s*([1-9][0-9]*)\s*")
 
 
 def read_format(directory: Path) -> int | None:
-    """The number in ``directory``, or None if it has none. Raises ``UnknownDataFormat`` if it is newer than ``FORMAT``
-    or damaged, and ``OSError``."""
-    path, raw = directory / FILE, b""
+    """Return the format number of ``directory``, or ``None`` if it has none.
+
+    Raises ``UnknownDataFormat`` if the number is damaged or newer than ``FORMAT``, and ``OSError``.
+    """
+    path = directory / FILE
+    raw = b""
     try:
         if stat.S_ISREG(path.stat().st_mode):  # reading a pipe would block
             with path.open("rb") as file:

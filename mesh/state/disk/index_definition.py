@@ -38,7 +38,7 @@ def has_own_code(model: PlainModel) -> bool:
 
 @lru_cache(TYPES_CACHED)
 def definition_of(model: PlainModel) -> bytes:
-    """Without its source, a model with code of its own gets a hash that no other process has."""
+    """Return the hash for ``model``. It is random if the model has its own code and the source of that is missing."""
     if isinstance(model, OutlinedModel):
         return hashlib.sha256(VERSION + model.outline.encode()).digest()
     assert isinstance(model, Model)
@@ -61,11 +61,14 @@ class _Sources:
         self._follows_imports = follows_imports
 
     def add(self, name: str) -> bool:
-        """Returns whether that module has a file."""
+        """Add a module, and return whether its source was found."""
         waiting = [name]
         while waiting:
             current = waiting.pop()
-            if current in self.digests or not _is_foreign(current) or (file := _file_of(current)) is None:
+            if current in self.digests or not _is_foreign(current):
+                continue
+            file = _file_of(current)
+            if file is None:
                 continue
             with suppress(OSError, SyntaxError, ValueError, ImportError):  # it is archived, compiled or never imported
                 source = file.read_bytes()
@@ -78,7 +81,7 @@ class _Sources:
 
 
 def _imports(source: bytes, package: str) -> Iterator[str]:
-    """The names in its import statements, also those inside of functions. Some are no modules."""
+    """Yield the names in all import statements, including those in functions. Some of them are not modules."""
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
@@ -89,7 +92,7 @@ def _imports(source: bytes, package: str) -> Iterator[str]:
 
 
 def _file_of(name: str) -> Path | None:
-    """Finds it without importing anything."""
+    """Return the file of a module, without importing anything."""
     file = getattr(sys.modules.get(name), "__file__", None)
     if file is None and (spec := _spec_of(name)) is not None:
         file = spec.origin
@@ -111,5 +114,5 @@ def _package_of(module: str) -> str:
 
 
 def _is_foreign(module: str) -> bool:
-    """Whether it belongs neither to Python nor to gossamer."""
+    """Whether ``module`` belongs neither to Python nor to gossamer."""
     return _package_of(module) not in sys.stdlib_module_names and _package_of(module) not in OWN_PACKAGES

@@ -22,12 +22,12 @@ if TYPE_CHECKING:
     from crdt.tables.index_database import Connection
 
 FOLDER = "indexes"
-LOG_PAGES_MAX = 16_384  # 64 MiB. The node empties the log away from the loop; SQLite does it at once only at this size
+LOG_PAGES_MAX = 16_384  # 64 MiB; high, since SQLite would checkpoint on the event loop, and the node uses a thread
 _SUFFIXES = ("", "-wal", "-shm")
 
 
 class IndexFiles:
-    """Those of one space. Its methods raise ``OSError`` and SQLite's errors."""
+    """The index files of one space. The methods raise ``OSError`` and SQLite's errors."""
 
     def __init__(self, directory: Path, stream: str) -> None:
         self._folder = directory / FOLDER / _name(stream.encode())
@@ -40,13 +40,14 @@ class IndexFiles:
         return self._folder / f"{_name(key.encode())}-{_name(name)}.db"
 
     def connect(self, path: Path, cache_bytes: int, in_use: list[Path]) -> Connection:
-        """Open or create it. A table keeps ``MODELS_MAX`` files: the oldest go, unless they are ``in_use``."""
+        """Open or create a file. A table keeps its newest ``MODELS_MAX`` files, and those ``in_use``."""
         from crdt.tables.index_database import Connection
 
         if not path.exists():
             make_private_folder(self._folder.parent)
             make_private_folder(self._folder)
-            others = sorted(self._folder.glob(path.name.partition("-")[0] + "-*.db"), key=os.path.getmtime)
+            table_hash, _, _ = path.name.partition("-")
+            others = sorted(self._folder.glob(f"{table_hash}-*.db"), key=os.path.getmtime)
             for other in (path, *others[: 1 - MODELS_MAX]):  # the log of a deleted file would be applied to the new one
                 if other not in in_use:
                     self.remove(other)

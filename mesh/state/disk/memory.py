@@ -10,23 +10,22 @@ from mesh.transport.base import Cut, Put, Storage, StorageFault
 
 
 class MemoryStorage:
-    """Records that live as long as the process. The twin of ``SqliteStorage``, and what ``data=None`` means.
+    """The storage of a node with ``data=None``. Its records last until the process ends, and it never fails."""
 
-    ``commit`` is durable only in the sense of the seam: until the process ends. Never fails, never damaged.
-    """
-
-    __slots__ = ("_keys", "_turn", "_values")
+    __slots__ = ("_keys", "_values", "_version")
 
     def __init__(self) -> None:
-        self._keys: dict[str, list[bytes]] = {}
+        self._keys: dict[str, list[bytes]] = {}  # the sorted keys of each table
         self._values: dict[str, dict[bytes, bytes]] = {}
-        self._turn = 0  # odd while a commit is under way: it has a thread of its own
+        self._version = 0  # a sequence lock: it is odd while a commit runs, which may be on another thread
 
     def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
-        self._turn += 1
+        self._version += 1
         for table, first, after in cuts:
-            keys, values = self._keys.get(table, []), self._values.get(table, {})
-            low, high = bisect.bisect_left(keys, first), bisect.bisect_left(keys, after)
+            keys = self._keys.get(table, [])
+            values = self._values.get(table, {})
+            low = bisect.bisect_left(keys, first)
+            high = bisect.bisect_left(keys, after)
             for key in keys[low:high]:
                 del values[key]
             del keys[low:high]
@@ -35,24 +34,29 @@ class MemoryStorage:
             if key not in values:
                 bisect.insort(self._keys.setdefault(table, []), key)
             values[key] = value
-        self._turn += 1
+        self._version += 1
 
     def get(self, table: str, key: bytes) -> bytes | None:
         return self._values.get(table, {}).get(key)
 
     def scan(self, table: str, first: bytes, after: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        keys, values = self._keys.get(table, []), self._values.get(table, {})
+        keys = self._keys.get(table, [])
+        values = self._values.get(table, {})
         while True:
-            turn, at = self._turn, bisect.bisect_left(keys, first)
+            version = self._version
+            at = bisect.bisect_left(keys, first)
             found = keys[at : at + 1]
-            if turn % 2 or turn != self._turn:
-                continue  # a commit came between these two lines, and ``at`` may be another place now
-            if not found or (after is not None and found[0] >= after):
+            if version % 2 or version != self._version:
+                continue  # a concurrent commit may have moved the keys
+            if not found:
                 return
-            value = values.get(found[0])
+            (key,) = found
+            if after is not None and key >= after:
+                return
+            value = values.get(key)
             if value is not None:
-                yield found[0], value
-            first = found[0] + b"\0"
+                yield key, value
+            first = key + b"\0"
 
     def reader(self) -> AbstractContextManager[MemoryStorage]:
         return nullcontext(self)
@@ -61,7 +65,7 @@ class MemoryStorage:
         return ()
 
     def close(self) -> None:
-        """Nothing to do: the records go with the object."""
+        """Do nothing, since the records are freed with this object."""
 
 
 class UncheckedDamage(StorageFault):
@@ -69,7 +73,7 @@ class UncheckedDamage(StorageFault):
 
 
 def open_storage(data: str | None) -> Storage:
-    """The records under directory ``data`` for this process alone, or in memory for ``None``.
+    """Open and lock the storage in the directory ``data``, or create one in memory for ``None``.
 
     Raises ``StorageInUse`` when another node holds the directory, ``UnknownDataFormat`` when a newer version wrote it,
     and ``StorageFault`` when it cannot be used.

@@ -1,4 +1,8 @@
-"""Adds records of other components to the next commit of the spaces."""
+"""Commits records of other components atomically with the writes to spaces.
+
+A durable message is marked as handled in this way, so that a crash keeps both the mark and its handler's writes, or
+neither.
+"""
 
 from __future__ import annotations
 
@@ -8,20 +12,24 @@ from typing import NamedTuple, Protocol
 from mesh.state.disk.journal import Journal, nothing
 from mesh.transport.base import Cut, Env, Put, StorageFault, Timer
 
-ENTRIES_MAX = 128  # of them wait for one commit; the next one does not wait
+ENTRIES_MAX = 128  # with this many waiting entries, the commit begins at once
 
 
 class Commit(Protocol):
-    """Makes records durable together with what spaces wrote so far: see ``Batch.add``."""
+    """The signature of ``Batch.add``."""
 
     def __call__(
-        self, puts: Sequence[Put], cuts: Sequence[Cut], *, saved: Callable[[], None],
+        self,
+        puts: Sequence[Put],
+        cuts: Sequence[Cut],
+        *,
+        saved: Callable[[], None],
         lost: Callable[[StorageFault], None],
-    ) -> None: ...  # fmt: skip
+    ) -> None: ...
 
 
-class _Entry(NamedTuple):
-    """Records that wait for the next commit, and whom to tell."""
+class _WaitingRecords(NamedTuple):
+    """Records that wait for the next commit, and the callbacks for its outcome."""
 
     puts: Sequence[Put]
     cuts: Sequence[Cut]
@@ -30,48 +38,57 @@ class _Entry(NamedTuple):
 
 
 class Batch:
-    """Gathers records for one turn of the loop. ``seal_all`` signs what every space wrote so far."""
+    """Collects records for one turn of the event loop. ``seal_all`` signs the pending writes of all spaces."""
 
     def __init__(self, env: Env, journal: Journal, seal_all: Callable[[], None]) -> None:
-        self._env, self._journal, self._seal_all = env, journal, seal_all
-        self._waiting: list[_Entry] = []
+        self._env = env
+        self._journal = journal
+        self._seal_all = seal_all
+        self._waiting: list[_WaitingRecords] = []
         self._timer: Timer | None = None
 
     def add(
-        self, puts: Sequence[Put], cuts: Sequence[Cut], *, saved: Callable[[], None],
+        self,
+        puts: Sequence[Put],
+        cuts: Sequence[Cut],
+        *,
+        saved: Callable[[], None],
         lost: Callable[[StorageFault], None],
-    ) -> None:  # fmt: skip
-        """Make these durable together with all that spaces wrote so far: all, or nothing.
+    ) -> None:
+        """Commit ``puts`` atomically with the pending writes of all spaces, and call ``saved`` or ``lost``.
 
-        That is at the next turn of the loop, or sooner with the next frame, together with others that ask meanwhile.
-        The cuts are a commit of their own, before it.
+        The commit begins in the next turn of the event loop, or sooner if a frame is signed. ``cuts`` are committed
+        separately, before it.
         """
-        self._waiting.append(_Entry(puts, cuts, saved, lost))
+        self._waiting.append(_WaitingRecords(puts, cuts, saved, lost))
         if len(self._waiting) >= ENTRIES_MAX:
             self.commit()
         elif self._timer is None:
             self._timer = self._env.call_at(self._env.mono(), self.commit)
 
     def commit(self) -> None:
-        """Sign what spaces wrote, and commit it with the records that wait. Called before anything is signed, so that
-        no write overtakes a record that belongs to it."""
-        entries, self._waiting = self._waiting, []
+        """Sign the pending writes, and commit them with the waiting records.
+
+        It is called before any frame is signed, so that no write reaches the disk without a record that belongs to it.
+        """
+        entries = self._waiting
+        self._waiting = []
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if not entries:
             return
-        if cuts := [cut for each in entries for cut in each.cuts]:
+        if cuts := [cut for entry in entries for cut in entry.cuts]:
             self._journal.append([], cuts, saved=nothing)
 
         def saved() -> None:
-            for each in entries:
-                each.saved()
+            for entry in entries:
+                entry.saved()
 
         def lost(fault: StorageFault) -> None:
-            for each in entries:
-                each.lost(fault)
+            for entry in entries:
+                entry.lost(fault)
 
         with self._journal.together():
             self._seal_all()
-            self._journal.append([put for each in entries for put in each.puts], saved=saved, lost=lost)
+            self._journal.append([put for entry in entries for put in entry.puts], saved=saved, lost=lost)

@@ -1,7 +1,7 @@
-"""The record by which a data directory knows that it was restored from a backup, or is a copy to look into.
+"""Marks a data directory as restored from a backup, or as a copy for inspection.
 
-The mark stays for good. What must not be trusted after a restore is stored with the ``id`` of the mark: the name of the
-node's own log, the log of a voter, and open records of tasks. With any other id, it has come from the backup.
+The mark is never removed. Data that must not be trusted after a restore is stored with the ``id`` of the mark: the id
+of the node's own log, the log of a voter, and open records of tasks. Data with any other id has come from the backup.
 """
 
 from __future__ import annotations

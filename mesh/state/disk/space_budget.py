@@ -1,4 +1,4 @@
-"""Decides which commits a volume still takes, so that a node can always start and delete.
+"""Decides which commits still fit on the volume, so that a node can always start and delete.
 
 In SQLite a delete needs space too, for its log. So a node stops writing before the volume is full:
 
@@ -7,7 +7,7 @@ In SQLite a delete needs space too, for its log. So a node stops writing before 
     above half of the headroom  small commits, such as the change that deletes a key or drops a space
     less                        commits that free space, and the first small ones after a start
 
-The last kind may use the reserve. It runs on the disk's thread, except for ``measure``.
+The last kind may use the reserve. All of this runs on the disk's thread, except for ``measure``.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from mesh.base.sizes import show_size
 from mesh.state.disk.volume import BLOCK_BYTES, LOW_BYTES_MAX, DiskSpace, Reserve, VolumeFull
 
 SMALL_BYTES = 8 << 10
-COMMIT_BYTES = 16 << 10  # that any commit adds to the log, about
+COMMIT_BYTES = 16 << 10  # roughly what even the smallest commit adds to the log
 UNMEASURED_BYTES = 8 << 20  # written between two measurements, while the volume is far from full
-NEAR_BYTES = 4 * UNMEASURED_BYTES  # above the headroom
-START_COMMITS = 32
+NEAR_BYTES = 4 * UNMEASURED_BYTES  # with less than this above the headroom, every commit is measured
+START_COMMITS = 32  # small commits that may use the reserve after a start
 SHRINK_PAGES = 64  # moved in one commit, whose log has to fit into the reserve
-SHRINK_STEPS = 128  # after one commit, since the next one waits
+SHRINK_STEPS = 128  # the most after one commit, since the next commit has to wait for them
 AMPLE_UNUSED_PAGES = 4096  # 16 MiB; fewer are kept for later writes where space is ample
 AMPLE_SHRINK_PAGES = 512  # moved in one commit there
 INCREMENTAL = 2  # a value of ``PRAGMA auto_vacuum``
@@ -35,7 +35,7 @@ REMEDY = "Free space there, enlarge the volume, or remove blobs, spaces or finis
 
 
 class SpaceBudget:
-    """For the database at ``path``."""
+    """Tracks the free space for the database at ``path``."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -46,18 +46,18 @@ class SpaceBudget:
         self._unused_max: int | None = None  # bytes of free pages that the database may keep
 
     def opening(self) -> AbstractContextManager[None]:
-        """The block in which the database is opened, which creates its log and the index of that."""
+        """Return a context in which to open the database, which needs space for its log and the log's index."""
         total, free = self._volume()
         if free < DiskSpace(total, free, 0).headroom:
             self._start_commits = START_COMMITS
         return self._reserve.released() if free < BLOCK_BYTES else nullcontext()
 
     def close(self) -> None:
-        """The database is closed, and its log removed. The next start needs that space."""
+        """Reserve the space that the closed database's log has freed, since the next start needs it."""
         self._reserve.refill()
 
     def measure(self, connection: sqlite3.Connection) -> DiskSpace | None:
-        """None if the volume does not report its size."""
+        """Return the present figures, or ``None`` if the volume does not report its size."""
         total, free = self._volume()
         used, unused = _pages_bytes(connection)
         return DiskSpace(total, free + unused, used) if total else None
@@ -76,7 +76,8 @@ class SpaceBudget:
             return
         with suppress(sqlite3.Error):  # the commit is durable, and the next one tries again
             if pragma(writer, "freelist_count") >= AMPLE_UNUSED_PAGES:
-                _shrink(writer, _pages_bytes(writer)[0], AMPLE_SHRINK_PAGES)
+                used, _ = _pages_bytes(writer)
+                _shrink(writer, used, AMPLE_SHRINK_PAGES)
 
     def on_failure(self, error: Exception) -> None:
         """A commit has failed, so measure before the next one. Raises ``VolumeFull`` if that was the cause."""
@@ -86,7 +87,7 @@ class SpaceBudget:
 
     @contextmanager
     def committing(self, writer: sqlite3.Connection, size: int, *, has_cuts: bool) -> Iterator[Callable[[], None]]:
-        """The block of a transaction that puts ``size`` bytes. Call what it yields before the commit.
+        """Enclose a transaction that puts ``size`` bytes. Call the yielded function just before the commit.
 
         Raises ``VolumeFull``.
         """
@@ -99,19 +100,22 @@ class SpaceBudget:
             is_small = size <= SMALL_BYTES
             if space.free - needed >= (space.headroom // 2 if is_small else space.headroom):
                 # The log cannot use the free pages of the database.
-                uses_reserve = self._volume()[1] - needed < space.headroom // 2
+                _, free = self._volume()
+                uses_reserve = free - needed < space.headroom // 2
             elif is_small and self._start_commits:
                 self._start_commits -= 1
                 uses_reserve = True
             elif has_cuts:
-                used_max = space.state
+                used_max = space.state  # the commit is allowed only if the database does not grow
                 uses_reserve = True
             else:
                 raise self._full()
 
         def check() -> None:
-            if used_max is not None and _pages_bytes(writer)[0] > used_max:
-                raise self._full()
+            if used_max is not None:
+                used, _ = _pages_bytes(writer)
+                if used > used_max:
+                    raise self._full()
 
         with self._reserve.released() if uses_reserve else nullcontext():
             yield check
@@ -149,7 +153,7 @@ class SpaceBudget:
         return space
 
     def _volume(self) -> tuple[int, int]:
-        """Its size and its free bytes; zeros if they are unknown."""
+        """Return the size and the free bytes of the volume, or zeros if they are unknown."""
         try:
             total, _, free = shutil.disk_usage(self._path.parent)
         except OSError:
@@ -157,7 +161,8 @@ class SpaceBudget:
         return total, free
 
     def _full(self) -> VolumeFull:
-        free = show_size(self._volume()[1])
+        _, free_bytes = self._volume()
+        free = show_size(free_bytes)
         return VolumeFull(f"cannot write {self._path}: the disk is full ({free} left); nothing was written. {REMEDY}")
 
 
@@ -166,12 +171,12 @@ def _needed(size: int) -> int:
 
 
 def pragma(connection: sqlite3.Connection, name: str) -> int:
-    """A number that SQLite reports."""
+    """Return the value of a numeric pragma."""
     return int(connection.execute(f"PRAGMA {name}").fetchone()[0])
 
 
 def _pages_bytes(connection: sqlite3.Connection) -> tuple[int, int]:
-    """The bytes of the pages that are in use, and of those that are not."""
+    """Return the bytes in used pages, and in unused ones."""
     page_bytes = pragma(connection, "page_size")
     unused = pragma(connection, "freelist_count")
     return (pragma(connection, "page_count") - unused) * page_bytes, unused * page_bytes
@@ -179,7 +184,8 @@ def _pages_bytes(connection: sqlite3.Connection) -> tuple[int, int]:
 
 def _shrink(writer: sqlite3.Connection, unused_max: int, step_pages: int = SHRINK_PAGES) -> None:
     """Return unused pages to the volume. A file that was created before format 4 can only use them again."""
-    if _pages_bytes(writer)[1] <= unused_max or pragma(writer, "auto_vacuum") != INCREMENTAL:
+    _, unused = _pages_bytes(writer)
+    if unused <= unused_max or pragma(writer, "auto_vacuum") != INCREMENTAL:
         return
     for _ in range(SHRINK_STEPS):
         if pragma(writer, "freelist_count") < step_pages:

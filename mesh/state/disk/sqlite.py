@@ -1,7 +1,7 @@
 """Stores records in SQLite: WAL, ``synchronous=FULL``, and a checksum for each value.
 
-Measured: 5 k commits/s of one row, 250 k rows/s in commits
-of 100, so group commit is all the speed that is needed, and lmdb not worth a native dependency.
+We measured 5,000 commits of one row per second, and 250,000 rows per second in commits of 100. So group commit is fast
+enough, and LMDB would not be worth a native dependency.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ LOCK = "lock"
 SUSPECT = "state.suspect"  # it exists if the next start has to check all pages
 CHECKED_BYTES_MAX = 16 << 20  # of a file that is checked at each start, in about 10 ms
 CHECK_BYTES = 8
-DAMAGED_MAX = 65_536  # records named by ``damaged``; more are counted out of it, and still never served
+DAMAGED_MAX = 65_536  # records that ``damaged`` lists; further ones are not listed, and are still never returned
 ROWS = (256, 64, 16, 4, 2, 1)  # of one statement: few sizes, so that each is prepared once
-FREE_BYTES = 16 << 20  # of deleted records; a file with more, and more than it has in use, is made smaller at a start
+FREE_BYTES = 16 << 20  # a file is compacted at a start if more than this, and more than half of it, is unused
 _SHRINKABLE = "PRAGMA auto_vacuum = INCREMENTAL"  # takes effect in a new file, or with the next VACUUM
 _REMEDY = "move it aside and start again: the node fetches its state from its peers, and writes a new log"
 
@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 
 def checksum(table: str, key: bytes, value: bytes) -> bytes:
-    """What a value must carry to be believed: a record that moved to another key or table fails too."""
+    """Return the checksum of a record. It covers the table and the key, so a misplaced value fails it too."""
     digest = hashlib.blake2b(digest_size=CHECK_BYTES)
     digest.update(len(key).to_bytes(4, "big") + table.encode() + b"\0" + key)
     digest.update(value)
@@ -47,13 +47,13 @@ def checksum(table: str, key: bytes, value: bytes) -> bytes:
 
 
 def _is_cached(put: Put) -> bool:
-    table, first, after = CACHE
-    return put[0] == table and first <= put[1] < after
+    cache_table, first, after = CACHE
+    table, key, _ = put
+    return table == cache_table and first <= key < after
 
 
 def _for_statements(rows: list[T]) -> Iterator[list[T]]:
-    """``rows`` in few parts. After each statement, the disk's thread waits until a busy loop lets go of the
-    interpreter."""
+    """Split ``rows`` into few statements, since after each one this thread may have to wait for the GIL."""
     at = 0
     for count in ROWS:
         while at + count <= len(rows):
@@ -62,8 +62,7 @@ def _for_statements(rows: list[T]) -> Iterator[list[T]]:
 
 
 def _lock(path: Path) -> IO[bytes]:
-    """Hold the directory for this process, until ``_unlock``. Raises ``StorageInUse`` at once when another has it, and
-    ``OSError`` when it cannot be locked."""
+    """Lock the directory for this process. Raises ``StorageInUse`` at once if another has it, and ``OSError``."""
     file = hold(path.open("ab"))
     try:
         files.lock(file)
@@ -80,7 +79,7 @@ def _lock(path: Path) -> IO[bytes]:
 
 
 def _unlock(file: IO[bytes]) -> None:
-    """Let go of the directory, also for a forked child: it has a copy of the file, and would hold on by that."""
+    """Unlock explicitly, because a forked child's copy of the file would keep the lock after ``close``."""
     files.unlock(file)
     file.close()
 
@@ -100,19 +99,19 @@ def while_stopped(directory: Path) -> Iterator[None]:
 
 
 def is_broken(error: Exception) -> bool:
-    """Whether SQLite says that the file is damaged; not that the disk is full, a value too large, or it was closed."""
+    """Whether ``error`` means that the file is damaged, as opposed to a full disk or a closed connection."""
     return getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 def check_records(connection: sqlite3.Connection) -> Iterator[bool]:
-    """For each record, whether it matches its checksum."""
+    """Yield for each record whether it matches its checksum."""
     for (table,) in connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall():
         for key, stored in connection.execute(f'SELECT CAST(key AS BLOB), CAST(value AS BLOB) FROM "{table}"'):
             yield stored[:CHECK_BYTES] == checksum(table, key, stored[CHECK_BYTES:])
 
 
 def is_whole(connection: sqlite3.Connection) -> bool:
-    """Whether every page is where it should be. What is *in* the values is the checksums' to say."""
+    """Whether the structure of the pages is intact. The values are covered by their checksums instead."""
     try:
         return bool(connection.execute("PRAGMA quick_check(1)").fetchone() == ("ok",))
     except sqlite3.Error as error:
@@ -122,15 +121,16 @@ def is_whole(connection: sqlite3.Connection) -> bool:
 
 
 class SqliteStorage:
-    """``base.Storage`` in ``directory``/state.db, for one process: a second one gets ``StorageInUse`` at once.
+    """The ``Storage`` in ``directory``/state.db. A second process that opens it gets ``StorageInUse`` at once.
 
-    One connection writes (``commit``, off the loop, one at a time), others read (WAL lets all go on). Tables come
-    into being when first written. A file whose pages are broken is salvaged into a new one, and kept beside it as
-    ``state.db.broken-N``; ``damaged`` then names tables with the key ``b""``, as nobody knows what was lost. Raises
-    ``StorageFault`` with the file's name and a remedy when even that is impossible.
+    One connection writes, on the disk's thread, and WAL lets the others read meanwhile. A table is created when it is
+    first written.
 
-    A file can be written to after it was removed or replaced, and nobody would ever read that again. So each commit
-    looks whether the files are still those that were opened.
+    A file with broken pages is salvaged into a new one, and kept as ``state.db.broken-N``. It is unknown which records
+    were lost, so ``damaged`` then lists each table with the key ``b""``. If that fails too, it raises ``StorageFault``.
+
+    Writes to a file that was removed or replaced succeed, but the next start would not find them. So each commit checks
+    that the files are still those that were opened.
 
     Raises ``UnknownDataFormat`` before it changes anything. The first commit stores the format number, so a start that
     is refused for another reason leaves an older number as it is.
@@ -142,11 +142,11 @@ class SqliteStorage:
         self._opened = contextlib.ExitStack()  # what ``close`` closes, in reverse order
         self._is_closed = False
         self._suspect = self._path.with_name(SUSPECT)
-        self._is_checked = True
-        self._getting = threading.Lock()
+        self._is_checked = True  # all pages were checked at the start
+        self._getting = threading.Lock()  # ``get`` may be called on any thread
         self._budget = SpaceBudget(self._path)
         self.tables: set[str] = set()
-        self._damaged: dict[tuple[str, bytes], None] = {}
+        self._damaged: dict[tuple[str, bytes], None] = {}  # tables and keys, as an ordered set
         try:
             make_private_folder(Path(directory))
             read_format(Path(directory))  # taking the lock may create a file
@@ -170,9 +170,9 @@ class SqliteStorage:
             connection = self._opened.enter_context(contextlib.closing(self._connect()))
             names = connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'")
             self.tables.update(str(name) for (name,) in names)
-            self._reader = _Reader(self, connection)
-            # An open scan would show ``get`` the past, so it has a connection of its own.
-            self._getter = _Reader(self, self._opened.enter_context(contextlib.closing(self._connect())))
+            self._reader = _SqliteReader(self, connection)
+            # An open scan pins an old version of the database, so ``get`` needs a connection of its own.
+            self._getter = _SqliteReader(self, self._opened.enter_context(contextlib.closing(self._connect())))
             keep(self)
             protect_sqlite_log(self._path)
             beside = (self._path, self._path.with_name(FILE + "-wal"), self._path.with_name(LOCK))
@@ -182,7 +182,7 @@ class SqliteStorage:
             raise self.fault("open", broken) from broken
 
     def _needs_check(self) -> bool:
-        """To check the pages takes as long as to read them all, so a large file is trusted until a read fails."""
+        """Decide whether to check all pages. That reads the whole file, so a large one is trusted until it fails."""
         self._is_checked = self._path.stat().st_size <= CHECKED_BYTES_MAX or self._suspect.exists()
         return self._is_checked
 
@@ -201,7 +201,7 @@ class SqliteStorage:
             connection.execute("PRAGMA checkpoint_fullfsync = ON")
             connection.execute("PRAGMA journal_size_limit = 8388608")
             connection.execute("PRAGMA cache_size = -4096")
-            connection.execute("PRAGMA wal_autocheckpoint = 256")  # pages. With its own 1,000 a commit may take 30 ms
+            connection.execute("PRAGMA wal_autocheckpoint = 256")  # pages; with the default a commit may take 30 ms
         except BaseException:
             connection.close()
             raise
@@ -209,23 +209,24 @@ class SqliteStorage:
 
     def _shrink(self) -> None:
         """Give the space of deleted records back to the system, where it is most of the file."""
-        (free,), (pages,), (size,) = (
-            self._writer.execute(f"PRAGMA {name}").fetchone() for name in ("freelist_count", "page_count", "page_size")
-        )
-        if free * size > FREE_BYTES and free > pages // 2:
-            with contextlib.suppress(sqlite3.OperationalError):  # no room for a copy of the rest: next time
+        free = pragma(self._writer, "freelist_count")
+        pages = pragma(self._writer, "page_count")
+        page_bytes = pragma(self._writer, "page_size")
+        if free * page_bytes > FREE_BYTES and free > pages // 2:
+            with contextlib.suppress(sqlite3.OperationalError):  # no space for the copy; the next start tries again
                 self._writer.execute(_SHRINKABLE)
                 self._writer.execute("VACUUM")
                 self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def _salvage(self) -> None:
-        """Move the broken file aside and copy into a new one whatever of it can be read and believed."""
+        """Rename the broken file, and copy all its readable records into a new one."""
         beside = (self._path.with_name(f"{FILE}.broken-{number}") for number in range(1, 1 << 16))
         broken = next(path for path in beside if not path.exists())
         for suffix in ("", "-wal", "-shm"):
             with contextlib.suppress(FileNotFoundError):
                 self._path.with_name(FILE + suffix).rename(broken.with_name(broken.name + suffix))
-        fresh = self._writer = self._connect()
+        fresh = self._connect()
+        self._writer = fresh
         with contextlib.closing(sqlite3.connect(broken, isolation_level=None)) as source:
             names = [str(name) for (name,) in source.execute("SELECT name FROM sqlite_master WHERE type = 'table'")]
             for table in filter(str.isidentifier, names):
@@ -237,11 +238,12 @@ class SqliteStorage:
                     with contextlib.suppress(sqlite3.DatabaseError):
                         for key, stored in source.execute(f'SELECT key, value FROM "{table}" ORDER BY rowid {order}'):
                             if isinstance(key, bytes) and isinstance(stored, bytes):
-                                fresh.execute(insert, (key, stored))  # its checksum is looked at when it is read
+                                fresh.execute(insert, (key, stored))  # its checksum is verified when it is read
                 fresh.execute("COMMIT")
         fresh.close()
 
     def fault(self, act: str, error: Exception) -> StorageFault:
+        """Translate an error of SQLite into one that names the file and a remedy."""
         if self._is_closed:
             return StorageFault(f"cannot {act} {self._path}: its node has ended")
         if is_broken(error) and not self._is_checked:
@@ -269,7 +271,7 @@ class SqliteStorage:
             )
 
     def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
-        """If the volume is full, the cache gives up its space, and loses its records in this commit."""
+        """Delete ``cuts`` and store ``puts`` atomically. On a full volume the blob cache is emptied and not written."""
         try:
             self._commit(puts, cuts)
         except VolumeFull:
@@ -309,14 +311,16 @@ class SqliteStorage:
 
     def _write(self, puts: Sequence[Put], cuts: Sequence[Cut], check_space: Callable[[], None] | None) -> None:
         writer = self._writer
-        for table in dict.fromkeys([put[0] for put in puts] + [cut[0] for cut in cuts]):
+        put_tables = [table for table, _, _ in puts]
+        cut_tables = [table for table, _, _ in cuts]
+        for table in dict.fromkeys(put_tables + cut_tables):
             self._create(table)
         writer.execute("BEGIN IMMEDIATE")
         try:
-            for table in dict.fromkeys(cut[0] for cut in cuts):
-                self._delete(table, [(first, after) for each, first, after in cuts if each == table])
-            for table in dict.fromkeys(put[0] for put in puts):
-                self._insert(table, [(key, value) for each, key, value in puts if each == table])
+            for table in dict.fromkeys(cut_tables):
+                self._delete(table, [(first, after) for name, first, after in cuts if name == table])
+            for table in dict.fromkeys(put_tables):
+                self._insert(table, [(key, value) for name, key, value in puts if name == table])
             if check_space is not None:
                 check_space()
             self._check_place()
@@ -373,8 +377,8 @@ class SqliteStorage:
         return self._reader.scan(table, first, after)
 
     @contextlib.contextmanager
-    def reader(self) -> Iterator[_Reader]:
-        """A connection of its own: what the loop reads meanwhile does not wait for it."""
+    def reader(self) -> Iterator[_SqliteReader]:
+        """Open a separate connection for a thread, so that reads on the event loop do not wait for it."""
         try:
             if self._is_closed:
                 raise sqlite3.ProgrammingError("closed")
@@ -382,10 +386,10 @@ class SqliteStorage:
         except sqlite3.Error as refused:
             raise self.fault("read", refused) from refused
         with contextlib.closing(connection):
-            yield _Reader(self, connection)
+            yield _SqliteReader(self, connection)
 
     def checked(self, table: str, key: bytes, stored: bytes) -> bytes | None:
-        """The value in ``stored``; ``None``, and remembered as damaged, if it is not what was put there."""
+        """Return the value in ``stored``. If its checksum fails, record the damage and return ``None``."""
         value = stored[CHECK_BYTES:]
         if stored[:CHECK_BYTES] == checksum(table, key, value):
             return value
@@ -407,11 +411,12 @@ class SqliteStorage:
             self._opened.close()
 
 
-class _Reader:
-    """``base.Records`` by one connection."""
+class _SqliteReader:
+    """Reads ``Records`` through one connection."""
 
     def __init__(self, storage: SqliteStorage, connection: sqlite3.Connection) -> None:
-        self._storage, self.connection = storage, connection
+        self._storage = storage
+        self.connection = connection
 
     def get(self, table: str, key: bytes) -> bytes | None:
         storage = self._storage
@@ -427,7 +432,11 @@ class _Reader:
         storage = self._storage
         if table not in storage.tables:
             return
-        bound, values = ("", (first,)) if after is None else (" AND key < ?", (first, after))
+        bound = ""
+        values = [first]
+        if after is not None:
+            bound = " AND key < ?"
+            values.append(after)
         select = f'SELECT key, value FROM "{table}" WHERE key >= ?{bound} ORDER BY key'
         try:
             with contextlib.closing(self.connection.execute(select, values)) as rows:
@@ -440,6 +449,6 @@ class _Reader:
 
 
 def _identity(path: Path) -> tuple[int, int]:
-    """What tells a file from another one of its name."""
+    """Return the device and inode, which distinguish a file from a replacement with the same name."""
     found = path.stat()
     return found.st_dev, found.st_ino

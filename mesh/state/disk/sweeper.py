@@ -7,15 +7,17 @@ from collections.abc import Sequence
 from mesh.state.disk.journal import ENTRY_OVERHEAD_BYTES, Journal
 from mesh.transport.base import SECOND, Cut, Env, Storage, StorageFault, Thread
 
-SWEPT_BYTES = 1 << 20  # in one commit, about
-AGAIN_NS = 15 * SECOND  # the disk refused
+SWEPT_BYTES = 1 << 20  # roughly the most that one commit deletes
+AGAIN_NS = 15 * SECOND  # after a failed commit
 
 
 class Sweeper:
-    """Of all spaces of a node. What it has not removed when the node ends, the next life finds."""
+    """Deletes for all spaces of a node. If the node stops first, its next start finds the remaining records."""
 
     def __init__(self, env: Env, storage: Storage, journal: Journal) -> None:
-        self._env, self._storage, self._journal = env, storage, journal
+        self._env = env
+        self._storage = storage
+        self._journal = journal
         self._cuts: list[Cut] = []
         self._is_sweeping = False
 
@@ -24,14 +26,15 @@ class Sweeper:
         return not self._cuts
 
     def sweep(self, cuts: Sequence[Cut]) -> None:
-        """Remove what is in these; nothing may be put there any more."""
+        """Delete these ranges of keys. They must not be written again, since this bypasses the journal's order."""
         self._cuts += cuts
         if self._cuts and not self._is_sweeping:
             self._is_sweeping = True
             self._next()
 
     def _next(self) -> None:
-        cuts, storage = tuple(self._cuts), self._storage
+        cuts = tuple(self._cuts)
+        storage = self._storage
         if self._journal.is_closed:
             return
 
@@ -52,11 +55,11 @@ class Sweeper:
 
 
 def _remove_some(storage: Storage, cuts: Sequence[Cut]) -> Sequence[Cut]:
-    """Remove the first records in ``cuts``; what is left to remove."""
+    """Delete the first records in ``cuts``, and return the ranges that are left."""
     size = 0
-    with storage.reader() as there:
+    with storage.reader() as disk:
         for number, (table, first, after) in enumerate(cuts):
-            for key, value in there.scan(table, first, after):
+            for key, value in disk.scan(table, first, after):
                 size += len(value) + ENTRY_OVERHEAD_BYTES
                 if size >= SWEPT_BYTES:
                     storage.commit([], [*cuts[:number], (table, first, key + b"\0")])

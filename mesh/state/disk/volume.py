@@ -28,11 +28,11 @@ class VolumeFull(StorageFault):
 
 
 class DiskSpace(NamedTuple):
-    """In bytes. ``free`` includes the unused pages of the database, and ``state`` is the rest of that."""
+    """The use of a volume, in bytes."""
 
     total: int
-    free: int
-    state: int
+    free: int  # including the unused pages of the database
+    state: int  # the used pages of the database
 
     @property
     def headroom(self) -> int:
@@ -41,7 +41,7 @@ class DiskSpace(NamedTuple):
 
     @property
     def is_low(self) -> bool:
-        """Whether to warn."""
+        """Whether the free space is low enough for a warning."""
         return self.free < min(self.total // 5, LOW_BYTES_MAX)
 
     @property
@@ -61,12 +61,12 @@ class OnVolume(Protocol):
 
 
 def directory_of(storage: object) -> Path | None:
-    """None for storage in memory."""
+    """Return the data directory, or ``None`` for storage in memory."""
     return storage.directory if isinstance(storage, OnVolume) else None
 
 
 def disk_space(storage: object) -> DiskSpace | None:
-    """None for storage in memory, and if the volume does not report its size."""
+    """Return the use of the volume, or ``None`` for storage in memory and for a volume that reports no size."""
     return storage.disk_space() if isinstance(storage, OnVolume) else None
 
 
@@ -79,7 +79,8 @@ class Reserve:
 
     def grow_to(self, size: int) -> None:
         with suppress(OSError):
-            if (blocks := size // BLOCK_BYTES - self._size() // BLOCK_BYTES) > 0:
+            blocks = size // BLOCK_BYTES - self._size() // BLOCK_BYTES
+            if blocks > 0:
                 self._path.touch(0o600)
                 with self._path.open("ab", buffering=0) as file:
                     for _ in range(blocks):
@@ -109,5 +110,5 @@ class Reserve:
 
 @cache
 def _block() -> bytes:
-    """Zeros would take no space on a file system that compresses."""
+    """Return incompressible bytes, since zeros would take no space on a file system that compresses."""
     return hashlib.shake_128().digest(BLOCK_BYTES)

@@ -1,1 +1,1 @@
-"""Frames and snapshots from other nodes: checked, ordered, applied."""
+"""Receives frames and snapshots from other nodes, and verifies them before they reach a replica."""

@@ -24,8 +24,11 @@ REPORTED_EVERY_NS = 60 * SECOND  # for each author
 
 
 class Authorization:
-    """``present`` returns the other members that are online. A refusal is no fault of the peer, which may know of
-    other statements than this node; what was refused is asked for again while the peer holds it."""
+    """Decides what to accept in a mesh with invitations.
+
+    A refusal is no fault of the peer, which may know other statements than this node. What was refused is requested
+    again for as long as the peer has it.
+    """
 
     def __init__(
         self,
@@ -35,16 +38,21 @@ class Authorization:
         present: Callable[[], list[NodeId]],
         linked: Container[NodeId],
     ) -> None:
-        self._services, self._rights, self._generations, self._present = services, rights, generations, present
+        self._services = services
+        self._rights = rights
+        self._generations = generations
+        self._present = present  # returns the other members that are online
         self._linked = linked
         self._rng = services.env.rng("authorization")
-        self._notices: dict[Notice, int] = {}  # until when, monotonic
-        self._held_back: list[Notice] = []  # those that may not have run out
-        self._reported: dict[NodeId, int] = {}  # until when, for invited keys
+        self._notices: dict[Notice, int] = {}  # when each expires, in monotonic ns
+        self._held_back: list[Notice] = []  # the notices that may not have expired
+        self._reported: dict[NodeId, int] = {}  # when each writer may be reported again
 
     def hold_back(self, notice: Notice, ago_ns: int) -> None:
-        """A cut is being signed. Take no more of its logs until the statement arrives, so that nothing beyond it is
-        confirmed by all members, or folded. A repeated notice prolongs nothing."""
+        """Accept no more of the logs in ``notice`` for a while, because a cut that ends them is being signed.
+
+        So nothing beyond the cut is confirmed by all members, or folded. A repeated notice does not extend the time.
+        """
         if notice not in self._notices:
             if len(self._notices) >= NOTICES_MAX:
                 del self._notices[next(iter(self._notices))]
@@ -55,8 +63,9 @@ class Authorization:
         return max(0, self._notices[notice] - self._services.env.mono()) if notice in self._notices else 0
 
     def admits(self, frame: SignedFrame, peer: NodeId) -> bool:
-        """Whether the author of a genuine frame had the right to write it."""
-        stream, origin = frame.stream, frame.origin
+        """Whether the writer of a verified frame had the right to write it."""
+        stream = frame.stream
+        origin = frame.origin
         is_own = origin.log.startswith(OWN_ENTRIES)
         if frame.last > self._rights.limit(stream, origin) or (is_own and not _has_own_entries(frame)):
             self._report(frame)
@@ -71,40 +80,44 @@ class Authorization:
         return self._rights.limit(*slot) > 0 and not (is_own and self._would_drop(slot.stream))
 
     def believes(self, peer: NodeId, stream: str) -> bool:
-        """Whether a snapshot of ``peer`` counts. If not, a member is dialled whose snapshot does."""
+        """Whether a snapshot from ``peer`` is trusted. If not, make sure that there is a link to a writer."""
         title, _ = read_stream(stream)
         if self._rights.vouches(peer, title):
             return True
-        writers = sorted(each for each in self._present() if self._rights.vouches(each, title))
-        if not any(each in self._linked for each in writers):
+        writers = sorted(node for node in self._present() if self._rights.vouches(node, title))
+        if not any(node in self._linked for node in writers):
             self._services.emit_dropped(DropReason.SNAPSHOT_OF_READER)
             if writers:
                 self._services.feed(Wanted(self._rng.choice(writers)))
         return False
 
     def admits_snapshot(self, peer: NodeId, snapshot: Snapshot) -> bool:
-        """Only logs of format 1 can lack the proof of their length, and those name no right."""
+        """Whether a verified snapshot may be joined."""
+        # Only logs of format 1 can lack a verifiable stub, and their ids name no right.
         unproven = (origin for origin, stub in snapshot.stubs.items() if stub.is_vouched)
-        is_forged = any(each.log.startswith(OWN_ENTRIES) or self._rights.grants_of(each) for each in unproven)
-        authors = (peer, *(each.node for each in snapshot.stubs))
-        is_held_back = any(self.is_held_back(snapshot.stream, each) for each in authors)
+        is_forged = any(origin.log.startswith(OWN_ENTRIES) or self._rights.grants_of(origin) for origin in unproven)
+        authors = (peer, *(origin.node for origin in snapshot.stubs))
+        is_held_back = any(self.is_held_back(snapshot.stream, author) for author in authors)
         return not is_forged and not is_held_back and self.believes(peer, snapshot.stream)
 
     def is_held_back(self, stream: str, author: NodeId) -> bool:
         if not self._held_back:
             return False
         self._held_back = [*filter(self.time_left_ns, self._held_back)]
-        return any(each.concerns(stream, author, self._rights.trust) for each in self._held_back)
+        return any(notice.concerns(stream, author, self._rights.trust) for notice in self._held_back)
 
     def _would_drop(self, stream: str) -> bool:
+        """Whether ``stream`` is a newer generation. Opening it drops the space, which a reader must not cause."""
         title, generation = read_stream(stream)
         return generation > self._generations[title]
 
     def _report(self, frame: SignedFrame) -> None:
-        key, now = frame.origin.node, self._services.env.mono()
+        key = frame.origin.node
+        now = self._services.env.mono()
         if key in self._rights.trust.standings and now >= self._reported.get(key, now):
             self._reported[key] = now + REPORTED_EVERY_NS
-            self._services.tell(WritesRefused(read_stream(frame.stream)[0], frame.origin, frame.first, frame.last))
+            title, _ = read_stream(frame.stream)
+            self._services.tell(WritesRefused(title, frame.origin, frame.first, frame.last))
 
 
 def _has_own_entries(frame: SignedFrame) -> bool:

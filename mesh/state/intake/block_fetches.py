@@ -16,46 +16,47 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.identity import NodeId
 from mesh.transport.spool import Bytes
 
-INFLATION = 4  # a block takes about as long to check as a snapshot of so many times its size
+INFLATION = 4  # checking a block takes about as long as checking a snapshot of this multiple of its size
 
 
 @dataclass(slots=True)
-class Fetch:
-    """``peer`` was asked for the blocks ``lacking`` of ``snapshot``. The others are those of ``own``, which is lent."""
+class BlockFetch:
+    """One request to ``peer`` for the blocks ``lacking`` of ``snapshot``."""
 
     peer: NodeId
     snapshot: Snapshot
     signature: bytes
     lacking: Maps
     replica: Replica
-    own: Maps
-    moved: int  # when it was asked, or the peer last sent a part; monotonic ns
+    own: Maps  # this node's blocks, which supply the rest and are kept until the fetch ends
+    progress_ns: int  # when the peer was asked or last seen sending, in monotonic ns
     is_complete: bool = False  # the blocks have arrived, and are being checked
 
     def checked(self, raw: Bytes, compute: Callable[..., str | None]) -> Snapshot:
-        """The snapshot with the blocks in ``raw``. Slow: run it off the loop. Raises ``PeerFault``."""
+        """Verify the blocks in ``raw``, and return the snapshot with them. Run it on a thread. Raises ``PeerFault``."""
         blocks = Bundle.of(blocks_in(self.lacking), raw)
         inflated_size = INFLATION * len(raw)
-        if (rule := compute(inflated_size, check_blocks, self.lacking, self.snapshot.clock, blocks)) is not None:
+        rule = compute(inflated_size, check_blocks, self.lacking, self.snapshot.clock, blocks)
+        if rule is not None:
             raise PeerFault(self.peer, rule)
         return replace(self.snapshot, blocks=blocks)
 
 
 class Fetches:
-    """At most one for each stream, so that a new member does not fetch a space from all its neighbours."""
+    """The running fetches: at most one per stream, so that a new member does not fetch a space from all its peers."""
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        self._fetches: dict[str, Fetch] = {}
+        self._fetches: dict[str, BlockFetch] = {}
 
     def __bool__(self) -> bool:
         return bool(self._fetches)
 
-    def all(self) -> list[Fetch]:
+    def all(self) -> list[BlockFetch]:
         return list(self._fetches.values())
 
     def begin(self, replica: Replica, peer: NodeId, snapshot: Snapshot, signature: bytes) -> bool:
-        """Ask for what is lacking, unless the space is busy with another snapshot. True: nothing is lacking."""
+        """Return whether this node has all blocks. If not, ask for the rest, unless another snapshot is in progress."""
         state = replica.state
         own = state.base.blocks.maps
         # A block counts as checked only under the same description and path, which fix its keys and its depth.
@@ -69,16 +70,16 @@ class Fetches:
         if snapshot.stream not in self._fetches and state.incoming.sender is None:
             state.base.blocks.lend(own)
             now = self._services.env.mono()
-            self._fetches[snapshot.stream] = Fetch(peer, snapshot, signature, lacking, replica, own, now)
+            self._fetches[snapshot.stream] = BlockFetch(peer, snapshot, signature, lacking, replica, own, now)
             self._services.send(peer, BlocksWant(snapshot.stream, signature, offers.selection(snapshot.maps, lacking)))
         return False
 
-    def find(self, peer: NodeId, stream: str, signature: bytes) -> Fetch | None:
+    def find(self, peer: NodeId, stream: str, signature: bytes) -> BlockFetch | None:
         fetch = self._fetches.get(stream)
         return fetch if fetch is not None and (fetch.peer, fetch.signature) == (peer, signature) else None
 
-    def end(self, fetch: Fetch) -> None:
-        """It is complete, or was given up."""
+    def end(self, fetch: BlockFetch) -> None:
+        """Remove a fetch that is complete or abandoned, and release the blocks that were kept for it."""
         if self._fetches.get(fetch.snapshot.stream) is fetch:
             del self._fetches[fetch.snapshot.stream]
             if not fetch.replica.writer.is_closed:

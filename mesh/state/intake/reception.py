@@ -24,40 +24,51 @@ from mesh.transport.errors import FrameInvalid
 from mesh.transport.frame import KIND_CHANGES, SignedFrame, parse
 from mesh.transport.identity import NodeId, Origin
 
-TOLD_EVERY_NS = 60 * SECOND
-LOOK_EVERY_MS = 1000  # of stamps: how often they are compared with the wall clock
-AHEAD_TOLD_MAX = 1024  # origins remembered for that
+CLOCK_REPORT_EVERY_NS = 60 * SECOND  # for each writer whose clock is ahead
+CLOCK_CHECK_EVERY_MS = 1000  # the wall clock is read again when the timestamps of frames have advanced by this much
+CLOCK_REPORTS_MAX = 1024  # writers whose last report is remembered
 
 
 class Reception:
-    """``claim`` finds or makes a replica; of a stream that ``is_over`` there is none."""
+    """Parses received frames, drops duplicates, and passes the others through the verifier to their replica."""
 
     __slots__ = (
         "_authorization",
         "_claim",
         "_in_time_ms",
-        "_is_over",
+        "_is_elsewhere",
         "_replicas",
         "_reported",
         "_services",
         "verifier",
-    )  # fmt: skip
+    )
 
     def __init__(
-        self, services: Services, replicas: Mapping[str, Replica], claim: Callable[[str], Replica | None],
-        is_over: Callable[[str], bool], authorization: Authorization | None,
-    ) -> None:  # fmt: skip
-        self._services, self._replicas, self._claim, self._is_over = services, replicas, claim, is_over
+        self,
+        services: Services,
+        replicas: Mapping[str, Replica],
+        claim: Callable[[str], Replica | None],
+        is_elsewhere: Callable[[str], bool],
+        authorization: Authorization | None,
+    ) -> None:
+        self._services = services
+        self._replicas = replicas
+        self._claim = claim  # returns the replica of a stream, and creates it if this node should have one
+        self._is_elsewhere = is_elsewhere  # whether a stream was dropped, or is held only by some members
         self._authorization = authorization
         self.verifier = Verifier(
-            services.env, services.mesh, services.config, accept=self._accept, is_ready=self._is_ready,
+            services.env,
+            services.mesh,
+            services.config,
+            accept=self._accept,
+            is_ready=self._is_ready,
             give_way_ns=services.journal.give_way_ns,
-        )  # fmt: skip
-        self._reported: dict[Origin | None, int] = {}
-        self._in_time_ms = 0  # a stamp that is not too far ahead: nor is any before it
+        )
+        self._reported: dict[Origin | None, int] = {}  # when each clock was reported; None is this node's clock
+        self._in_time_ms = 0  # timestamps up to this one are known not to be too far ahead
 
     def members(self, present: int) -> None:
-        """So many members are present now. Frames of many are gathered, and share fewer commits."""
+        """Adapt to the number of present members. In a large mesh, frames wait longer so that they share commits."""
         is_large = present > MEMBERS_FEW
         self.verifier.gather_ns = int(self._services.config.gather_ms * MILLISECOND) if is_large else 0
         self._services.journal.company_ns = COMPANY_MANY_NS if is_large else COMPANY_NS
@@ -65,8 +76,11 @@ class Reception:
     # -- frames ------------------------------------------------------------------------------------------------------
 
     def receive(self, peer: NodeId, raw: bytes, done: Done) -> None:
-        """A signed frame from a link. ``done`` is called once, when its bytes are no longer held by the queue: the
-        peer's credit. For a small frame on a quiet node that is before this returns."""
+        """Accept a signed frame from ``peer``.
+
+        ``done`` is called once, when the frame has left the queue, and returns the peer's flow-control credit. For a
+        small frame on an idle node that happens before this method returns.
+        """
         try:
             frame = parse(raw)
         except FrameInvalid as fault:
@@ -78,9 +92,10 @@ class Reception:
             return
         replica = self._replicas.get(frame.stream)
         try:
+            # A duplicate changes nothing, so its signature need not be verified.
             is_repeat = frame in self.verifier or (replica is not None and replica.holds(frame))
         except StorageFault:
-            is_repeat = False  # it will be looked at again once it is verified
+            is_repeat = False  # the replica checks again after the verification
         if is_repeat:
             self._services.feed(Repeated(peer, slot_of(frame.stream, frame.origin), frame.last))
             done()
@@ -98,44 +113,46 @@ class Reception:
         return self._services.journal.has_spare_room
 
     def _accept(self, pending: Pending) -> None:
-        frame, peer = pending.frame, pending.peer
+        frame = pending.frame
+        peer = pending.peer
         try:
             if not pending.is_genuine:
                 self._services.on_fault(peer, "a frame is signed by its origin")
-            elif self._authorization is not None and not self._authorization.admits(frame, peer):
-                pass
-            elif (replica := self._replicas.get(frame.stream) or self._claim(frame.stream)) is None:
-                if not self._is_over(frame.stream):  # who sent it hears of that as well
+            elif self._authorization is None or self._authorization.admits(frame, peer):
+                replica = self._replicas.get(frame.stream) or self._claim(frame.stream)
+                if replica is not None:
+                    if frame.hlc >> LOGICAL_BITS > self._in_time_ms:
+                        self._check_clock(frame)
+                    replica.offer(frame, peer)
+                elif not self._is_elsewhere(frame.stream):
                     self._services.emit_dropped(DropReason.SPACES_MAX)
-            else:
-                if frame.hlc >> LOGICAL_BITS > self._in_time_ms:
-                    self._look_at_clock(frame)
-                replica.offer(frame, peer)
-        except StorageFault:  # not held, so repair brings it again once the disk can be read
+        except StorageFault:  # the frame is in no log, so anti-entropy fetches it again
             self._services.emit_dropped(DropReason.DISK_UNREADABLE)
         pending.done()
 
-    def _look_at_clock(self, frame: SignedFrame) -> None:
+    def _check_clock(self, frame: SignedFrame) -> None:
+        """Report a timestamp that is too far ahead. The frame is applied anyway, or the replicas would diverge."""
         now = self._services.env.now() // MILLISECOND
         ahead = (frame.hlc >> LOGICAL_BITS) - now
-        if ahead <= (ahead_max := int(self._services.config.clock_ahead_max_s * 1000)):
-            self._in_time_ms = now + min(ahead + LOOK_EVERY_MS, ahead_max)
+        ahead_max = int(self._services.config.clock_ahead_max_s * 1000)
+        if ahead <= ahead_max:
+            self._in_time_ms = now + min(ahead + CLOCK_CHECK_EVERY_MS, ahead_max)
             return
         mono = self._services.env.mono()
         suspect = None if is_unset(now) else frame.origin
         reported_at = self._reported.get(suspect)
-        if reported_at is None or mono - reported_at >= TOLD_EVERY_NS:
-            if len(self._reported) >= AHEAD_TOLD_MAX:
+        if reported_at is None or mono - reported_at >= CLOCK_REPORT_EVERY_NS:
+            if len(self._reported) >= CLOCK_REPORTS_MAX:
                 del self._reported[next(iter(self._reported))]
             self._reported[suspect] = mono
             self._services.tell(ClockUnset(ahead) if suspect is None else ClockAhead(suspect, ahead))
 
-    # -- what they say about logs ------------------------------------------------------------------------------------
+    # -- reports and proofs ------------------------------------------------------------------------------------------
 
     def peer_holds(self, peer: NodeId, entries: Iterable[Have]) -> None:
-        """``peer`` says what it holds. More of our own log than we have: our disk is an old one. More of a forked log:
-        perhaps it folded that before anyone knew."""
-        own, rights = self._services.identity.id, self._services.rights
+        """Check the heads that ``peer`` reports for signs of a restored backup, or of a fork that it has folded."""
+        own = self._services.identity.id
+        rights = self._services.rights
         for entry in entries:
             replica = self._replicas.get(entry.stream)
             if replica is None:
@@ -143,8 +160,9 @@ class Reception:
             if entry.origin[:32] == own:
                 if rights is None or rights.vouches(peer, replica.title):  # a reader has to show the frames
                     replica.perform(own_log.on_peer_head(replica.state, Origin(entry.origin), entry.seq))
-                if (log := replica.logs.get(Origin(entry.origin))) is not None:
-                    with contextlib.suppress(StorageFault):  # asked again with the peer's next word
+                log = replica.logs.get(Origin(entry.origin))
+                if log is not None:
+                    with contextlib.suppress(StorageFault):  # the peer's next report repeats the check
                         replica.perform(backup.on_peer_head(replica.state, log, entry.seq, entry.head, peer))
             if replica.state.revoked.is_tainted and rights is not None and rights.vouches(peer, replica.title):
                 replica.perform(revocation.start_over(replica.state))
@@ -152,23 +170,24 @@ class Reception:
                 replica.perform(forks.on_peer_head(replica.state, Origin(entry.origin), entry.seq, peer))
 
     def is_proven(self, proof: Proof) -> bool:
-        """Whether as much is known of that log already."""
+        """Whether this fork of the log, or an earlier one, is known already."""
         replica = self._replicas.get(proof.slot.stream)
         log = None if replica is None else replica.logs.get(proof.slot.origin)
         return replica is not None and log is not None and forks.is_proven(replica.state, log, proof.seq)
 
     def on_proof(self, peer: NodeId, proof: Proof) -> None:
-        """``peer`` proved that somebody wrote two histories."""
-        if not proof.has_one_predecessor:  # where they part decides what is dropped, by all alike
+        """Handle a verified proof of a fork."""
+        if not proof.has_one_predecessor:  # all nodes must truncate the log at the same position
             self._services.on_fault(peer, "evidence about a space is two genuine frames after one predecessor")
             return
         try:
             self._prove(peer, proof)
-        except StorageFault:  # told again with the next link
+        except StorageFault:  # the proof is sent again on the next link
             self._services.emit_dropped(DropReason.DISK_UNREADABLE)
 
     def _prove(self, peer: NodeId, proof: Proof) -> None:
-        is_held = (held := self._replicas.get(proof.slot.stream)) is not None and proof.slot.origin in held.logs
+        held = self._replicas.get(proof.slot.stream)
+        is_held = held is not None and proof.slot.origin in held.logs
         if self._authorization is not None and not is_held and not self._authorization.may_open(proof.slot):
             return
         replica = self._claim(proof.slot.stream)
@@ -178,7 +197,7 @@ class Reception:
         if is_new and len(replica.logs) >= self._services.config.origins_max:
             self._services.tell(Dropped(DropReason.ORIGINS_MAX, 1))  # nothing of that log is taken anyway
             return
-        log = replica.log(proof.slot.origin)  # before it waits: so there are no more that wait than logs
+        log = replica.log(proof.slot.origin)  # created first, so that ``origins_max`` also bounds the deferred proofs
         if replica.writer.open_transaction is not None:
             replica.writer.defer(("proof", log.slot.origin), lambda: self.on_proof(peer, proof))
             return

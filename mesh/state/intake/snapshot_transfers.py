@@ -19,24 +19,22 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, NodeId
 from mesh.transport.spool import Spool
 
-STILL_NS = 20 * SECOND  # looked at every half of it: nobody holds our memory for half a minute with half a snapshot
-RATE_BYTES_S = 64 << 10  # on average, after its first ``STILL_NS``; a slower one is given up
-TOGETHER_BYTES_MAX = 64 << 20  # of several transfers, by what they will come to; one that is alone may be larger
-PAUSE_NS = 60 * SECOND  # for so long nothing more is begun with a peer whose transfer was given up
-PAUSED_MAX = 1024  # peers remembered for that
+STILL_NS = 20 * SECOND  # a transfer without progress for this time is abandoned, to free its memory
+RATE_BYTES_S = 64 << 10  # the lowest average rate of a transfer after its first ``STILL_NS``
+TOGETHER_BYTES_MAX = 64 << 20  # the announced size of all concurrent transfers; a single one may be larger
+PAUSE_NS = 60 * SECOND  # how long a peer may begin no transfer after one was abandoned
+PAUSED_MAX = 1024  # peers whose pause is remembered
 _PARTS_MAX = -(-SNAPSHOT_BYTES_MAX // CHUNK_BYTES_MAX)
 
 
-class Transfers:
-    """At most one from each peer; ``on_snapshot`` gets what ``Snapshot.check`` let pass.
+class SnapshotTransfers:
+    """Receives at most one snapshot from each peer at a time, and passes the verified ones to ``on_snapshot``.
 
-    The first part says how many there are, so what a transfer will take is known when it begins, and it is begun only
-    while all together stay below ``TOGETHER_BYTES_MAX``. It is pulled on as it comes: a peer sends no more than this
-    node has said it has room for. One that stands still for ``STILL_NS``, or crawls, is given up. What is refused here
-    is asked for again by repair.
+    The first part announces the number of parts, so a transfer that would exceed a limit is refused at its start. The
+    peer sends only as many parts as this node has pulled. Any transfer may be refused or abandoned, because
+    anti-entropy asks again.
 
-    A snapshot with blocks takes two transfers: itself, and then the blocks that this node lacks. ``wanted_by`` returns
-    the replica that has a use for it, if any.
+    A snapshot with blocks takes two transfers: the snapshot itself, and then the blocks that this node lacks.
     """
 
     def __init__(
@@ -46,48 +44,50 @@ class Transfers:
         authorization: Authorization | None = None,
         wanted_by: Callable[[NodeId, Snapshot], Replica | None] = lambda peer, snapshot: None,
     ) -> None:
-        self._wanted_by = wanted_by
+        self._services = services
+        self._on_snapshot = on_snapshot
+        self._authorization = authorization
+        self._wanted_by = wanted_by  # returns the replica that would gain from a snapshot, if any
         self._fetches = Fetches(services)
-        self._services, self._on_snapshot, self._authorization = services, on_snapshot, authorization
         self._transfers: dict[NodeId, _Transfer] = {}
-        self._checking: Counter[NodeId] = Counter()  # whose snapshot is being checked, off the loop
+        self._checking: Counter[NodeId] = Counter()  # the peers whose snapshots are being verified on a thread
         self._timer: Timer | None = None
-        self._paused: dict[NodeId, int] = {}  # until when, monotonic
+        self._paused: dict[NodeId, int] = {}  # the end of each pause, in monotonic ns
 
     def __len__(self) -> int:
         return len(self._transfers)
 
     @property
     def size(self) -> int:
-        """Bytes of all parts that wait for the others."""
-        return sum(each.size for each in self._transfers.values())
+        """The bytes that the unfinished transfers have received."""
+        return sum(transfer.size for transfer in self._transfers.values())
 
     def lost(self, peer: NodeId) -> None:
-        """Its link ended."""
+        """Abandon the transfers of ``peer``, whose link has ended."""
         self._transfers.pop(peer, None)
         for fetch in self._fetches.all():
             if fetch.peer == peer and peer not in self._checking:
                 self._fetches.end(fetch)
 
-    def moved(self) -> list[NodeId]:
-        """Who sent a part since this was asked last, or a whole one that is being checked."""
-        moved = [*self._checking, *(fetch.peer for fetch in self._fetches.all())]
+    def active_senders(self) -> list[NodeId]:
+        """Return the peers that have sent a part since the last call, or whose snapshot awaits a check or blocks."""
+        senders = [*self._checking, *(fetch.peer for fetch in self._fetches.all())]
         for peer, transfer in self._transfers.items():
             if transfer.is_moving:
-                moved.append(peer)
+                senders.append(peer)
                 transfer.is_moving = False
-        return moved
+        return senders
 
-    def _look_after(self) -> None:
+    def _set_timer(self) -> None:
         if self._timer is None and (self._transfers or self._fetches):
-            self._timer = self._services.env.call_at(self._services.env.mono() + STILL_NS // 2, self._give_up)
+            self._timer = self._services.env.call_at(self._services.env.mono() + STILL_NS // 2, self._abandon_stalled)
 
-    def _give_up(self) -> None:
+    def _abandon_stalled(self) -> None:
         self._timer = None
         now = self._services.env.mono()
-        for peer, each in list(self._transfers.items()):
-            late_s = (now - each.began - STILL_NS) / SECOND
-            if now - each.moved >= STILL_NS or each.size < late_s * RATE_BYTES_S:
+        for peer, transfer in list(self._transfers.items()):
+            late_s = (now - transfer.began - STILL_NS) / SECOND
+            if now - transfer.progress_ns >= STILL_NS or transfer.size < late_s * RATE_BYTES_S:
                 del self._transfers[peer]
                 if len(self._paused) >= PAUSED_MAX:
                     del self._paused[next(iter(self._paused))]
@@ -95,29 +95,28 @@ class Transfers:
                 self._services.tell(Dropped(DropReason.SNAPSHOT_TOO_SLOW, 1))
         for fetch in self._fetches.all():
             if fetch.peer in self._transfers or fetch.peer in self._checking:
-                fetch.moved = now
-            elif now - fetch.moved >= STILL_NS // 2:
+                fetch.progress_ns = now
+            elif now - fetch.progress_ns >= STILL_NS // 2:
                 self._fetches.end(fetch)
-        self._look_after()
+        self._set_timer()
 
     def close(self) -> None:
-        """Nothing more is looked after."""
         self._transfers.clear()
         if self._timer is not None:
             self._timer.cancel()
 
     def take(self, peer: NodeId, part: SnapshotPart) -> None:
-        """``peer`` sent the next part."""
+        """Add the next part from ``peer`` to its transfer."""
         fetch = self._fetches.find(peer, part.stream, part.blocks_of)
         if part.blocks_of and fetch is None:
-            return  # it was given up
+            return  # the fetch was abandoned
         if peer in self._checking and fetch is None:
             return  # one at a time; what was sent meanwhile is asked for again
         if part.part == 0 and not self._begin(peer, part):
             return
         transfer = self._transfers.get(peer)
         if transfer is None or not transfer.continues(part):
-            self._transfers.pop(peer, None)  # of a transfer that was given up: repair asks again
+            self._transfers.pop(peer, None)  # the part belongs to an abandoned transfer
             return
         if part.part >= transfer.granted:
             del self._transfers[peer]
@@ -126,12 +125,13 @@ class Transfers:
         transfer.unwritten.append(part.data)
         transfer.size += len(part.data)
         transfer.next += 1
-        transfer.moved, transfer.is_moving = self._services.env.mono(), True
-        self._look_after()
-        self._go_on(peer, transfer)
+        transfer.progress_ns = self._services.env.mono()
+        transfer.is_moving = True
+        self._set_timer()
+        self._advance(peer, transfer)
 
-    def _go_on(self, peer: NodeId, transfer: _Transfer) -> None:
-        """Check it if it is whole. Else spool what came, off the loop, and pull more: a slow disk sets the pace."""
+    def _advance(self, peer: NodeId, transfer: _Transfer) -> None:
+        """Verify a complete transfer. Otherwise spool its parts and pull more, so that a slow disk sets the pace."""
         if transfer.is_writing:
             return
         if transfer.next == transfer.parts:
@@ -140,18 +140,20 @@ class Transfers:
         elif transfer.granted < transfer.parts and transfer.granted - transfer.next <= PARTS_AHEAD // 2:
             transfer.granted = transfer.next + PARTS_AHEAD
             self._services.send(peer, SnapshotPull(transfer.number, transfer.granted))
-            parts, transfer.unwritten, transfer.is_writing = transfer.unwritten, [], True
+            parts = transfer.unwritten
+            transfer.unwritten = []
+            transfer.is_writing = True
             self._services.env.offload(partial(transfer.spool.write, parts), partial(self._on_written, peer, transfer))
 
     def _on_written(self, peer: NodeId, transfer: _Transfer, outcome: BaseException | None) -> None:
         if outcome is not None:
-            raise outcome  # it stands still, and is given up
+            raise outcome  # the transfer then stalls, and the timer abandons it
         transfer.is_writing = False
         if self._transfers.get(peer) is transfer:
-            self._go_on(peer, transfer)
+            self._advance(peer, transfer)
 
     def _begin(self, peer: NodeId, part: SnapshotPart) -> bool:
-        """Whether a transfer of so many parts may begin now."""
+        """Begin a transfer if the limits allow it, and return whether they do."""
         self._transfers.pop(peer, None)
         now = self._services.env.mono()
         if self._authorization is not None and not self._authorization.believes(peer, part.stream):
@@ -164,7 +166,7 @@ class Transfers:
             return False
         if self._paused.get(peer, now) > now:
             return False
-        others = sum(each.parts for each in self._transfers.values()) * CHUNK_BYTES_MAX
+        others = sum(transfer.parts for transfer in self._transfers.values()) * CHUNK_BYTES_MAX
         if others and others + part.parts * CHUNK_BYTES_MAX > TOGETHER_BYTES_MAX:
             self._services.tell(Dropped(DropReason.SNAPSHOTS_BUSY, 1))
             return False
@@ -173,7 +175,8 @@ class Transfers:
         return True
 
     def _check(self, peer: NodeId, transfer: _Transfer) -> None:
-        mesh, env = self._services.mesh, self._services.env
+        mesh = self._services.mesh
+        env = self._services.env
         fetch = self._fetches.find(peer, transfer.stream, transfer.blocks_of)
         if transfer.blocks_of:
             if fetch is None or fetch.is_complete:
@@ -211,25 +214,29 @@ class Transfers:
         if snapshot.maps and not snapshot.blocks:
             replica = self._wanted_by(peer, snapshot)
             if replica is None or not self._fetches.begin(replica, peer, snapshot, signature):
-                self._look_after()
+                self._set_timer()
                 return
         self._on_snapshot(peer, snapshot)
 
 
 class _Transfer:
-    """A snapshot on its way in, part by part."""
+    """The parts of one snapshot that have arrived so far."""
 
     def __init__(self, part: SnapshotPart, now: int, spool: Spool) -> None:
-        self.stream, self.number, self.parts = part.stream, part.transfer, part.parts
-        self.blocks_of = part.blocks_of
+        self.stream = part.stream
+        self.number = part.transfer
+        self.parts = part.parts  # how many there will be
+        self.blocks_of = part.blocks_of  # if these are blocks, the signature of their snapshot
         self.spool = spool
-        self.unwritten: list[bytes] = []  # ``PARTS_AHEAD`` at most
-        self.next = self.size = 0
-        self.granted = PARTS_AHEAD  # parts that may be sent, in all
-        self.began = self.moved = now  # when its last part came
-        self.is_moving = self.is_writing = False
+        self.unwritten: list[bytes] = []  # at most ``PARTS_AHEAD`` parts that are not in the spool yet
+        self.next = 0  # the number of the expected part
+        self.size = 0
+        self.granted = PARTS_AHEAD  # how many parts the peer may send in all
+        self.began = now
+        self.progress_ns = now  # when the last part arrived
+        self.is_moving = False  # a part has arrived since the last call of ``active_senders``
+        self.is_writing = False  # a thread is writing to the spool
 
     def continues(self, part: SnapshotPart) -> bool:
-        return (part.stream, part.transfer, part.parts, part.part) == (
-            self.stream, self.number, self.parts, self.next
-        )  # fmt: skip
+        is_same = part.stream == self.stream and part.transfer == self.number and part.parts == self.parts
+        return is_same and part.part == self.next

@@ -23,12 +23,12 @@ class Absences:
     def __init__(self, services: Services) -> None:
         self._services = services
         self._lease_ms = services.config.lease_s * 1000
-        self._since_ms: dict[NodeId, int] = {}
-        self._saved_ms = 0
+        self._since_ms: dict[NodeId, int] = {}  # the running time at which each absence began
+        self._saved_ms = 0  # the last running time that was stored
         self._offset_ms = 0  # from the monotonic clock to the running time
 
     def load(self) -> None:
-        """Raises ``StorageFault``."""
+        """Read the absences, and continue the running time where it was stored. Raises ``StorageFault``."""
         times = {key: int.from_bytes(value) for key, value in self._services.storage.scan(records.ABSENT, b"")}
         self._saved_ms = max(times.values(), default=0)
         self._offset_ms = self._saved_ms - self._services.env.mono() // MILLISECOND
@@ -38,12 +38,12 @@ class Absences:
         return self._offset_ms + self._services.env.mono() // MILLISECOND
 
     def lease_left_s(self, node: NodeId) -> float:
-        """0 if the lease of ``node`` is over."""
+        """Return the rest of the lease of ``node``, or 0 if it has expired."""
         now = self._now_ms()
         return max(0.0, self._since_ms.get(node, now) + self._lease_ms - now) / 1000
 
     def update(self, absent: Collection[NodeId]) -> None:
-        """Exactly these writers are absent now. The disk is written only while a lease runs."""
+        """Set which writers are absent now. The disk is written only while a lease is running."""
         self.end([node for node in self._since_ms if node not in absent])
         now = self._now_ms()
         new = sorted(node for node in absent if node not in self._since_ms)
@@ -54,7 +54,7 @@ class Absences:
             self._services.journal.append(puts, saved=nothing)
 
     def end(self, nodes: Collection[NodeId]) -> None:
-        """These are back, or have no open log any more."""
+        """End the absences of ``nodes``, which have returned or have no open log any more."""
         ended = [bytes(node) for node in nodes if self._since_ms.pop(node, None) is not None]
         if ended:
             self._services.journal.append([], [(records.ABSENT, key, key + b"\0") for key in ended], saved=nothing)

@@ -1,12 +1,12 @@
-"""Finds members that hold the same changes of a space and another state, and repairs that.
+"""Detects and repairs divergence: two members have the same changes of a space, but different states.
 
-Repair of logs compares only their heads, which is enough among honest members. A dishonest writer can make the states
-differ all the same (``crdt.engine.fingerprint``). So in each round a node sends the fingerprint of each space to one
-random writer. If their heads are equal and their fingerprints are not, both report it, and one fetches the other's
-state: a reader always, else the one with the smaller fingerprint.
+Anti-entropy compares only the heads of the logs, which is enough among honest members. But a dishonest writer can make
+the states differ (``crdt.engine.fingerprint``). So in each round a node sends the fingerprint of each space to one
+random writer. If their heads are equal and their fingerprints are not, both report it, and one adopts the other's
+state. A reader always does. Of two writers, the one with the smaller fingerprint does.
 
 Law    without further writes the greatest fingerprint among the writers reaches all members with the same heads.
-Cost   one message a space and round. A state is hashed once for each version that is compared.
+Cost   one message per space and round. A state is hashed once for each version that is compared.
 Source push-pull anti-entropy, Demers et al. 1987, section 1.3.
 """
 
@@ -49,28 +49,34 @@ class _Compared(Struct):
 
 
 class Comparisons:
-    """``holders`` returns the other members that hold a stream, and ``allows`` whether one may read it. Any message may
-    be lost: the next round begins anew."""
+    """Runs the rounds for all spaces. Any message may be lost, since the next round starts from the beginning."""
 
     def __init__(
-        self, services: Services, replicas: Mapping[str, Replica], holders: Callable[[str], list[NodeId]],
+        self,
+        services: Services,
+        replicas: Mapping[str, Replica],
+        holders: Callable[[str], list[NodeId]],
         allows: Callable[[NodeId, str], bool],
-    ) -> None:  # fmt: skip
-        self._services, self._replicas, self._holders, self._allows = services, replicas, holders, allows
-        self._env, self._me = services.env, services.identity.id
+    ) -> None:
+        self._services = services
+        self._replicas = replicas
+        self._holders = holders  # the other members that hold a stream
+        self._allows = allows  # whether a member may read a stream
+        self._env = services.env
+        self._me = services.identity.id
         self._rng = self._env.rng("comparisons")
-        self._compared: dict[str, _Compared] = {}
-        self._hash_after: dict[str, int] = {}  # monotonic ns
+        self._compared: dict[str, _Compared] = {}  # by stream
+        self._hash_after: dict[str, int] = {}  # when each stream may be hashed again, in monotonic ns
         self._hashing: set[Replica] = set()
-        self._reported: set[str] = set()  # streams, in this round
-        self._due: deque[str] = deque()  # the rest of this round
+        self._reported: set[str] = set()  # the streams that were reported as diverged in this round
+        self._due: deque[str] = deque()  # the streams that are left in this round
         self._salt = b""  # orders the members in this round, so that most spaces go to the same one
         self._timer: Timer | None = None
         self.send_snapshot: Callable[[NodeId, str, Whole], None] = lambda peer, stream, whole: None
         self.handles: Handled = {StateHash: self._on_hash, StateAsk: self._on_ask}
 
     def open(self) -> None:
-        """Wait for the next round. Its time is random, so that it does not always meet the writes of a census."""
+        """Schedule the next round at a random time, so that it does not always coincide with garbage collection."""
         wait_s = self._rng.uniform(0.5, 1.5) * self._services.config.gc_interval_s
         self._call_in(int(wait_s * SECOND), UpkeepCall(self._round))
 
@@ -79,7 +85,7 @@ class Comparisons:
             self._timer.cancel()
 
     def end(self, replica: Replica) -> None:
-        """The space was dropped or closed."""
+        """Forget a space that was dropped or closed."""
         self._compared.pop(replica.name, None)
         self._hash_after.pop(replica.name, None)
         self._hashing.discard(replica)
@@ -89,9 +95,10 @@ class Comparisons:
 
     def _round(self) -> None:
         self._reported.clear()
-        for each in self._compared.values():
-            each.snapshot = None
-        self._due, self._salt = deque(self._replicas), self._rng.randbytes(32)
+        for known in self._compared.values():
+            known.snapshot = None
+        self._due = deque(self._replicas)
+        self._salt = self._rng.randbytes(32)
         self._step()
 
     def _step(self) -> None:
@@ -118,15 +125,17 @@ class Comparisons:
             self._services.network.post(peer, message)
 
     def _current(self, replica: Replica) -> _Compared | None:
-        if (version := version_of(replica.state)) is None:
+        version = version_of(replica.state)
+        if version is None:
             return None
         known = self._compared.get(replica.name)
         if known is None or known.version != version:
-            known = self._compared[replica.name] = _Compared(version)
+            known = _Compared(version)
+            self._compared[replica.name] = known
         return known
 
-    def _named(self, peer: NodeId, message: StateHash | StateAsk) -> tuple[Replica, _Compared] | None:
-        """The space of a message, if ``peer`` may read it and has the same changes."""
+    def _find_comparable(self, peer: NodeId, message: StateHash | StateAsk) -> tuple[Replica, _Compared] | None:
+        """Return the space of a message, if ``peer`` may read it and has the same changes."""
         replica = self._replicas.get(message.stream)
         if replica is None or not self._allows(peer, message.stream):
             return None
@@ -134,7 +143,7 @@ class Comparisons:
         return (replica, known) if known is not None and known.version.heads == message.heads else None
 
     def _fingerprint(self, replica: Replica, known: _Compared) -> Deciding[Fingerprint | None]:
-        """``None``: the space has changed meanwhile, is being hashed, or was hashed too recently."""
+        """Return the fingerprint, or ``None`` if the space has changed, is being hashed, or was hashed too recently."""
         is_due = replica not in self._hashing and self._env.mono() >= self._hash_after.get(replica.name, 0)
         if known.fingerprint is None and is_due:
             hasher = Hasher()
@@ -146,15 +155,21 @@ class Comparisons:
         return known.fingerprint
 
     def _begin(self, replica: Replica, peer: NodeId) -> Actions:
-        if (known := self._current(replica)) is not None and (mine := (yield from self._fingerprint(replica, known))):
+        known = self._current(replica)
+        if known is None:
+            return
+        mine = yield from self._fingerprint(replica, known)
+        if mine is not None:
             self._post(peer, StateHash(replica.name, known.version.heads, *mine, is_answer=False))
 
     def _on_hash(self, peer: NodeId, message: StateHash) -> None:
-        if found := self._named(peer, message):
-            found[0].perform(self._compare(*found, peer, message))
+        if found := self._find_comparable(peer, message):
+            replica, known = found
+            replica.perform(self._compare(replica, known, peer, message))
 
     def _compare(self, replica: Replica, known: _Compared, peer: NodeId, message: StateHash) -> Actions:
-        mine, theirs = (yield from self._fingerprint(replica, known)), Fingerprint(message.size, message.hash)
+        mine = yield from self._fingerprint(replica, known)
+        theirs = Fingerprint(message.size, message.hash)
         if mine is None or mine == theirs:
             return
         self._report(replica, peer)
@@ -165,10 +180,13 @@ class Comparisons:
             self._post(peer, StateHash(replica.name, message.heads, *mine, is_answer=True))
 
     def peer_holds(self, peer: NodeId, entries: Iterable[Have]) -> None:
-        """Report a log of a third member that ``peer`` holds in another history than the one that is folded here. No
-        proof of a fork undoes that, and the heads are never equal, so it is not repaired."""
+        """Report if ``peer`` has another history of a third member's log than the one that is folded here.
+
+        This is not repaired. A proof of the fork cannot undo a fold, and the heads never become equal.
+        """
         for entry in entries:
-            replica, origin = self._replicas.get(entry.stream), Origin(entry.origin)
+            replica = self._replicas.get(entry.stream)
+            origin = Origin(entry.origin)
             log = None if replica is None else replica.logs.get(origin)
             if replica is None or log is None or not 0 < entry.seq == log.floor.seq:
                 continue
@@ -183,11 +201,13 @@ class Comparisons:
             self._services.tell(StateDiverged(replica.title, peer))
 
     def _on_ask(self, peer: NodeId, message: StateAsk) -> None:
-        if (found := self._named(peer, message)) and self._writes(self._me, found[0]):
-            found[0].perform(self._send_state(*found, peer))
+        if found := self._find_comparable(peer, message):
+            replica, known = found
+            if self._writes(self._me, replica):
+                replica.perform(self._send_state(replica, known, peer))
 
     def _send_state(self, replica: Replica, known: _Compared, peer: NodeId) -> Actions:
-        """Only a version that was hashed is sent, and it is encoded once a round: that bounds what peers can cause."""
+        # Only a hashed version is sent, and it is encoded once per round. That bounds the work that peers can cause.
         if known.snapshot is None and known.fingerprint is not None and not known.is_signing:
             known.is_signing = True
             known.snapshot = yield from divergence.signed_state(replica.state)
@@ -201,7 +221,7 @@ class Comparisons:
         return known is not None and peer in known.asked
 
     def take(self, replica: Replica, snapshot: Snapshot, peer: NodeId) -> bool:
-        """Whether ``snapshot``, which is checked, is the state that ``peer`` was asked for. If so, it is adopted."""
+        """Adopt the verified ``snapshot`` if it is the state that ``peer`` was asked for, and return whether it is."""
         known = self._compared.get(replica.name)
         if known is None or peer not in known.asked or known is not self._current(replica):
             return False

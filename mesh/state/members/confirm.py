@@ -17,59 +17,72 @@ from mesh.transport.backoff import pause_after
 from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId, Origin
 
-ASKS_MAX = 4096  # of all members together, waiting for a commit here; past it the oldest goes, and is asked again
+ASKS_MAX = 4096  # requests that wait for a commit here; beyond that the oldest is dropped
 AGAIN_S = 0.5  # a member without a link is asked again after this time, since a relay may drop the question
 AGAIN_MAX_S = 4.0
 
 
 class _Confirm:
-    """One call of ``confirm`` that waits."""
+    """One waiting call of ``confirm``."""
 
     __slots__ = ("again", "disks", "level", "rounds", "seq", "slot", "timer", "verdict")
 
     def __init__(self, slot: Slot, seq: int, level: str, disks: int, verdict: asyncio.Future[bool]) -> None:
-        self.slot, self.seq, self.level, self.verdict = slot, seq, level, verdict
-        self.disks = disks
-        self.timer: Timer | None = None
-        self.again: Timer | None = None
+        self.slot = slot
+        self.seq = seq
+        self.level = level
+        self.disks = disks  # the number of machines that must have the writes on disk
+        self.verdict = verdict
+        self.timer: Timer | None = None  # for the deadline
+        self.again: Timer | None = None  # for the next round of requests
         self.rounds = 0
 
     def give_up(self) -> None:
-        """The time is over, or the node ends."""
+        """Fail the call, because its deadline has passed or the node stops."""
         if not self.verdict.done():
             self.verdict.set_result(False)
 
 
 class Confirmations:
-    """Who waits here for others' disks, and who elsewhere waits for ours.
+    """Sends this node's requests for confirmation, and answers those of other members.
 
-    A member with a link is asked once over it and answers at its next commit. One without is asked through others,
-    sealed, and again while it is silent; of those first only as many as the level still needs, and half as many more.
+    A linked member is asked once, and answers after its commit. Other members are asked through relays, and again while
+    they are silent. The first round asks only 1.5 times as many of them as the level needs, to save messages.
     """
 
     def __init__(
-        self, services: Services, quorum: Quorum, reports: Reports, is_limited: Callable[[str], bool],
-        is_placed: Callable[[str], bool], disks: Callable[[str], list[NodeId]],
-    ) -> None:  # fmt: skip
-        self._disks = disks
-        self._is_limited, self._is_placed, self._counted = is_limited, is_placed, reports.counted
-        self._services, self._quorum, self._reports = services, quorum, reports
+        self,
+        services: Services,
+        quorum: Quorum,
+        reports: Reports,
+        is_limited: Callable[[str], bool],
+        is_placed: Callable[[str], bool],
+        disks: Callable[[str], list[NodeId]],
+    ) -> None:
+        self._services = services
+        self._quorum = quorum
+        self._reports = reports
+        self._counted = reports.counted
+        self._is_limited = is_limited  # whether only some members hold a stream
+        self._is_placed = is_placed  # whether the holders of a stream are known well enough to count them
+        self._disks = disks  # the holders of a partial space that have a disk
         self._rng = services.env.rng("confirm")
         self._links: dict[NodeId, None] = {}
-        self._asks: dict[Slot, dict[tuple[NodeId, int], int]] = {}  # log -> (asker, its number) -> sequence
+        # Requests of others that wait for a commit: the sequence number, by log, and by sender and request number.
+        self._asks: dict[Slot, dict[tuple[NodeId, int], int]] = {}
         services.awaited = self._asks
         self._asks_count = 0
-        self._confirms: dict[int, _Confirm] = {}
-        self._numbers = 0
+        self._confirms: dict[int, _Confirm] = {}  # this node's requests, by number
+        self._last_number = 0
 
     # -- others ask --------------------------------------------------------------------------------------------------
 
     def fill(self) -> tuple[int, int]:
-        """The requests of other members that wait for a commit, and their limit."""
+        """Return the number of requests that wait for a commit, and its limit."""
         return self._asks_count, ASKS_MAX
 
     def on_ask(self, peer: NodeId, ask: ConfirmAsk, log: Log | None) -> None:
-        """``peer`` wants to know when this is on disk here; ``log`` is that log, if there is one yet."""
+        """Answer ``peer`` as soon as the writes are on this disk. ``log`` is ``None`` if none of it has arrived."""
         slot = Slot(ask.stream, Origin(ask.origin))
         if log is not None and log.saved.seq >= ask.seq:
             self._services.reach(peer, self._reports.of([log], ask.number))
@@ -78,7 +91,8 @@ class Confirmations:
             oldest = next(iter(self._asks))
             self._drop(oldest, next(iter(self._asks[oldest])))
         asks = self._asks.setdefault(slot, {})
-        self._asks_count += (peer, ask.number) not in asks
+        if (peer, ask.number) not in asks:
+            self._asks_count += 1
         asks[peer, ask.number] = ask.seq
         self._services.journal.hasten()
 
@@ -89,8 +103,10 @@ class Confirmations:
             del self._asks[slot]
 
     def on_durable(self, logs: Iterable[Log]) -> None:
-        """These are on disk here further than before."""
-        for log in logs if self._asks else ():
+        """Answer the requests that a commit to ``logs`` has satisfied."""
+        if not self._asks:
+            return
+        for log in logs:
             for (peer, number), seq in list(self._asks.get(log.slot, {}).items()):
                 if log.saved.seq >= seq:
                     self._drop(log.slot, (peer, number))
@@ -99,20 +115,21 @@ class Confirmations:
     # -- links and members -------------------------------------------------------------------------------------------
 
     def linked(self, peer: NodeId) -> None:
-        """A link to ``peer`` is up: it is asked what is still unconfirmed."""
+        """Send all waiting requests over the new link to ``peer``."""
         self._links[peer] = None
         for number, confirm in self._confirms.items():
             self._ask(peer, number, confirm)
 
     def unlinked(self, peer: NodeId) -> None:
-        """Its questions went with the link; it asks again over another way."""
+        """Forget the requests of ``peer``, whose link has ended. It asks again by another route."""
         self._links.pop(peer, None)
         for slot, asks in list(self._asks.items()):
-            for key in [key for key in asks if key[0] == peer]:
-                self._drop(slot, key)
+            for asker, number in list(asks):
+                if asker == peer:
+                    self._drop(slot, (asker, number))
 
     def members(self, came: Iterable[NodeId]) -> None:
-        """The members that count changed; these came back."""
+        """Ask the members that ``came`` online, and check all calls against the members that count now."""
         for node in came:
             for number, confirm in self._confirms.items():
                 self._ask(node, number, confirm)
@@ -121,10 +138,12 @@ class Confirmations:
     # -- this node asks ----------------------------------------------------------------------------------------------
 
     async def confirm(self, log: Log, level: str, deadline_ns: int, disks: int = 0) -> None:
-        """Return once ``level`` of the members and the ``disks`` of so many machines have ``log``, as far as it is
-        durable here now. Raises ``NotConfirmed`` at ``deadline_ns`` (monotonic)."""
-        self._numbers += 1
-        number = self._numbers
+        """Wait until ``level`` of the members, and ``disks`` machines, have all of ``log`` that is on this disk now.
+
+        Raises ``NotConfirmed`` at the monotonic time ``deadline_ns``.
+        """
+        self._last_number += 1
+        number = self._last_number
         confirm = _Confirm(log.slot, log.saved.seq, level, disks, asyncio.get_running_loop().create_future())
         self._confirms[number] = confirm
         try:
@@ -141,12 +160,12 @@ class Confirmations:
                     timer.cancel()
 
     def has_left_with(self, logs: list[Log]) -> bool:
-        """Whether a member that has stopped in order has all of ``logs`` on its disk."""
+        """Whether a member that has stopped cleanly has all of ``logs`` on its disk."""
         disks = self._quorum.stopped_disks()
         return any(all(self._reports.has(node, log.slot, log.saved.seq) for log in logs) for node in disks)
 
     def awaited_disks(self) -> list[NodeId]:
-        """The absent members of which a script with ``alone=False`` needs one, since no present member has a disk."""
+        """Return the absent members of which a script with ``alone=False`` needs one, if no present one has a disk."""
         return self._quorum.missed_disks() if self._is_guest else []
 
     @property
@@ -154,7 +173,7 @@ class Confirmations:
         return not (self._services.has_disk or self._services.network.joining.may_be_alone)
 
     def failure_alone(self, space: str, level: str, *, is_syncing: bool = False) -> NotConfirmed:
-        """The error of a node that cannot take the members that it reaches for the mesh."""
+        """Return the error for a node that cannot assume that the members it reaches are the whole mesh."""
         return NotConfirmed(
             space,
             level,
@@ -167,8 +186,10 @@ class Confirmations:
         )
 
     def _failure(self, confirm: _Confirm) -> NotConfirmed:
+        """Return the error for the first condition that is not met: holders with a disk, members, or machines."""
         stream = confirm.slot.stream
-        counted, having = self._disks(stream), self._having(confirm)
+        counted = self._disks(stream)
+        having = self._having(confirm)
         lacking = self._lacking_disks(confirm, having)
         machines = None
         if lacking:
@@ -176,10 +197,12 @@ class Confirmations:
         else:
             counted = self._counted(stream)
             lacking = self._lacking_members(confirm, having)
-        if not lacking and (reached := len(self._machines(having))) < confirm.disks:
-            counted = [*filter(self._quorum.has_disk, counted)]
-            lacking = confirm.disks - reached
-            machines = reached, confirm.disks
+        if not lacking:
+            reached = len(self._machines(having))
+            if reached < confirm.disks:
+                counted = [*filter(self._quorum.has_disk, counted)]
+                lacking = confirm.disks - reached
+                machines = reached, confirm.disks
         required = len(having) + max(1, lacking)
         missing = [node for node in counted if node not in having]
         is_revoked = self._services.is_revoked or self._services.is_shut_out()
@@ -227,13 +250,13 @@ class Confirmations:
         self._arm(number, confirm)
 
     def _having(self, confirm: _Confirm) -> list[NodeId]:
-        """This node, and the members that count and have the writes."""
+        """Return this node, and the counted members that have the writes."""
         counted = self._counted(confirm.slot.stream)
         others = [node for node in counted if self._reports.has(node, confirm.slot, confirm.seq)]
         return [self._services.identity.id, *others]
 
     def _lacking(self, level: str, members: list[NodeId], having: list[NodeId]) -> int:
-        """How many more of ``members`` must have the writes for ``level``."""
+        """Return how many more of ``members`` must have the writes for ``level``."""
         reached = set(having).intersection(members)
         if level == "quorum":
             return shortfall(members, reached, self._quorum.votes)
@@ -242,7 +265,8 @@ class Confirmations:
         return len(members) - len(reached)
 
     def _lacking_members(self, confirm: _Confirm, having: list[NodeId]) -> int:
-        me, others = self._services.identity.id, self._counted(confirm.slot.stream)
+        me = self._services.identity.id
+        others = self._counted(confirm.slot.stream)
         lacking = self._lacking(confirm.level, [me, *others], having)
         if not self._is_guest:
             return lacking
@@ -260,7 +284,7 @@ class Confirmations:
         return self._lacking(confirm.level, disks, having)
 
     def _machines(self, having: list[NodeId]) -> set[str]:
-        """Those on which one of these members has a disk."""
+        """Return the machines on which one of these members has a disk."""
         members = filter(None, map(self._services.network.table.get, having))
         return {member.record.machine for member in members if member.record.durable}
 
@@ -278,14 +302,14 @@ class Confirmations:
             self._services.network.post(peer, ask)
 
     def settle(self) -> None:
-        """A member reported, or no longer counts."""
+        """Complete the calls that are confirmed now. Call it after a report, and when the members change."""
         for confirm in self._confirms.values():
             is_open = not confirm.verdict.done() and self._is_placed(confirm.slot.stream)
             if is_open and self._is_confirmed(confirm):
                 confirm.verdict.set_result(True)
 
     def end(self, stream: str, over: MeshError) -> None:
-        """Nothing more is confirmed of ``stream``."""
+        """Fail the calls and forget the requests for ``stream``, which was dropped or closed."""
         for confirm in self._confirms.values():
             if confirm.slot.stream == stream and not confirm.verdict.done():
                 confirm.verdict.set_exception(over)

@@ -1,13 +1,14 @@
 """Decisions for the whole mesh: retired members and dropped spaces.
 
-Decisions are shared state themselves, in a space of the mesh's own: so every member hears of them, one that was away
-too, and both sides of a cut agree in the end. One key for each:
+Decisions are stored in an internal space. So they reach every member, even one that was offline, and both sides of a
+partition converge. Each decision has one key:
 
-    member ID     a flag: that member does not come back. If it does all the same, it takes the flag away itself
+    member ID     a flag: that member is retired. If it returns after all, it clears the flag itself
     older ID      a flag: that member was seen with protocol version 2. Never set here (see ``clear_older``)
     space NAME    a multi-value register: how often that space was dropped (``generations.py``); the highest counts
 
-A decision is acted upon once it is on disk here: nothing is removed for one that this node could still forget.
+A node acts on its own drop only after that is on disk, so that it deletes nothing for a decision that it could lose.
+The exception is a full volume, on which the decision cannot be stored before the space is deleted.
 """
 
 from __future__ import annotations
@@ -27,30 +28,37 @@ from mesh.trust.privacy import of_space
 from mesh.trust.trust import Trust
 
 SPACE = "gossamer.decisions"
-MEMBER, DROPPED = "member ", "space "
+MEMBER = "member "
+DROPPED = "space "
 OLDER = "older "
 DELETE_S = 10.0  # guess: for the disk to remove a large space
 RETRY_S = 0.2
 
 
 class Decisions:
-    """``open_space`` finds or makes the replica of ``SPACE``, which comes by ``attach`` as soon as there is one.
-    ``on_retired`` is called when members were retired or are back, ``on_dropped`` with a name and the generation before
-    which its streams are over."""
+    """Writes decisions, and reports those that arrive."""
 
     def __init__(
-        self, me: NodeId, open_space: Callable[[], Replica], *, on_retired: Callable[[], None],
-        on_dropped: Callable[[str, int], None], trust: Trust | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        me: NodeId,
+        open_space: Callable[[], Replica],
+        *,
+        on_retired: Callable[[], None],
+        on_dropped: Callable[[str, int], None],
+        trust: Trust | None = None,
+    ) -> None:
+        self._me = me
+        self._open = open_space  # returns the replica of ``SPACE``; if it has to create it, it calls ``attach``
+        self._on_retired = on_retired  # members were retired, or have returned
+        self._on_dropped = on_dropped  # receives the name of a space and its new generation
         self._trust = trust
-        self._me, self._open, self._on_retired, self._on_dropped = me, open_space, on_retired, on_dropped
         self._retired: set[NodeId] = set()
         self._is_flagged_older = False
-        self._changes: Watch | None = None
+        self._changes: Watch | None = None  # the decisions that were not acted on yet
         self.generations = Generations()
 
     def attach(self, replica: Replica) -> None:
-        """``replica`` holds the decisions from now on."""
+        """Read the decisions in ``replica``, and watch it from now on."""
         self._changes = Watch(replica.watches, None, replica.services.config.watch_events_max)
         self._read(replica.doc, replica.doc.live_keys())
 
@@ -58,64 +66,71 @@ class Decisions:
         return node in self._retired
 
     def look(self) -> None:
-        """Act upon what was decided since the last time, once all of it is on disk."""
+        """Act on the new decisions, unless one of this node is not on disk yet."""
         if self._changes is None:
             return
-        own, doc = self._open().writer.own, self._doc
+        own = self._open().writer.own
+        doc = self._doc
         if own.saved.seq >= doc.clock.get(own.actor, 0):
             self._read(doc, dict.fromkeys(event.key for event in self._changes.take_all()))
 
     def _read(self, doc: Document, keys: Iterable[str]) -> None:
-        """Any member can write anything here: what is no decision is passed over."""
+        """Act on the values of ``keys``. Malformed ones are ignored, since a member can write anything here."""
         were_retired = set(self._retired)
         for key in keys:
             value = doc.get(key)
             if key.startswith(MEMBER):
                 with contextlib.suppress(ValueError):
                     node = NodeId.parse(key.removeprefix(MEMBER))
-                    (self._retired.add if value is True else self._retired.discard)(node)
+                    if value is True:
+                        self._retired.add(node)
+                    else:
+                        self._retired.discard(node)
             elif key == f"{OLDER}{self._me}":
                 self._is_flagged_older = value is True
             elif key.startswith(DROPPED):
-                generation = min(_generation(value), self._limit(name := key.removeprefix(DROPPED)))
+                name = key.removeprefix(DROPPED)
+                generation = min(_generation(value), self._limit(name))
                 if name != SPACE and self.generations.raise_to(name, generation):
                     self._on_dropped(name, generation)
         if self._retired != were_retired:
             self._on_retired()
 
     def _limit(self, name: str) -> int:
-        """The last generation that counts."""
+        """Return the highest generation that counts. A space cannot be dropped after it has become private."""
         if self._trust is None or of_space(self._trust, name) is None:
             return GENERATION_MAX
         return self._trust.private_drops.get(name, 0)
 
     def undecided(self) -> list[tuple[str, int]]:
-        """The spaces that were dropped here more often than the decisions say, and what these say."""
+        """Return the name and decided generation of each space that has a higher generation on this node."""
         values = {} if self._changes is None else self._doc.value
         decided = ((name, min(_generation(values.get(DROPPED + name)), self._limit(name))) for name in self.generations)
         return [(name, generation) for name, generation in decided if generation < self.generations[name]]
 
     def retire(self, node: NodeId) -> None:
-        """``node`` does not come back. Raises what a write raises."""
+        """Declare that ``node`` will not return. Raises what a write raises."""
         self._doc.flag(f"{MEMBER}{node}").enable()
-        self._retired.add(node)  # at once: should the disk refuse it, that is a change, too
+        self._retired.add(node)  # safe before the commit: if the write is undone, the watch reports that too
         self._on_retired()
 
     def clear_older(self) -> None:
-        """Take this node's flag away. A member that heeds it prunes no log and admits no replica while it is on."""
+        """Clear this node's ``older`` flag. A member that obeys it prunes no log and admits no replica meanwhile."""
         if self._is_flagged_older:
-            with contextlib.suppress(MeshError):  # this node may not write at present: next time
+            with contextlib.suppress(MeshError):  # the next round of clean-up tries again
                 self._doc.flag(f"{OLDER}{self._me}").disable()
 
-    def return_(self) -> None:
-        """This node is here: if it is retired, that was too early."""
+    def clear_retired(self) -> None:
+        """Undo the retirement of this node, which has evidently returned."""
         if self._me in self._retired:
-            with contextlib.suppress(MeshError):  # the disk refuses writes at present: next time
+            with contextlib.suppress(MeshError):  # the next round of clean-up tries again
                 self._doc.flag(f"{MEMBER}{self._me}").disable()
 
     async def drop(self, name: str) -> None:
-        """Begin the next generation of ``name``. When this returns it is on disk here, and was acted upon. Raises what
-        a write raises, and ``ValueError`` for a name that has no room for the number."""
+        """Begin the next generation of ``name``, and wait until that is on disk and has taken effect.
+
+        Raises what a write raises, and ``ValueError`` if the space is private or its name is too long.
+        """
         if self._limit(name) < GENERATION_MAX:
             raise ValueError(f"space {name!r} is private, and cannot be dropped: delete its keys instead")
         generation = self.generations[name] + 1
@@ -131,7 +146,7 @@ class Decisions:
             await self._drop_on_full_volume(name, generation)
 
     async def _drop_on_full_volume(self, name: str, generation: int) -> None:
-        """Remove this node's copy first, since the decision needs some of its space."""
+        """Delete this node's copy first, to free disk space for the decision."""
         if self.generations.raise_to(name, generation):
             self._on_dropped(name, generation)
         services = self._open().services
@@ -156,4 +171,4 @@ class Decisions:
 
 def _generation(value: object) -> int:
     numbers = value if isinstance(value, list) else ()
-    return max((each for each in numbers if type(each) is int and 0 < each <= GENERATION_MAX), default=0)
+    return max((number for number in numbers if type(number) is int and 0 < number <= GENERATION_MAX), default=0)

@@ -1,4 +1,4 @@
-"""Remembers the members with a disk that no longer count, so that a backup does not omit them in silence."""
+"""Remembers the members with a disk that no longer count, so that a backup does not silently omit them."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ FORMER_MAX = 4096  # guess: more than anyone retires by hand
 
 
 class FormerDisks:
-    """Those that have left in order, or were down for long. No write waits for them, but they still have their data."""
+    """Members that have stopped cleanly or were down too long. No write waits for them, but they have their data."""
 
     def __init__(self, is_retired: Callable[[NodeId], bool]) -> None:
         self._is_retired = is_retired
         self._names: dict[NodeId, str] = {}
 
     def load(self, storage: Records) -> None:
-        """Raises ``StorageFault``."""
+        """Read the stored names. Raises ``StorageFault``."""
         self._names = {NodeId(key): name.decode(errors="replace") for key, name in storage.scan(records.FORMER, b"")}
 
     def names(self) -> dict[NodeId, str]:
-        """The name of each that is not retired."""
+        """Return the names of those that are not retired."""
         return {node: name for node, name in self._names.items() if not self._is_retired(node)}
 
     def name_of(self, node: NodeId) -> str | None:
-        """Its name, if it is one of them."""
+        """Return the name of ``node``, if it is a former member."""
         return self._names.get(node)
 
     def update(self, former: Mapping[NodeId, str], current: Collection[NodeId]) -> tuple[list[Put], list[Cut]]:

@@ -1,4 +1,16 @@
-"""Which members count for ``confirm`` and for clean-up, and for how long after they go offline."""
+"""Decides which members count for ``confirm`` and for clean-up, and for how long after they go offline.
+
+A member counts until it leaves, is retired, or has been down for longer than its *lease*. The failure detector cannot
+decide this alone, because it does not distinguish a crash from a partition.
+
+The list is stored on disk. A node that restarts during a partition reaches no member, and must neither fold nor confirm
+alone. Its reports also name the absent members, or a new node would take the two of them for the whole mesh
+(``chaos-folding``, seed 32).
+
+A lease is measured as the absence that this node has seen, in monotonic time, added up over all its runs. So a wrong
+clock ends no lease, and restarts prolong none. For a member that it never met, the node accepts a longer absence from
+reports. An expired member is remembered for another ``lease_s``, so that a late report cannot make it count again.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +30,10 @@ from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
 
 Level: TypeAlias = Literal["one", "quorum", "all"]
-LEVELS = ("one", "quorum", "all")  # of confirmation: one other, more than half with this node, everybody
-REMEMBERED_MAX = 4096  # that are known from disk or by hearsay alone: a member can make up as many as it likes
-KEPT_EVERY_NS = 60 * SECOND  # how often it is written down for how long members have been away
-TOLD_MAX = 32  # members that others know to be away as well: of these, who has been away longest
+LEVELS = ("one", "quorum", "all")  # of confirmation: one other member, a majority including this node, all members
+REMEMBERED_MAX = 4096  # members known only from disk or from reports; a dishonest member can invent any number
+STORE_EVERY_NS = 60 * SECOND  # how often the absences are stored
+REPORTED_MAX = 32  # absent members in one report that the receiver probably knows already
 MET = 2  # a bit of the first byte on disk, beside `records.DURABLE`
 WAS_PARTED = 4
 LEFT_UNSEEN = 8
@@ -32,15 +44,14 @@ PRESENT = ("alive", "suspect")
 PARTED = "parted"
 
 
-class Standing(Struct, frozen=True, gc=False):
-    """A member, as far as counting goes. ``since_ns``: monotonic, when it came to this state. Of one that is away that
-    can lie before the start of this process. ``met``: this node itself has known it present."""
+class MemberStanding(Struct, frozen=True, gc=False):
+    """What decides whether a member counts."""
 
     node: NodeId
     state: str
-    durable: bool
-    since_ns: int
-    met: bool = False
+    durable: bool  # it has a disk
+    since_ns: int  # when it entered this state, in monotonic time; that may be before this process started
+    met: bool = False  # this node has seen it present
     # It has a disk, and left while this node was off or cut off. It is remembered, since it may have the only copies.
     has_left_unseen: bool = False
     votes: bool = True  # False with ``keeper=False``
@@ -50,26 +61,26 @@ class Standing(Struct, frozen=True, gc=False):
         return self.state != "left" or self.has_left_unseen
 
 
+class StoredMember(Struct, frozen=True, gc=False):
+    """A record of the table ``counted``."""
+
+    bits: int
+    away_s: int
+    name: str
+
+
 class Quorum:
-    """The other members, and which of them count: not left, not retired, not past their lease, able to remember.
-
-    Kept on disk: a node that starts again in a split has heard of nobody, and must neither fold nor confirm alone. And
-    who meets such a node learns from its reports whom it remembers, or it would fold with that one alone. (Found by
-    ``chaos-folding``, seed 32: a newcomer on its side of a cut.)
-
-    A lease is measured in monotonic time: the absence that this node saw, added up over all its runs. So a wrong clock
-    ends none, and a node that restarts again and again prolongs none. Of a member that it never met, others know better
-    how long it has been away. A lease that ended is remembered for a week more: meanwhile a node that heard of the
-    member later may speak of it anew, and somebody may want to send to it.
-    """
+    """The other members that this node knows or remembers."""
 
     def __init__(
         self, services: Services, *, is_retired: Callable[[NodeId], bool], recount: Callable[[], None]
     ) -> None:
-        self._services, self._is_retired, self._recount = services, is_retired, recount
-        self._members: dict[NodeId, Standing] = {}
-        self._unheard: set[NodeId] = set()  # of those: known from disk or by hearsay, and not as members now
-        self._kept: dict[NodeId, tuple[int, int, str]] = {}  # on disk: the bits, seconds away, and the name
+        self._services = services
+        self._is_retired = is_retired
+        self._recount = recount  # called when a lease may have ended
+        self._members: dict[NodeId, MemberStanding] = {}
+        self._unheard: set[NodeId] = set()  # the subset that is not in the member table
+        self._stored: dict[NodeId, StoredMember] = {}
         self.former = FormerDisks(is_retired)
         self._timer: Timer | None = None
         self._is_closed = False
@@ -79,32 +90,44 @@ class Quorum:
         return node in self._members or node == self._services.identity.id
 
     def load(self) -> None:
-        """Who counted when this node last ran. Raises ``StorageFault``."""
+        """Read the members of the previous run. Raises ``StorageFault``."""
         if self._services.restore is not None and self._services.restore.is_copy:
-            return
+            return  # a copy never meets the mesh, so it must not wait for it
         self.former.load(self._services.storage)
         now = self._services.env.mono()
         for key, value in self._services.storage.scan(records.COUNTED, b""):
             node = NodeId(key)
             bits = value[0]  # format 1 has these alone, and format 3 no name
             away_s = int.from_bytes(value[1:6], "big")
-            self._kept[node] = bits, away_s, value[6:].decode(errors="replace")
-            has_left_unseen = bool(bits & LEFT_UNSEEN)
-            state = "left" if has_left_unseen else PARTED if bits & WAS_PARTED else "down"
-            since = now - away_s * SECOND
-            durable, was_met, votes = bool(bits & records.DURABLE), bool(bits & MET), not bits & NON_VOTER
-            self._members[node] = Standing(node, state, durable, since, was_met, has_left_unseen, votes)
+            self._stored[node] = StoredMember(bits, away_s, value[6:].decode(errors="replace"))
+            if bits & LEFT_UNSEEN:
+                state = "left"
+            elif bits & WAS_PARTED:
+                state = PARTED
+            else:
+                state = "down"
+            self._members[node] = MemberStanding(
+                node,
+                state,
+                durable=bool(bits & records.DURABLE),
+                since_ns=now - away_s * SECOND,
+                met=bool(bits & MET),
+                has_left_unseen=bool(bits & LEFT_UNSEEN),
+                votes=not bits & NON_VOTER,
+            )
             self._unheard.add(node)
-        self._look_later()
+        self._set_timer()
 
     def members(self, standings: Iterable[tuple[NodeId, str, bool, int]]) -> list[NodeId]:
-        """The members that are known now, this node or not. Answers who of them came (back)."""
-        me, members, came = self._services.identity.id, self._members, []
+        """Update the list from the whole member table, and return the members that have come online."""
+        me = self._services.identity.id
+        members = self._members
+        came = []
         self._unheard = set(members)
         for node, state, durable, since in standings:
             if node != me:
                 self._unheard.discard(node)
-                held = members.pop(node, None)  # they are kept in this order
+                held = members.pop(node, None)  # it is inserted again, so that the order follows the table
                 if held is not None and held.state == state == "down":
                     since = min(since, held.since_ns)  # it was away already when this process first heard of it
                 if self._is_stopping and durable and state == "left" and held is not None and held.state != "left":
@@ -115,157 +138,189 @@ class Quorum:
                 was_met = is_present or (held is not None and held.met)
                 was_unseen = held is not None and (held.state == "down" or held.has_left_unseen)
                 has_left_unseen = durable and state == "left" and was_unseen
-                members[node] = Standing(node, state, durable, since, was_met, has_left_unseen, self.votes(node))
-        self._keep()
-        self._look_later()
+                members[node] = MemberStanding(node, state, durable, since, was_met, has_left_unseen, self.votes(node))
+        self._store()
+        self._set_timer()
         return came
 
-    def _away_ns(self, each: Standing) -> int:
-        return 0 if _is_present(each) else self._services.env.mono() - each.since_ns
+    def _away_ns(self, standing: MemberStanding) -> int:
+        return 0 if _is_present(standing) else self._services.env.mono() - standing.since_ns
 
-    def _lease_ns(self, each: Standing) -> int:
+    def _lease_ns(self, standing: MemberStanding) -> int:
         config = self._services.config
-        return int((config.lease_s if each.durable else min(config.lease_s, config.diskless_lease_s)) * SECOND)
+        return int((config.lease_s if standing.durable else min(config.lease_s, config.diskless_lease_s)) * SECOND)
 
-    def _counts(self, each: Standing) -> bool:
-        if each.state == "alive":
+    def _counts(self, standing: MemberStanding) -> bool:
+        if standing.state == "alive":
             return True
-        if each.state in ("left", PARTED) or (not _is_present(each) and self._is_retired(each.node)):
+        if standing.state in ("left", PARTED) or (not _is_present(standing) and self._is_retired(standing.node)):
             return False
-        return self._services.env.mono() - each.since_ns <= self._lease_ns(each)
+        return self._services.env.mono() - standing.since_ns <= self._lease_ns(standing)
 
     # -- on disk -----------------------------------------------------------------------------------------------------
 
-    def _keep(self, least_s: int = KEPT_EVERY_NS // SECOND // 2) -> None:
-        """Keep on disk who is known, and for how much of its lease it has been away, once that is ``least_s`` more than
-        is there. Forget who left, and whose lease ended long ago."""
+    def _store(self, least_s: int = STORE_EVERY_NS // SECOND // 2) -> None:
+        """Forget the members that have left or expired long ago, and store the others.
+
+        A record is rewritten for a longer absence only if that has grown by at least ``least_s``.
+        """
         unheard = [self._members[node] for node in sorted(self._unheard)]
-        unheard.sort(key=lambda each: (self._is_over(each), -each.since_ns))  # whom to forget comes last
-        for at, each in enumerate(unheard):
-            if at >= REMEMBERED_MAX or self._is_over(each):
-                del self._members[each.node]
-                self._unheard.remove(each.node)
+        unheard.sort(key=lambda standing: (self._may_forget(standing), -standing.since_ns))  # those to forget come last
+        for at, standing in enumerate(unheard):
+            if at >= REMEMBERED_MAX or self._may_forget(standing):
+                del self._members[standing.node]
+                self._unheard.remove(standing.node)
+
         puts: list[Put] = []
-        for node, each in self._members.items():
-            if not each.is_remembered:
+        for node, standing in self._members.items():
+            if not standing.is_remembered:
                 continue
-            bits = records.DURABLE * each.durable | MET * each.met | WAS_PARTED * (each.state == PARTED)
-            bits |= LEFT_UNSEEN * each.has_left_unseen | NON_VOTER * (not each.votes)
-            away_s = 0 if each.state in PRESENT else min(self._away_ns(each), self._lease_ns(each) + SECOND) // SECOND
-            held = self._kept.get(node)
-            member = self._services.network.table.get(node) if each.durable else None
-            name = member.record.name if member is not None else held[2] if held is not None else ""
-            if held is None or held[0] != bits or held[2] != name or not held[1] <= away_s < held[1] + least_s:
-                self._kept[node], put = _record(node, bits, away_s, name)
+            new = self._to_store(standing)
+            old = self._stored.get(node)
+            if (
+                old is None
+                or old.bits != new.bits
+                or old.name != new.name
+                or not 0 <= new.away_s - old.away_s < least_s
+            ):
+                self._stored[node], put = _record(node, new)
                 puts.append(put)
-        gone = [node for node in self._kept if node not in self._members or not self._members[node].is_remembered]
+
+        gone = [node for node in self._stored if node not in self._members or not self._members[node].is_remembered]
         former = {}
         for node in gone:
-            bits, _, name = self._kept.pop(node)
-            if bits & records.DURABLE:
-                former[node] = name or node.short
+            stored = self._stored.pop(node)
+            if stored.bits & records.DURABLE:
+                former[node] = stored.name or node.short
         if puts or gone:
-            former_puts, cuts = self.former.update(former, current=self._kept)
+            former_puts, cuts = self.former.update(former, current=self._stored)
             puts += former_puts
             cuts += [(records.COUNTED, bytes(node), bytes(node) + b"\0") for node in gone]
             self._services.journal.append(puts, cuts, saved=nothing)
 
-    def _is_over(self, each: Standing) -> bool:
-        may_hold_keys = each.durable and each.state != "left" and not self._is_retired(each.node)
+    def _to_store(self, standing: MemberStanding) -> StoredMember:
+        bits = records.DURABLE * standing.durable | MET * standing.met | WAS_PARTED * (standing.state == PARTED)
+        bits |= LEFT_UNSEEN * standing.has_left_unseen | NON_VOTER * (not standing.votes)
+        away_s = 0
+        if standing.state not in PRESENT:
+            # The absence is capped just above the lease, so an expired member causes no more writes.
+            away_s = min(self._away_ns(standing), self._lease_ns(standing) + SECOND) // SECOND
+        member = self._services.network.table.get(standing.node) if standing.durable else None
+        if member is not None:
+            return StoredMember(bits, away_s, member.record.name)
+        old = self._stored.get(standing.node)
+        return StoredMember(bits, away_s, "" if old is None else old.name)
+
+    def _may_forget(self, standing: MemberStanding) -> bool:
+        may_hold_keys = standing.durable and standing.state != "left" and not self._is_retired(standing.node)
         if may_hold_keys and not self._services.network.joining.may_be_alone:
             return False
-        forget_ns = self._lease_ns(each) + int(self._services.config.lease_s * SECOND)
-        return not each.is_remembered or self._away_ns(each) > forget_ns
+        forget_ns = self._lease_ns(standing) + int(self._services.config.lease_s * SECOND)
+        return not standing.is_remembered or self._away_ns(standing) > forget_ns
 
-    def _look_later(self) -> None:
-        """Ring when the next lease ends, and now and then to write down how long they have run."""
+    def _set_timer(self) -> None:
+        """Set the timer for the end of the next lease, or sooner to store the absences."""
         now = self._services.env.mono()
-        away = [each for each in self._members.values() if each.state not in PRESENT and self._counts(each)]
+        away = [
+            standing for standing in self._members.values() if standing.state not in PRESENT and self._counts(standing)
+        ]
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if away and not self._is_closed:
-            ends = min(each.since_ns + self._lease_ns(each) for each in away) + 1
-            look = UpkeepCall(self._look).until(lambda: (ends - self._services.env.mono()) / SECOND)
-            self._timer = self._services.env.call_at(min(ends, now + KEPT_EVERY_NS), look)
+            ends = min(standing.since_ns + self._lease_ns(standing) for standing in away) + 1
+            call = UpkeepCall(self._on_timer).until(lambda: (ends - self._services.env.mono()) / SECOND)
+            self._timer = self._services.env.call_at(min(ends, now + STORE_EVERY_NS), call)
 
-    def _look(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
-        self._keep()
-        self._look_later()
+        self._store()
+        self._set_timer()
         self._recount()
 
     def on_stopping(self) -> None:
-        """This node takes over no more data from members that leave."""
+        """Record that this node is stopping, and takes over no more data from members that leave."""
         self._is_stopping = True
 
     def close(self) -> None:
-        """Write down how long members have been away, to the second."""
-        self._keep(1)
+        """Store the absences exactly, and stop the timer."""
+        self._store(1)
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
 
-    # -- by hearsay --------------------------------------------------------------------------------------------------
+    # -- reports of other members ------------------------------------------------------------------------------------
 
     def absent(self, most: int) -> list[tuple[bytes, bool, int]]:
-        """Who is away: key, has a disk, seconds away. First those that count and that others may not know, so many at
-        most; then some that they may take for absent since they heard of them."""
-        unheard, others = [], []
+        """Return up to ``most`` absent members for a report: the key, whether it has a disk, and the seconds away.
+
+        First come the counted members that the receiver may not know, and then some whose absence it may underestimate.
+        """
+        unheard = []
+        others = []
         recent_ns = self._services.env.mono() - int(self._services.config.diskless_lease_s * SECOND)
-        has_newcomer = any(_is_present(each) and each.since_ns > recent_ns for each in self._members.values())
-        for each in self._members.values():
-            if each.state == "down":
-                if each.node in self._unheard and self._counts(each):
-                    unheard.append(each)
-                elif each.durable or has_newcomer:
-                    others.append(each)
-        others.sort(key=lambda each: (0, each.since_ns) if each.durable else (1, -each.since_ns))
-        told = [*unheard, *others[:TOLD_MAX]][:most]
-        return [(bytes(each.node), each.durable, self._away_ns(each) // SECOND) for each in told]
+        has_newcomer = any(
+            _is_present(standing) and standing.since_ns > recent_ns for standing in self._members.values()
+        )
+        for standing in self._members.values():
+            if standing.state == "down":
+                if standing.node in self._unheard and self._counts(standing):
+                    unheard.append(standing)
+                elif standing.durable or has_newcomer:
+                    others.append(standing)
+        others.sort(key=lambda standing: (0, standing.since_ns) if standing.durable else (1, -standing.since_ns))
+        reported = [*unheard, *others[:REPORTED_MAX]][:most]
+        return [(bytes(standing.node), standing.durable, self._away_ns(standing) // SECOND) for standing in reported]
 
     def learn(self, absent: Iterable[tuple[bytes, bool, int]], non_voters: Iterable[bytes] = ()) -> None:
-        """A member knows these to be away for so long. Nobody is made younger by it, so leases end."""
+        """Merge the absent members of a report. No absence becomes shorter by it, so every lease ends eventually."""
         is_news = False
         without_vote = set(non_voters)
         for key, durable, away_s in absent:
-            node, since = NodeId(key), self._services.env.mono() - away_s * SECOND
+            node = NodeId(key)
+            since = self._services.env.mono() - away_s * SECOND
             held = self._members.get(node)
             may_have_returned = held is not None and held.has_left_unseen and node in self._unheard
             if held is not None and held.state != PARTED and not may_have_returned:
                 if held.state == "down" and not held.met and since < held.since_ns:
-                    self._members[node], is_news = structs.replace(held, since_ns=since), True
+                    self._members[node] = structs.replace(held, since_ns=since)
+                    is_news = True
             elif node != self._services.identity.id and len(self._members) < REMEMBERED_MAX:
-                each = Standing(node, "down", durable, since, votes=key not in without_vote)
-                if self._counts(each):
-                    self._members[node], is_news = each, True
+                standing = MemberStanding(node, "down", durable, since, votes=key not in without_vote)
+                if self._counts(standing):
+                    self._members[node] = standing
+                    is_news = True
                     self._unheard.add(node)
         if is_news:
-            self._keep()
-            self._look_later()
+            self._store()
+            self._set_timer()
 
     # -- who counts --------------------------------------------------------------------------------------------------
 
     def counted(self) -> list[NodeId]:
-        """The other members that count."""
-        return [each.node for each in self._members.values() if self._counts(each)]
+        """Return the other members that count."""
+        return [standing.node for standing in self._members.values() if self._counts(standing)]
 
     def counts(self, node: NodeId) -> bool:
-        """Whether ``node`` is one of them."""
-        return (each := self._members.get(node)) is not None and self._counts(each)
+        """Whether ``node`` is another member, and counts."""
+        standing = self._members.get(node)
+        return standing is not None and self._counts(standing)
 
     def has_disk(self, node: NodeId) -> bool:
         """Whether ``node`` is another member, and has a data directory."""
-        return (each := self._members.get(node)) is not None and each.durable
+        standing = self._members.get(node)
+        return standing is not None and standing.durable
 
     def votes(self, node: NodeId) -> bool:
         """Whether ``node`` counts for majorities, as all do unless their ``keeper=False`` has taken effect."""
-        if (member := self._services.network.table.get(node)) is not None:
+        member = self._services.network.table.get(node)
+        if member is not None:
             return member.record.keeping != "no"
-        return (standing := self._members.get(node)) is None or standing.votes
+        standing = self._members.get(node)
+        return standing is None or standing.votes
 
     def stopped_disks(self) -> list[NodeId]:
-        """The members with a disk that have left, and are not retired."""
+        """Return the members with a disk that have left, and are not retired."""
         left = (member.node for member in self._members.values() if member.durable and member.state == "left")
         return [node for node in left if not self._is_retired(node)]
 
@@ -288,78 +343,93 @@ class Quorum:
         return is_silent and self._services.network.joining.misses_mesh()
 
     def missed_disks(self) -> list[NodeId]:
-        """The other members with a disk that ``may_return``, unless one of them is present."""
+        """Return the other members with a disk that ``may_return``, or none if one with a disk is present."""
         disks = [member.node for member in self._members.values() if member.durable]
         return [] if any(map(self.is_present, disks)) else list(filter(self.may_return, disks))
 
     def has_majority(self) -> bool:
-        """Whether more than half of them and this node are present."""
+        """Whether this node and the present members are a majority of those that count."""
         me = self._services.identity.id
         return not shortfall([me, *self.counted()], {me, *self.present()}, self.votes)
 
     def unheard(self) -> list[NodeId]:
-        """Those of them with a disk that this node knows only from its own disk, or by hearsay."""
-        return [node for node in sorted(self._unheard) if (each := self._members[node]).durable and self._counts(each)]
+        """Return the counted members with a disk that this node knows only from its disk or from reports."""
+        standings = (self._members[node] for node in sorted(self._unheard))
+        return [standing.node for standing in standings if standing.durable and self._counts(standing)]
 
     def absences(self) -> dict[NodeId, float]:
-        """The seconds for which each member with a disk has been down, also past its lease, unless it is retired."""
+        """Return for how many seconds the unretired members with a disk have been down, even past their lease."""
         down = [member for member in self._members.values() if member.state in ("down", PARTED) and member.durable]
         return {member.node: self._away_ns(member) / SECOND for member in down if not self._is_retired(member.node)}
 
     def remembered_name(self, node: NodeId) -> str:
-        """The name that a member with a disk had when this node last heard of it, or else its short id."""
-        _, _, name = self._kept.get(node, (0, 0, ""))
-        return name or self.former.name_of(node) or node.short
+        """Return the last known name of a member with a disk, or else its short id."""
+        stored = self._stored.get(node)
+        if stored is not None and stored.name:
+            return stored.name
+        return self.former.name_of(node) or node.short
 
     def name_of(self, node: NodeId) -> str:
-        """How to show a member to people, also one that is known from disk alone."""
+        """Return the name to show for a member, even one that is known only from disk."""
         table = self._services.network.table
         return self.remembered_name(node) if table.get(node) is None else table.name_of(node)
 
     def shown_as(self, name: str) -> list[NodeId]:
-        """The members with this name or ``NodeId.short``, also those that are known from disk alone."""
-        named = {node for node, (_, _, kept_name) in self._kept.items() if name and kept_name == name}
+        """Return the members with this name or ``NodeId.short``, including those known only from disk."""
+        named = {node for node, stored in self._stored.items() if name and stored.name == name}
         return [node for node in self._members if node in named or node.short == name]
 
     def leads(self, space: str | None = None) -> bool:
-        """Whether this node is the first of those that are present: it does what one has to do for all. For work in
-        ``space``, members without the right to write it are passed over."""
-        rights, me = self._services.rights, self._services.identity.id
+        """Whether this node has the lowest id of the present members, and so does the work that only one has to do.
+
+        With ``space``, only its writers are considered. This is no election: during a partition both sides have one.
+        """
+        rights = self._services.rights
+        me = self._services.identity.id
         able = (node for node in (me, *self.present()) if rights is None or space is None or rights.writes(node, space))
         return min(able, default=None) == me
 
     def present(self) -> list[NodeId]:
-        """The other members that count and are online."""
+        """Return the other members that count and are online."""
         return [node for node in self.counted() if self.is_present(node)]
 
     def why_gone(self, node: NodeId, *, is_replaced: bool = False) -> str:
-        """Why ``node`` does not come back under this id; empty: it may, as far as is known. One that keeps nothing on
-        disk is waited for until its lease ends, unless it left or ``is_replaced``."""
-        each = self._members.get(node)
-        if _is_present(each):
+        """Return why ``node`` will not return under this id, or "" if it may.
+
+        A member without a disk may return until its lease ends, unless it has left or ``is_replaced``.
+        """
+        standing = self._members.get(node)
+        if _is_present(standing):
             return ""
         if self._is_retired(node):
             return "it was retired"
-        if each is None or each.durable or (self._counts(each) and not is_replaced):
+        if standing is None or standing.durable or (self._counts(standing) and not is_replaced):
             return ""
-        how = "left" if each.state == "left" else f"has been down for {self._services.config.diskless_lease_s:g} s"
+        how = "left" if standing.state == "left" else f"has been down for {self._services.config.diskless_lease_s:g} s"
         return f"it {how}, and keeps nothing on disk"
 
     def is_present(self, node: NodeId) -> bool:
-        """Whether it is alive or suspect: worth asking."""
+        """Whether ``node`` is alive or suspect, and so worth asking."""
         return _is_present(self._members.get(node))
 
 
 def needed(level: str, others: int) -> int:
-    """How many of ``others`` must have something on disk for this one of ``LEVELS``."""
-    return 1 if level == "one" else (others + 1) // 2 if level == "quorum" else others
+    """Return how many of the ``others`` members must have a write on disk for ``level``."""
+    match level:
+        case "one":
+            return 1
+        case "quorum":
+            # With this node, that is a majority.
+            return (others + 1) // 2
+        case _:  # "all"
+            return others
 
 
-@lru_cache(REMEMBERED_MAX)  # nodes in one process, as in a simulated world, hold the same objects
-def _record(node: NodeId, bits: int, away_s: int, name: str) -> tuple[tuple[int, int, str], Put]:
-    value = bytes((bits,)) + away_s.to_bytes(5, "big") + name.encode()
-    return (bits, away_s, name), (records.COUNTED, bytes(node), value)
+@lru_cache(REMEMBERED_MAX)  # saves memory in the simulator, whose nodes then share these objects
+def _record(node: NodeId, stored: StoredMember) -> tuple[StoredMember, Put]:
+    value = bytes((stored.bits,)) + stored.away_s.to_bytes(5, "big") + stored.name.encode()
+    return stored, (records.COUNTED, bytes(node), value)
 
 
-def _is_present(standing: Standing | None) -> bool:
+def _is_present(standing: MemberStanding | None) -> bool:
     return standing is not None and standing.state in PRESENT

@@ -20,10 +20,10 @@ from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
 
 STOP_FOLD_BYTES = 64 << 10  # a shorter log is replayed in a few milliseconds
-STOP_FOLDS_NS = 3 * SECOND  # that a stop waits for folds at most; the next start does what is left
+STOP_FOLDS_NS = 3 * SECOND  # the longest time that a stop waits for folds
 
 
-class Holders(Protocol):
+class PartialSpaces(Protocol):
     """What clean-up needs of partial spaces."""
 
     def tend(self) -> None: ...
@@ -31,7 +31,7 @@ class Holders(Protocol):
 
 
 class Upkeep:
-    """Two timers over all spaces of a node: one every ``gc_interval_s``, one whenever a fold is worth it."""
+    """Collects garbage in all spaces every ``gc_interval_s``, and folds a space whenever that is worth it."""
 
     def __init__(
         self,
@@ -40,60 +40,65 @@ class Upkeep:
         quorum: Quorum,
         reports: Reports,
         decisions: Decisions,
-        holders: Holders,
+        holders: PartialSpaces,
         writers: Writers,
     ) -> None:
+        self._services = services
+        self._replicas = replicas
+        self._quorum = quorum
+        self._reports = reports
+        self._decisions = decisions
+        self._holders = holders
         self._writers = writers
-        self._services, self._replicas, self._quorum, self._reports = services, replicas, quorum, reports
-        self._decisions, self._holders = decisions, holders
         self._fold_timer: Timer | None = None
         self._tend_timer: Timer | None = None
 
     def open(self) -> None:
-        """Begin."""
-        self._later()
+        self._schedule_round()
 
     def close(self) -> None:
-        """Do nothing more."""
         for timer in (self._fold_timer, self._tend_timer):
             if timer is not None:
                 timer.cancel()
 
     def _tend(self) -> None:
-        """Look after closed logs and what removals left behind, in all spaces. The first member present leads."""
-        self._later()  # first: a bug in one of them shall not be the end of it
+        """Run one round of clean-up: close the logs that have ended, and collect garbage in all spaces."""
+        self._schedule_round()  # comes first, so that an error below does not end all clean-up
         self._decisions.look()
-        self._decisions.return_()
+        self._decisions.clear_retired()
         self._decisions.clear_older()
         self._holders.tend()
         self._writers.tend()
-        of_all, rights = (self._quorum.leads(), self._quorum.counted()), self._services.rights
+        mesh_census = (self._quorum.leads(), self._quorum.counted())
+        rights = self._services.rights
         for replica in self._replicas.values():
             state = replica.state
             if replica.writer.open_transaction is not None or state.is_stale or state.is_tended:
                 continue
-            lead, counted = (census := self._holders.census(replica.name)) or of_all
+            census = self._holders.census(replica.name)  # a partial space has its own leader and members
+            lead, counted = census or mesh_census
             is_awaited = partial(self._writers.is_awaited, replica)
             if rights is None:
                 replica.perform(retirement.tend(state, lead=lead, counted=counted, is_awaited=is_awaited))
             elif rights.writes(state.node, state.title):
                 writers = [node for node in counted if rights.writes(node, state.title)]
-                lead = lead if census else self._quorum.leads(state.title)
+                if census is None:
+                    lead = self._quorum.leads(state.title)
                 replica.perform(retirement.tend(state, lead=lead, counted=writers, is_awaited=is_awaited))
             else:
                 replica.perform(retirement.tend_as_reader(state))
 
-    def _later(self) -> None:
+    def _schedule_round(self) -> None:
         when = self._services.env.mono() + int(self._services.config.gc_interval_s * SECOND)
         self._tend_timer = self._services.env.call_at(when, UpkeepCall(self._tend))
 
     def fold_all(self) -> None:
-        """Whatever became stable: fold where that is worth it."""
+        """Schedule a fold if any space is worth it. Call it when more frames may have become stable."""
         for replica in self._replicas.values():
             self.maybe_fold(replica)
 
     def maybe_fold(self, replica: Replica) -> None:
-        """``replica`` grew: fold it soon, if that is worth it. Asked after every commit."""
+        """Schedule a fold if ``replica`` is worth it. It is called after every commit."""
         if self._fold_timer is None and replica.may_fold():
             when = max(replica.fold_after, self._services.env.mono())
             self._fold_timer = self._services.env.call_at(when, self._on_fold_time)
@@ -120,7 +125,7 @@ class Upkeep:
             if replica.may_fold():
                 with contextlib.suppress(StorageFault):  # folding can wait; nothing is lost by it
                     replica.fold(self._reports.stable(replica))
-                if replica.state.base.is_held:
-                    self._reports.settled(replica)
+                if replica.state.base.is_held:  # the fold has begun
+                    self._reports.stop_asking(replica)
                 else:
-                    self._reports.want(replica)
+                    self._reports.start_asking(replica)

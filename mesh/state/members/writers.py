@@ -1,4 +1,8 @@
-"""The writers of the spaces as clean-up sees them: whose logs are closed, and for whom removals and logs are kept."""
+"""Decides which writers garbage collection waits for, and closes the logs of visitors that have left.
+
+A log cannot close itself. A visitor signs that it has left, and another member then closes its logs. The log of a
+visitor that is only down stays open, since it may still be writing on the other side of a partition.
+"""
 
 from __future__ import annotations
 
@@ -20,11 +24,7 @@ CLOSE_AFTER_NS = SECOND  # guess: the news that a node has left can overtake its
 
 
 class Writers:
-    """A log cannot close itself. A node without a disk signs that it has left, and another member then closes its logs.
-    The log of one that is only down stays open, since it may be behind a cut and still write.
-
-    ``holders`` returns the other members that count for a stream.
-    """
+    """Tracks the writers of all spaces. ``holders`` returns the other members that count for a stream."""
 
     def __init__(
         self,
@@ -40,16 +40,16 @@ class Writers:
         self._decisions = decisions
         self._holders = holders
         self._absences = Absences(services)
-        self._left: set[NodeId] = set()  # those without a disk that have left, and are still in the member table
+        self._left: set[NodeId] = set()  # the visitors that have left, and are still in the member table
         self._timer: Timer | None = None
         self._is_closed = False
 
     def load(self) -> None:
-        """Raises ``StorageFault``."""
+        """Read the stored absences. Raises ``StorageFault``."""
         self._absences.load()
 
     def close(self) -> None:
-        """Do now what is due: after a restart this node does not know who has left."""
+        """Close the logs that are due now, because after a restart this node does not know who has left."""
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -66,7 +66,7 @@ class Writers:
         self._left = left
 
     def tend(self) -> None:
-        """Count the absences, and close the logs that the member whose turn it was has missed."""
+        """Update the absences, and close any log that the responsible member has failed to close."""
         self._absences.update({log.slot.origin.node for _, log in self._absent_logs()})
         for replica in list(self._replicas.values()):
             self._close_logs(replica)
@@ -74,6 +74,7 @@ class Writers:
     # -- closing -----------------------------------------------------------------------------------------------------
 
     def _on_left(self) -> None:
+        """Close the logs in the spaces in which this node ranks first, so that only one member writes the closing."""
         self._timer = None
         own_rank = (not self._services.has_disk, self._services.identity.id)
         for replica in list(self._replicas.values()):
@@ -89,7 +90,7 @@ class Writers:
             retirement.close(state, logs)
 
     def heirs(self, replica: Replica) -> list[NodeId]:
-        """The other members that are present and may write to a space; those with a disk first."""
+        """Return the other present members that may write to a space, those with a disk first."""
         present = filter(self._quorum.is_present, self._holders(replica.name))
         return sorted((node for node in present if self._writes(node, replica)), key=self._rank)
 
@@ -101,7 +102,7 @@ class Writers:
         return rights is None or rights.writes(node, replica.title)
 
     def has_ended(self, origin: Origin) -> bool:
-        """Whether the writer of a closed log had no disk, and is gone without having been retired."""
+        """Whether the writer of a closed log is a visitor that is absent, and was not retired."""
         node = origin.node
         if self._decisions.is_retired(node) or self._services.network.table.is_present(node):
             return False
@@ -110,7 +111,7 @@ class Writers:
     # -- garbage collection ------------------------------------------------------------------------------------------
 
     def is_awaited(self, replica: Replica, actor: str) -> bool:
-        """Whether the traces of removals stay until ``actor`` has seen them."""
+        """Whether tombstones must stay until ``actor`` has seen their removals."""
         origin = Origin.parse(actor)
         if self._quorum.counts(origin.node):
             return True
@@ -119,23 +120,23 @@ class Writers:
             return not self.has_ended(origin)
         if origin.node in self._left or self._decisions.is_retired(origin.node):
             return False
-        # Only a side with a disk gives up on visitors so soon, or both sides of a cut would collect the same garbage.
+        # Only a side with a disk stops waiting at once, or both sides of a partition would collect the same garbage.
         if is_visitor(actor) and (self._services.has_disk or any(map(self._quorum.has_disk, self.heirs(replica)))):
             return False
         return self._absences.lease_left_s(origin.node) > 0
 
     def _absent_logs(self) -> Iterator[tuple[Replica, Log]]:
-        """The open logs of the writers that are not present."""
+        """Yield the open logs of the writers that are not present."""
         for replica in self._replicas.values():
             for origin, log in replica.logs.items():
                 is_absent = origin.node != replica.state.node and not self._quorum.is_present(origin.node)
                 if is_absent and log.head.seq and replica.doc.end_of(log.actor) is None:
                     yield replica, log
 
-    # -- for people --------------------------------------------------------------------------------------------------
+    # -- diagnosis ---------------------------------------------------------------------------------------------------
 
     def delays(self) -> list[dict[str, Any]]:
-        """Rows of ``node.explain()``: the nodes that delay clean-up, why, and in which spaces."""
+        """Return rows for ``node.explain()``: the nodes that delay clean-up, why, and in which spaces."""
         spaces: dict[tuple[str, NodeId], set[str]] = {}
         for replica, log in self._absent_logs():
             node = log.slot.origin.node
@@ -160,7 +161,7 @@ class Writers:
         ]
 
     def _left_s(self, node: NodeId) -> float:
-        """For how long an absent node is waited for, at most."""
+        """Return how much longer clean-up may wait for an absent node."""
         left_s = self._absences.lease_left_s(node)
         is_visit = self._quorum.counts(node) and not self._quorum.has_disk(node)
         return min(left_s, self._services.config.diskless_lease_s) if is_visit else left_s
