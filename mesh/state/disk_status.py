@@ -16,7 +16,7 @@ log = logging.getLogger("gossamer.node")
 class DiskStatus:
     """The status begins when a fault lasts or recurs in the period after it, and ends after a period without one.
 
-    A disk that is almost full takes the journal's probe and refuses the next commit, so one success is not enough.
+    An almost full disk may store the journal's probe and fail the next commit, so one success is not enough.
     """
 
     def __init__(self, services: Services) -> None:

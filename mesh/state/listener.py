@@ -54,8 +54,8 @@ class Listener:
         self._replica = replica
         self._callback = callback
         self._path = _checked(path)
-        self._value = replica.doc.value_at(self._path, _ABSENT)
-        self._writers = _Writers(replica, self._path)
+        self._value = replica.doc.value_at(self._path, _ABSENT)  # as of the previous call
+        self._watch = _MergingWatch(replica, self._path)
         # It outlives the request or task that registers it, so it must not inherit their trace or deadline.
         Context().run(replica.services.env.spawn, self._run(), "on_change")
 
@@ -63,11 +63,11 @@ class Listener:
         """Make no further calls. A call that is running finishes. Repeated calls are safe."""
         if not self._replica.writer.is_closed:
             self._replica.writer.check_home()
-        self._writers.end()
+        self._watch.end()
 
     async def _run(self) -> None:
         try:
-            async for event in self._writers:
+            async for event in self._watch:
                 if (change := self._compare(event)) is not None:
                     await self._call(change)
                 await asyncio.sleep(0)  # a callback that writes to its own path must not hold the loop
@@ -76,11 +76,12 @@ class Listener:
         except (Closed, SpaceDropped):
             pass  # the program learns that from its own calls
         finally:
-            await self._writers.aclose()
+            await self._watch.aclose()
 
     def _compare(self, event: Event) -> ValueChange | None:
         old = self._value
-        new = self._value = self._replica.doc.value_at(self._path, _ABSENT)
+        new = self._replica.doc.value_at(self._path, _ABSENT)
+        self._value = new
         if old == new and repr(old) == repr(new):  # 1, 1.0 and True are three values
             return None
         table = self._replica.services.network.table
@@ -104,8 +105,8 @@ class Listener:
             log.exception("the on_change callback for %r in space %r failed", self._path, self._replica.title)
 
 
-class _Writers(Watch):
-    """Merges all unread events that can affect ``path`` into one, which only says who wrote."""
+class _MergingWatch(Watch):
+    """Merges all unread events that can affect ``path`` into one, of which only the writer is used."""
 
     def __init__(self, replica: Replica, path: Path) -> None:
         super().__init__(replica.watches, str(path[0]) if path else None, events_max=1)

@@ -36,9 +36,19 @@ from mesh.transport.base import SECOND, StorageFault
 from mesh.transport.frame import STREAM_BYTES_MAX
 
 BORROW_S = 8.0  # a command waits this long for a partial space: less than its caller waits for the answer
-FOREVER_S = 10 * 365 * 24 * 3600  # what no timeout means: a bound, like any
+FOREVER_S = 10 * 365 * 24 * 3600  # stands for "no timeout", so that every wait has a deadline
 
 ReadDisks: TypeAlias = Callable[[str, int, Callable[[], object]], Awaitable[None]]
+
+
+def _check_name(name: str) -> None:
+    if isinstance(name, str) and 0 < len(name.encode()) <= STREAM_BYTES_MAX and not name.startswith(TRANSIENT):
+        _, generation = read_stream(name)
+        if not generation:
+            return
+    raise ValueError(
+        f"a space's name has 1 to {STREAM_BYTES_MAX} bytes and no NUL in front or before a number, got {name!r}"
+    )
 
 
 class OpenSpaces:
@@ -57,9 +67,15 @@ class OpenSpaces:
         quorum: Quorum,
         confirmations: Confirmations,
     ) -> None:
-        self._services, self._replicas, self._open_replica = services, replicas, open_replica
-        self._holders, self._audience, self._holdings = holders, holders.audience, holders.holdings
-        self._decisions, self._quorum, self._confirmations = decisions, quorum, confirmations
+        self._services = services
+        self._replicas = replicas
+        self._open_replica = open_replica
+        self._holders = holders
+        self._audience = holders.audience
+        self._holdings = holders.holdings
+        self._decisions = decisions
+        self._quorum = quorum
+        self._confirmations = confirmations
         self._spaces: dict[str, Space] = {}
         self._has_logged_early_export = False
         self._has_logged_offline = False
@@ -76,17 +92,14 @@ class OpenSpaces:
     # -- opening -------------------------------------------------------------------------------------------------------
 
     def space(self, name: str, replicas: int | None = None) -> Space:
-        """The space ``name``: the same object each time. Raises ``TooManySpaces``, ``ValueError`` for no name, and
-        ``StorageFault`` when it is new here and the disk cannot be read."""
+        """Open the space ``name``. It returns the same object for as long as the space is open.
+
+        Raises ``TooManySpaces``, ``ValueError`` for an invalid name, and ``StorageFault`` if the disk cannot be read.
+        """
         space = self._spaces.get(name)
         self._closing.discard(name)
         if space is None or replicas is not None:
-            size = len(name.encode()) if isinstance(name, str) else 0
-            if not 0 < size <= STREAM_BYTES_MAX or name.startswith(TRANSIENT) or read_stream(name)[1]:
-                raise ValueError(
-                    f"a space's name has 1 to {STREAM_BYTES_MAX} bytes and no NUL in front or before a number, "
-                    f"got {name!r}"
-                )
+            _check_name(name)
             stream = self._decisions.generations.stream_of(name)
             if replicas is not None:
                 self._check_replicas(name, stream, replicas)
@@ -119,13 +132,13 @@ class OpenSpaces:
             raise ValueError(f"every member needs the space {name!r}: omit replicas, or choose another name")
 
     def held(self, name: str) -> Space | None:
-        """The copy that this node has, without opening it."""
+        """Return this node's copy of a space, if it has one, without opening it."""
         replica = self._replicas.get(self._decisions.generations.stream_of(name))
         return None if replica is None else Space(replica, self)
 
     @contextlib.asynccontextmanager
     async def borrowed(self, name: str) -> AsyncIterator[Space]:
-        """A space for one command. A partial one is fetched first, and does not stay open."""
+        """Provide a space for one command. A partial one is fetched first, and does not stay open."""
         stream = self._decisions.generations.stream_of(name)
         replica = self._open_replica(stream) if stream in self._audience.partial else None
         if replica is None or self._audience.fixed(stream) is not None:
@@ -167,10 +180,11 @@ class OpenSpaces:
             self._awaited.remove(space)
 
     async def ready(self, space: Space, timeout_s: float | None, disks: int = 0) -> None:
-        deadline, network = self._deadline(timeout_s), self._services.network
+        deadline = self._deadline(timeout_s)
+        network = self._services.network
 
         def knows_drops() -> bool:
-            self._decisions.look()
+            self._decisions.apply_new()
             space._replica.writer.check_open()
             is_coming = network.lacks(DECISIONS) or network.announcers(DECISIONS, self._quorum.may_deliver)
             return not network.joining.awaits("directory") and not is_coming
@@ -178,6 +192,7 @@ class OpenSpaces:
         if disks > self._services.has_disk:
             await self._fetch_from_disks(space, disks, timeout_s)
         if network.joining.awaits("directory") and not space._replica.doc.clock:
+            # The mesh may have dropped this space. If so, ``dropping`` switches it to the present generation.
             self._awaited.append(space)
             try:
                 await self._holders.until(lambda: bool(space._replica.doc.clock) or knows_drops(), deadline)
@@ -189,7 +204,10 @@ class OpenSpaces:
             logger.warning("space %r has only what this node knows, since %s", space.name, UNREACHED)
 
     def check_fetched(self, replica: Replica) -> None:
-        """An early export lacks values, and an early restore doubles the counts and elements that arrive later."""
+        """Raise or warn if the space is not fetched yet.
+
+        An early export lacks values, and an early restore doubles the counts and elements that arrive later.
+        """
         remedy = "wait for `space.ready()` before an export or a restore"
         joining = self._services.network.joining
         holding = self._holdings.get(replica.name)
@@ -222,8 +240,10 @@ class OpenSpaces:
             await replica.writer.flush()
 
     async def _may_close(self, replica: Replica, deadline_ns: int) -> bool:
-        """Wait until this node knows whether the space is partial. False: it was opened again, or closed, meanwhile."""
-        name, writer, network = replica.title, replica.writer, self._services.network
+        """Wait to learn whether the space is partial. Returns ``False`` if it was reopened or closed meanwhile."""
+        name = replica.title
+        writer = replica.writer
+        network = self._services.network
         self._closing.add(name)
         await writer.flush()
         has_written = writer.has_written
@@ -249,12 +269,12 @@ class OpenSpaces:
         joining = network.joining
 
         def is_in_doubt() -> bool:
-            """Whether the members that it knows may not be the mesh."""
+            """Whether the known members may be only a part of the mesh."""
             replica.writer.check_open()
             return joining.awaits("writes") or self._is_stranded(replica, logs)
 
         async def ask_members() -> None:
-            for log in logs:  # mostly one; more after a restored backup or a disk that refused
+            for log in logs:  # usually one; there are more after a restored backup or a failed commit
                 await self._confirmations.confirm(log, level, deadline, disks)
 
         was_new = joining.awaits("writes")
@@ -264,6 +284,7 @@ class OpenSpaces:
             )
         try:
             await ask_members()
+            # A node that is still joining may have counted too few members. It asks again once it knows the mesh.
             while logs and level != "one" and (was_new or self._is_stranded(replica, logs)):
                 was_new = False
                 is_sure = await self._holders.until(lambda: not is_in_doubt(), deadline)
@@ -274,11 +295,11 @@ class OpenSpaces:
                 await ask_members()
         except NotConfirmed as error:
             raise joining.explained(error) from None
-        if self._services.is_clone():  # one that knows no member has taken itself for the mesh
+        if self._services.is_clone():  # a clone that knows no member has just confirmed its writes alone
             raise read_only_clone(replica.title)
 
     def _is_stranded(self, replica: Replica, logs: list[Log]) -> bool:
-        """Whether this node would take itself or mere memory for the whole mesh, and may not."""
+        """Whether this node needs the mesh or a member with a disk to confirm ``logs``, and does not reach it."""
         network = self._services.network
         if not may_be_partial(replica.name) or (self._services.has_disk and network.joining.may_be_alone):
             return False
@@ -289,8 +310,10 @@ class OpenSpaces:
     # -- dropping ------------------------------------------------------------------------------------------------------
 
     async def drop(self, name: str) -> bool:
-        """Remove the space ``name`` here, and everywhere as its members hear of it. False: none is held here. Raises
-        what a write raises, ``SpaceNotReady``, and ``ValueError`` for one that cannot be dropped; it stays then."""
+        """Delete the space ``name`` on all members. Returns ``False`` if there is no such space.
+
+        Raises what a write raises, ``SpaceNotReady``, and ``ValueError`` for a space that cannot be dropped.
+        """
         danger = await self.danger_of_drop(name)
         if danger is None:
             return False
@@ -299,12 +322,12 @@ class OpenSpaces:
         return True
 
     async def renew(self, name: str) -> None:
-        """The same for the extension that owns the space, and writes its content again."""
+        """Drop a space for the extension that owns it, which will write its content again."""
         if await self._can_drop(name):
             await self._decisions.drop(name)
 
     async def danger_of_drop(self, name: str) -> Danger | None:
-        """None if there is no such space. Raises what ``drop`` raises."""
+        """Describe what a drop would lose, or return ``None`` if there is no such space. Raises as ``drop`` does."""
         self._services.dangers.protect(name)
         if not await self._can_drop(name):
             return None
@@ -317,7 +340,8 @@ class OpenSpaces:
         stream = self._decisions.generations.stream_of(name)
         if stream not in self._replicas and stream not in self._audience.partial:
             return False
-        rights, me = self._services.rights, self._services.identity.id
+        rights = self._services.rights
+        me = self._services.identity.id
         if rights is not None and not rights.writes(me, name):
             raise rights.denial(me, name)
         return True
@@ -333,7 +357,7 @@ class OpenSpaces:
                 return False
             if not network.table.others:
                 return not network.joining.awaits("writes")
-            self._decisions.look()
+            self._decisions.apply_new()
             stream = self._decisions.generations.stream_of(name)
             is_coming = stream not in self._replicas and network.lacks(stream)
             return not network.joining.awaits("directory") and not network.lacks(DECISIONS) and not is_coming
@@ -343,9 +367,12 @@ class OpenSpaces:
 
     @contextlib.contextmanager
     def dropping(self, name: str) -> Iterator[bool]:
-        """The block ends the replicas of the dropped space ``name``. It gets False if the program is not to notice:
-        a space that it has opened too early and not used continues with the next generation."""
-        space, replicas = self._spaces.pop(name, None), self._asked.pop(name, None)
+        """Enclose the removal of the dropped space ``name``, and yield whether to notify the program.
+
+        A space that was opened before the drop was known, and is unused, silently continues with the next generation.
+        """
+        space = self._spaces.pop(name, None)
+        replicas = self._asked.pop(name, None)
         unused = None
         if space is not None and self._is_outdated(space):
             replica = space._replica
@@ -359,12 +386,13 @@ class OpenSpaces:
                 unused = space
         yield unused is None
         if unused is not None:
-            with contextlib.suppress(MeshError, StorageFault, ValueError):  # it raises ``SpaceDropped`` then
+            with contextlib.suppress(MeshError, StorageFault, ValueError):  # its use then raises ``SpaceDropped``
                 unused._continue_with(self.space(name, replicas)._replica)
                 self._spaces[name] = unused
 
     def _is_outdated(self, space: Space) -> bool:
-        """Whether it was opened before this node met the mesh, which had dropped it."""
-        replica, network = space._replica, self._services.network
+        """Whether ``space`` was opened before this node met the mesh, which had dropped it."""
+        replica = space._replica
+        network = self._services.network
         is_early = space in self._awaited or (bool(network.table.others) and network.joining.awaits("directory"))
         return is_early and may_be_partial(replica.name) and self._decisions.generations.is_over(replica.name)

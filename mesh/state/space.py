@@ -1,4 +1,4 @@
-"""A space: a named set of typed objects that members of the mesh replicate. What applications use."""
+"""The public class ``Space``: a named set of typed values that the members of a mesh replicate."""
 
 from __future__ import annotations
 
@@ -63,11 +63,11 @@ class Transaction:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._has_turned = False
-        self._is_aborted = False
+        self._has_turned = False  # the event loop has run other code, so the block has awaited
+        self._is_aborted = False  # it was rolled back, and its block has not ended yet
         self._owner: asyncio.Task[Any] | None = None
         self._timer: Timer | None = None
-        self._inner: Any = None
+        self._inner: Any = None  # the document's transaction
 
     def __enter__(self) -> None:
         replica = self._replica
@@ -79,7 +79,7 @@ class Transaction:
             replica.writer.open_transaction = self
             replica.doc.on_access = self._on_access
         env = replica.services.env
-        self._timer = env.call_at(env.mono(), self._turn)  # rings only if the loop gets a turn before the end
+        self._timer = env.call_at(env.mono(), self._turn)  # fires only if the loop gets a turn before the end
 
     def _turn(self) -> None:
         self._has_turned = True
@@ -145,11 +145,13 @@ class Space(Objects):
         self._former_docs: tuple[Document, ...] = ()
 
     def _continue_with(self, replica: Replica) -> None:
-        """Stand for ``replica`` from now on. Objects such as counters refer to a former document, and follow."""
+        """Switch to ``replica``, the next generation of this space."""
         self._former_docs += (self._doc,)
-        self._replica, self._doc = replica, replica.doc
-        for each in self._former_docs:
-            each.__dict__ = vars(replica.doc)
+        self._replica = replica
+        self._doc = replica.doc
+        # Existing objects such as counters refer to a former document, so that shares the state of the new one.
+        for former in self._former_docs:
+            former.__dict__ = vars(replica.doc)
 
     @property
     def name(self) -> str:
@@ -314,7 +316,7 @@ class Space(Objects):
 
     @contextmanager
     def _frozen(self) -> Iterator[Document]:
-        """The space as it is now, to be read by one thread while the node goes on. Enter and leave it on the loop."""
+        """Yield a frozen copy that one thread may read while the node runs. Enter and leave it on the event loop."""
         replica = self._replica
         copy = Document(self._doc.actor, keep_history=False)
         frozen_copy(self._doc, copy)
@@ -327,7 +329,7 @@ class Space(Objects):
                 replica.perform(end_loan(replica.state, maps))
 
     def _watch_table(self, key: str, convert: Callable[[PlainChange], T]) -> PlainWatch[T]:
-        """The changes of a table whose model this node does not have."""
+        """Watch a table whose model this node does not have."""
         from mesh.state.table import PlainWatch
 
         return PlainWatch(self._watchable(), key, convert)
@@ -339,7 +341,7 @@ class Space(Objects):
             self._replica.has_been_ready = True
 
     def _name_of(self, actor: str) -> str:
-        """The name of the member that writes as ``actor``."""
+        """Return the name of the member that writes as ``actor``."""
         try:
             return self._replica.services.name_of(Origin.parse(actor).node)
         except ValueError:  # the content of a space from before it had a log
@@ -439,7 +441,8 @@ class Space(Objects):
         self._replica.writer.undone.clear()
         self._replica.perform(forget(self._replica.state))
 
-    lost, forget_lost = Renamed("rejected_writes"), Renamed("clear_rejected_writes")
+    lost = Renamed("rejected_writes")
+    forget_lost = Renamed("clear_rejected_writes")
 
     def __repr__(self) -> str:
         return f"Space({self.name!r})"

@@ -56,7 +56,7 @@ from mesh.transport.offload import offloaded
 from mesh.trust.privacy import Insiders
 from mesh.trust.statements import Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal, is_own_space
 
-INTERNAL = (DECISIONS, DIRECTORY)  # there is always room for these
+INTERNAL = (DECISIONS, DIRECTORY)  # these do not count towards ``spaces_max``
 
 
 class Spaces:
@@ -151,33 +151,33 @@ class Spaces:
         services.has_ended = self.writers.has_ended
         services.before_seal = self.batch.commit
         self.journal.on_recovered = self._on_recovered
-        self.journal.on_room = self._on_room
+        self.journal.on_room = self._on_backlog_drained
         self.journal.on_volume_full = self._on_volume_full
 
     def early_fill(self) -> tuple[int, int]:
-        """The bytes of frames that wait for earlier ones, and their limit."""
+        """Return the bytes of frames that wait for earlier ones, and their limit."""
         limit = self._services.config.pending_frames_bytes_max
         return limit - self._services.early.left, limit
 
     def watch_fill(self) -> tuple[int, int]:
-        """The most events that wait for one watch, and their limit."""
-        queued = (watch.queued for each in self._replicas.values() for watch in each.watches)
+        """Return the length of the longest queue of a watch, and its limit."""
+        queued = (watch.queued for replica in self._replicas.values() for watch in replica.watches)
         return max(queued, default=0), self._services.config.watch_events_max
 
-    # -- life --------------------------------------------------------------------------------------------------------
+    # -- starting and stopping ---------------------------------------------------------------------------------------
 
     def read(self) -> None:
-        """Load what the disk holds, for ``open``. It may run away from the loop, where nobody else reads the disk
-        meanwhile. Raises ``StorageFault`` when it cannot be read."""
+        """Load all stored spaces. It may run on a thread, while no other reads the disk. Raises ``StorageFault``."""
         for name in records.streams(self._services.storage):
             self._preloaded[name] = Replica.load(self._services, name)
 
     def open(self) -> None:
-        """Take up what was read, and feed ``Held`` for it. Raises ``StorageFault``."""
+        """Activate the spaces that ``read`` has loaded, and announce their logs. Raises ``StorageFault``."""
         storage = self._services.storage
         self.quorum.load()
         self.writers.load()
         stored = list(self._preloaded)
+        # The internal spaces come first, since they record which of the others are dropped or partial.
         if DECISIONS in stored:
             self._decisions_replica()
         if DIRECTORY in stored:
@@ -204,9 +204,9 @@ class Spaces:
                 self._upkeep.maybe_fold(replica)
 
     def retire(self, node: NodeId, danger: Danger) -> None:
-        """``node`` does not come back: it counts no more, and all its logs in all spaces are closed, but for what it
-        decided for all. Raises what a write raises."""
-        rights, me = self._services.rights, self._services.identity.id
+        """Declare that ``node`` will not return: close its logs, and stop counting it. Raises what a write raises."""
+        rights = self._services.rights
+        me = self._services.identity.id
         if rights is not None and not rights.writes(me, DECISIONS):
             raise rights.denial(me, DECISIONS)
         self.dangers.begin(danger)
@@ -217,12 +217,14 @@ class Spaces:
         self._decisions.retire(node)
 
     def is_retired(self, node: NodeId) -> bool:
-        """Whether a member declared that ``node`` does not come back."""
+        """Whether a member has declared that ``node`` will not return."""
         return self._decisions.is_retired(node)
 
     async def close(self) -> None:
-        """Sign, commit and push out what waits, then take nothing more. The storage is its owner's to close. Cancelled,
-        or done already, it may be called again."""
+        """Sign, commit and send the pending writes, and then stop. Repeated calls are safe, also after a cancellation.
+
+        The caller closes the storage afterwards.
+        """
         await self._upkeep.fold_before_stop()
         self.writers.close()
         self.batch.commit()
@@ -232,7 +234,7 @@ class Spaces:
         for replica in self._replicas.values():
             replica.writer.close()
         if not self.journal.is_closed:
-            with contextlib.suppress(StorageFault):  # those who wrote were told
+            with contextlib.suppress(StorageFault):  # the writers receive this fault themselves
                 await self.journal.write([])
             self._report_to_visitors()
         for replica in self._replicas.values():
@@ -249,7 +251,7 @@ class Spaces:
                 await self._detach(replica)
 
     async def _detach(self, replica: Replica) -> None:
-        """Close its indexes. The program may read a space after the stop, when another node may have its directory."""
+        """Make a replica independent of the data directory, since the program may still read it after the stop."""
         env = self._services.env
         replica.indexes.close()
         if replica.title in self.opened and (maps := maps_in(replica.doc)):
@@ -257,7 +259,7 @@ class Spaces:
             replica.doc.pager.read = await offloaded(env, copy, Thread.DISK)
 
     def _report_to_visitors(self) -> None:
-        """Tell the members without a disk which of their writes this disk has. They cannot ask once it has left."""
+        """Report to the visitors which of their writes this disk has, since they cannot ask after the stop."""
         if not self._services.has_disk:
             return
         visitors = {node for node in self.quorum.present() if not self.quorum.has_disk(node)}
@@ -267,11 +269,11 @@ class Spaces:
                     self._services.reach(origin.node, self._reports.of([log]))
 
     def keep(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
-        """Make other rooms' records durable with the next commit; a disk that refuses gets them later."""
+        """Store records of another component with the next commit. A failed commit is retried."""
         self.journal.append(puts, cuts, saved=nothing)
 
     async def flush(self) -> None:
-        """Return when all that spaces wrote so far is on disk. Raises ``StorageFault``."""
+        """Wait until all writes to all spaces are on disk. Raises ``StorageFault``."""
         self._seal_all()
         await self.journal.write([])
 
@@ -283,16 +285,18 @@ class Spaces:
 
     @property
     def names(self) -> list[str]:
-        """The spaces this node holds, in the order in which it came to hold them; asking opens none."""
+        """The names of the spaces that this node holds, in the order in which their replicas were created."""
         return [replica.title for stream, replica in self._replicas.items() if stream not in INTERNAL]
 
     def of_program(self) -> list[Replica]:
-        """The replicas of the spaces that are not the mesh's own."""
+        """Return the replicas of the spaces that are not the mesh's own."""
         return [replica for replica in self._replicas.values() if not is_own_space(replica.title)]
 
     async def lasting_actor(self, stream: str, asker: NodeId) -> str | None:
-        """The name under which this node writes to ``stream``, once that name is on disk. ``None``: it does not hold
-        the stream, or will not for long. Raises what ``flush`` raises."""
+        """Return this node's actor name in ``stream``, once that name is on disk. Raises what ``flush`` raises.
+
+        Returns ``None`` if this node has no copy or is about to delete it, or if ``asker`` may not read the space.
+        """
         replica = self._replicas.get(stream)
         if replica is None or not self.holders.may_report(asker, stream):
             return None
@@ -301,18 +305,18 @@ class Spaces:
         return replica.state.own.actor
 
     def is_partial(self, name: str) -> bool:
-        """Whether the space is on some members only, of which this node need not be one."""
+        """Whether only some members hold the space. This node need not be one of them."""
         return self._decisions.generations.stream_of(name) in self.holders.audience.partial
 
     def _claim(self, stream: str) -> Replica | None:
-        """The replica for what a peer has sent. That makes no node a holder of a partial space."""
+        """Return the replica for data that a peer has sent. Receiving data does not make this node a holder."""
         return self._replicas.get(stream) if self.holders.audience.is_limited(stream) else self._replica(stream)
 
     def _is_elsewhere(self, stream: str) -> bool:
         return self.is_dropped(stream) or self.holders.audience.is_limited(stream)
 
     def _replica(self, name: str) -> Replica | None:
-        """The replica of a stream; ``None``: there are as many as there may be, or that space was dropped."""
+        """Return the replica of a stream, and create it unless it was dropped or ``spaces_max`` is reached."""
         replica = self._replicas.get(name)
         if replica is not None or self.is_dropped(name):
             return replica
@@ -320,11 +324,13 @@ class Spaces:
             return self._decisions_replica()
         if name == DIRECTORY:
             return self._directory_replica()
-        if len(self._replicas) - sum(each in self._replicas for each in INTERNAL) >= self._services.config.spaces_max:
+        internal_count = sum(stream in self._replicas for stream in INTERNAL)
+        if len(self._replicas) - internal_count >= self._services.config.spaces_max:
             return None
         title, generation = read_stream(name)
         if self._decisions.generations.raise_to(title, generation):
-            self._on_dropped(title, generation)  # else it had no such stream; whoever decided that may be lost
+            # A newer generation implies a drop. The decision itself may never arrive, if its writer was lost.
+            self._on_dropped(title, generation)
         return self._replicas.get(name) or self._new_replica(name)
 
     def _new_replica(self, name: str) -> Replica:
@@ -338,7 +344,6 @@ class Spaces:
         return replica
 
     def _decisions_replica(self) -> Replica:
-        """The replica of what members decide for all: there is always room for it."""
         replica = self._replicas.get(DECISIONS)
         if replica is None:
             replica = self._new_replica(DECISIONS)
@@ -353,12 +358,12 @@ class Spaces:
         return replica
 
     def _on_retired(self) -> None:
-        """Members were retired, or are back; perhaps this one."""
+        """Recount after members were retired or have returned. This node may be one of them."""
         self._recount()
         self._services.later(self._decisions.clear_retired)
 
     def _on_dropped(self, name: str, generation: int) -> None:
-        """Streams of ``name`` before ``generation`` are over."""
+        """Remove the replicas of ``name`` from before ``generation``."""
         self._services.feed(Ended(name, generation))
         with self.opened.dropping(name) as is_noticed:
             for stream in [stream for stream in self._replicas if self.is_dropped(stream)]:
@@ -376,17 +381,18 @@ class Spaces:
         self.holders.remove(stream)
 
     def store(self, name: str, check: Callable[[], object]) -> Store:
-        """Records of this node alone. ``check`` raises unless it may be used now."""
+        """Return a store that is local to this node. ``check`` raises unless the node may be used now."""
         return Store(name, self._services, check)
 
     # -- after a restore ---------------------------------------------------------------------------------------------
 
     def inherit_rights(self) -> bool:
-        """Give this node the rights of its former logs in the program's bounded counters. False: that has to wait.
+        """Give this node the rights of its former logs in the program's bounded counters.
 
-        Raises what a write raises.
+        Returns ``False`` if an open transaction keeps it from finishing. Raises what a write raises.
         """
-        rights, me = self._services.rights, self._services.identity.id
+        rights = self._services.rights
+        me = self._services.identity.id
         for replica in self.of_program():
             if rights is not None and not rights.writes(me, replica.title):
                 continue
@@ -401,15 +407,16 @@ class Spaces:
     # -- rights ------------------------------------------------------------------------------------------------------
 
     def _on_statements(self, added: list[Signed]) -> None:
-        if self.journal.is_closed or not any(each.changes_rights for each in added):
+        if self.journal.is_closed or not any(signed.changes_rights for signed in added):
             return
         self.holders.audience_changed()  # first, so that what follows goes to no former member
         for replica in list(self._replicas.values()):
             replica.perform(revocation.on_statements(replica.state))
             if denial := replica.read_denial():
                 replica.watches.fail(denial)
-        if any(isinstance(each.statement, Revocation | Withdrawal | Closure | Privacy | Dismissal) for each in added):
-            self._decisions.look()
+        ends_a_right = Revocation | Withdrawal | Closure | Privacy | Dismissal
+        if any(isinstance(signed.statement, ends_a_right) for signed in added):
+            self._decisions.apply_new()
             self._undo_drops()
             self._recount()
 
@@ -417,7 +424,8 @@ class Spaces:
         """Fetch the spaces again whose drop does not count any more, unless they were written to since."""
         for name, generation in self._decisions.undecided():
             stream = self._decisions.generations.stream_of(name)
-            if (replica := self._replicas.get(stream)) is None or not replica.doc.clock:
+            replica = self._replicas.get(stream)
+            if replica is None or not replica.doc.clock:
                 self._decisions.generations[name] = generation
                 self._on_dropped(name, generation)
                 if replica is not None:
@@ -444,7 +452,8 @@ class Spaces:
                 replica.state.disk = self._services.storage
 
         self._deleting.append(stream)
-        self._end(stream, closed(read_stream(stream)[0]), on_saved)
+        title, _ = read_stream(stream)
+        self._end(stream, closed(title), on_saved)
 
     def is_open(self, name: str) -> bool:
         return name in self.opened
@@ -460,22 +469,17 @@ class Spaces:
         holdings = self.holders.holdings
         return len(holdings[stream].entries) if stream in holdings else self._member_count
 
-    # -- frames in ---------------------------------------------------------------------------------------------------
+    # -- what arrives from peers -------------------------------------------------------------------------------------
 
     def arriving(self) -> list[NodeId]:
-        """Whose frames or snapshot are here and not applied yet, or who sent a part since this was last asked."""
-        joined = [
-            replica.state.incoming.sender
-            for replica in self._replicas.values()
-            if replica.state.incoming.sender is not None
-        ]
-        return list(dict.fromkeys((*self.reception.verifier.senders, *self._transfers.active_senders(), *joined)))
-
-    # -- messages ----------------------------------------------------------------------------------------------------
+        """Return the peers whose data is received and not applied yet, or that have sent a part since the last call."""
+        senders = (replica.state.incoming.sender for replica in self._replicas.values())
+        joining = [sender for sender in senders if sender is not None]
+        return list(dict.fromkeys((*self.reception.verifier.senders, *self._transfers.active_senders(), *joining)))
 
     def _on_report_wanted(self, peer: NodeId, message: DurableAsk) -> None:
         self._on_report(peer, message)
-        if all(self.holders.may_report(peer, stream) for stream in {each.stream for each in message.entries}):
+        if all(self.holders.may_report(peer, stream) for stream in {entry.stream for entry in message.entries}):
             self._reports.on_ask(peer, message)
             # Without an answer for the logs that are pruned here, the peer could never fold them, or what follows them.
             if pruned := [entry for entry in message.entries if self._has_pruned(entry)]:
@@ -490,19 +494,20 @@ class Spaces:
             self.confirmations.on_ask(peer, message, self.logs.log_of(Slot(message.stream, Origin(message.origin))))
 
     def _on_report(self, peer: NodeId, report: Durable | DurableAsk) -> None:
-        """``peer`` said what is on its disk; it is the sender of these very words, with a link or without."""
+        """Record what ``peer`` has on disk, which may complete a confirmation or allow a fold."""
         self.peer_holds(peer, report.entries)
         self._reports.on_report(peer, report)
         self.confirmations.settle()
         self._upkeep.fold_all()
 
     def peer_holds(self, peer: NodeId, entries: Iterable[Have]) -> None:
-        """``peer`` says what it holds; perhaps more of our own logs than we do."""
-        self.reception.peer_holds(peer, entries := list(entries))
+        """Check the heads that ``peer`` reports for a restored backup, a fork or divergence."""
+        entries = list(entries)
+        self.reception.peer_holds(peer, entries)
         self.comparisons.peer_holds(peer, entries)
 
     def _wanted_by(self, peer: NodeId, snapshot: Snapshot) -> Replica | None:
-        """The replica of ``snapshot``, if that may bring it anything: only then are its blocks worth fetching."""
+        """Return the replica of ``snapshot`` if it may gain from it, since only then are the blocks worth fetching."""
         with contextlib.suppress(StorageFault):  # as in ``_on_snapshot``
             if (replica := self._claim(snapshot.stream)) is not None:
                 is_ahead = not replica.doc.clock.dominates(snapshot.clock)
@@ -513,7 +518,7 @@ class Spaces:
     def _on_snapshot(self, peer: NodeId, snapshot: Snapshot) -> None:
         try:
             replica = self._claim(snapshot.stream)
-        except StorageFault:  # its logs are still lacking, so repair brings it again once the disk can be read
+        except StorageFault:  # anti-entropy fetches the snapshot again
             self._services.emit_dropped(DropReason.DISK_UNREADABLE)
         else:
             if replica is not None and not self.comparisons.take(replica, snapshot, peer):
@@ -522,13 +527,13 @@ class Spaces:
     # -- members, links, durability ----------------------------------------------------------------------------------
 
     def members(self, members: Iterable[tuple[NodeId, str, bool, int]]) -> None:
-        """Who is known now: id, state, whether it has a disk, and since when (monotonic ns) it is in that state."""
+        """Set the known members: each with its id, state, whether it has a disk, and since when it is in that state."""
         known = list(members)
         self.reception.members(sum(state in PRESENT for _, state, _, _ in known))
         self._recount(self.quorum.members(known))
 
     def _recount(self, came: Iterable[NodeId] = ()) -> None:
-        """Others count than before; these came (back)."""
+        """Notify the parts that the counted members may have changed, and that some ``came`` online."""
         self._member_count = 1 + len(self.quorum.counted())
         self.writers.members_changed(list(came))
         self._reports.members(came)
@@ -538,7 +543,7 @@ class Spaces:
         self._on_recount()
 
     def linked(self, peer: NodeId, up: bool) -> None:
-        """The link to ``peer`` came up, or ended."""
+        """Handle the start or the end of the link to ``peer``."""
         if not up:
             self._linked.pop(peer, None)
             self._transfers.lost(peer)
@@ -549,8 +554,9 @@ class Spaces:
         self._linked[peer] = None
         self.confirmations.linked(peer)
         for replica in self._replicas.values():
-            for proof in () if replica.name in self.holders.holdings else replica.state.forks.proofs.values():
-                self._services.send(peer, proof)
+            if replica.name not in self.holders.holdings:  # a limited stream is named only to its holders
+                for proof in replica.state.forks.proofs.values():
+                    self._services.send(peer, proof)
 
     def _spread(self, stream: str, message: LinkMessage) -> None:
         if (holding := self.holders.holdings.get(stream)) is not None:
@@ -568,15 +574,15 @@ class Spaces:
             self.confirmations.on_durable(replica.logs[origin] for origin in origins if origin in replica.logs)
         self._upkeep.maybe_fold(replica)
         if stream == DECISIONS:
-            self._decisions.look()
+            self._decisions.apply_new()
 
-    def _on_room(self) -> None:
+    def _on_backlog_drained(self) -> None:
         for replica in self._replicas.values():
             replica.retry_soon()
         self.reception.verifier.wake()
 
     def _on_volume_full(self) -> None:
-        self._decisions.look()  # another member's drop cannot reach this disk first
+        self._decisions.apply_new()  # another member's drop frees space, but cannot be stored before it has
         for replica in list(self._replicas.values()):
             replica.perform(shrink(replica.state))
 

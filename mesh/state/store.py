@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from mesh.state.base.services import Services
 
 KEY_BYTES_MAX = 512
-UPDATE_BYTES_MAX = FRAME_BYTES_MAX  # keys and values of one commit: others wait for it, so what is larger is several
-TURN = 64  # records read by a scan before others get their turn
-NAMED = 5  # damaged keys in an error
+UPDATE_BYTES_MAX = FRAME_BYTES_MAX  # of the keys and values in one commit, since all other commits wait for it
+RECORDS_PER_TURN = 64  # records that a scan reads before it yields to the event loop
+NAMED_KEYS_MAX = 5  # damaged keys that an error lists
 
 _decode = msgspec.msgpack.Decoder().decode
 
@@ -51,7 +51,9 @@ class Store:
         self.name = name
         self._env = services.env
         self._prefix = records.stream_key(name)
-        self._journal, self._storage, self._check = services.journal, services.storage, check
+        self._journal = services.journal
+        self._storage = services.storage
+        self._check = check
 
     async def put(self, key: str, value: Any) -> None:
         """Store ``value`` under ``key``, replacing any previous value."""
@@ -85,7 +87,8 @@ class Store:
         except VolumeFull:
             if not cuts:
                 raise
-            # The journal waits for the space that this may free. It holds no earlier update: all have failed.
+            # Bypass the journal, which waits for the space that this may free. That overtakes no earlier update,
+            # because all of them have failed.
             self._check()
             await offloaded(self._env, partial(self._storage.commit, puts, cuts), Thread.DISK)
 
@@ -119,8 +122,7 @@ class Store:
         return Scan(self.name, self._prefix, prefix, self._storage, self._check, returns)
 
     def page(self, first: str, end: str, count: int) -> list[tuple[str, Any]]:
-        """Up to ``count`` keys from ``first`` on and below ``end``, with their values, in one read. Damaged records are
-        left out."""
+        """Return up to ``count`` keys in [``first``, ``end``) with their values, skipping damaged records."""
         self._check()
         found = self._storage.scan(records.STORE, self._prefix + first.encode(), self._prefix + end.encode())
         return [(key[len(self._prefix) :].decode(), _decode(raw)) for key, raw in islice(found, count)]
@@ -145,11 +147,14 @@ class Scan:
     def __init__(
         self, name: str, store: bytes, prefix: str, storage: Storage, check: Callable[[], object], returns: Any = None
     ) -> None:
-        self._name, self._storage, self._check = name, storage, check
+        self._name = name
+        self._storage = storage
+        self._check = check
         self._returns = returns
-        self._skipped = len(store)
-        self._from = self._next = store + prefix.encode()
-        self._after = self._from + b"\xff"  # no text has that byte
+        self._skipped = len(store)  # the length of the store's prefix in each key
+        self._from = store + prefix.encode()
+        self._next = self._from
+        self._after = self._from + b"\xff"  # UTF-8 never contains that byte
         self._steps = 0
         self._has_ended = False
         self.damaged: list[str] = []
@@ -159,7 +164,7 @@ class Scan:
 
     async def __anext__(self) -> tuple[str, Any]:
         self._steps += 1
-        if not self._steps % TURN:
+        if not self._steps % RECORDS_PER_TURN:
             await asyncio.sleep(0)
         self._check()
         found = next(iter(self._storage.scan(records.STORE, self._next, self._after)), None)
@@ -170,8 +175,11 @@ class Scan:
             return name, _read(name, raw, self._returns)
         if not self._has_ended:
             self._has_ended = True
-            damaged = [key for table, key in self._storage.damaged()
-                       if table == records.STORE and self._from <= key < self._after]  # fmt: skip
+            damaged = [
+                key
+                for table, key in self._storage.damaged()
+                if table == records.STORE and self._from <= key < self._after
+            ]
             self.damaged = [key[self._skipped :].decode(errors="replace") for key in damaged]
             if damaged:
                 raise _damaged(self._name, damaged)
@@ -179,7 +187,7 @@ class Scan:
 
 
 def encode_record(value: Any) -> bytes:
-    """The stored form of any typed value. Raises ``ValueRefused``."""
+    """Encode a value of any supported type for a store. Raises ``ValueRefused``."""
     try:
         return encode_value(value, UPDATE_BYTES_MAX)
     except ValueRefused:
@@ -191,13 +199,13 @@ def _read(key: str, raw: bytes, returns: Any) -> Any:
     value = _decode(raw)
     try:
         return value if returns is None else as_type(value, returns)
-    except ValueRefused as wrong:
+    except ValueRefused as error:
         raise ValueRefused(
-            f"{wrong.rule}; read it without `returns=`, or put it again", f"the record {key!r}"
+            f"{error.rule}; read it without `returns=`, or put it again", f"the record {key!r}"
         ) from None
 
 
 def _damaged(store: str, keys: Sequence[bytes]) -> StorageFault:
-    names = ", ".join(repr(str(key[1 + key[0] :], "utf-8", "replace")) for key in keys[:NAMED])
-    more = f" and {len(keys) - NAMED} more" if len(keys) > NAMED else ""
+    names = ", ".join(repr(str(key[1 + key[0] :], "utf-8", "replace")) for key in keys[:NAMED_KEYS_MAX])
+    more = f" and {len(keys) - NAMED_KEYS_MAX} more" if len(keys) > NAMED_KEYS_MAX else ""
     return StorageFault(f"store {store!r}: {names}{more} cannot be read, for this disk damaged it. Put or delete it")

@@ -67,14 +67,14 @@ class Table(crdt.Table[Record], Generic[Record]):
 
 @contextmanager
 def skipped_if_denied() -> Iterator[None]:
-    """A program declares its defaults at each start, also where it runs as a reader."""
+    """Log ``AccessDenied`` instead of raising it, since a program declares its defaults even where it only reads."""
     try:
         yield
     except AccessDenied as denial:
         logger.info("defaults are skipped, and appear once a writer declares them: %s", denial)
 
 
-class _Packed(NamedTuple):
+class _PackedChange(NamedTuple):
     """A change of a record. ``origin`` is empty unless one actor has made it."""
 
     id: str
@@ -83,7 +83,7 @@ class _Packed(NamedTuple):
     origin: str
 
 
-class _View(Reader[None]):
+class _TableView(Reader[None]):
     """Turns the events of a space into the changes of one table, for all its ``watches``.
 
     It has no copy of the table. Instead it reads a record just before an operation changes it. After a snapshot, it
@@ -98,26 +98,26 @@ class _View(Reader[None]):
         self.watches = Readers[PlainWatch[object]](replica.watches.check)
         self._replica = replica
         self._reported: dict[str, bytes | None] = {}  # the last version that the watches got, where that may differ
-        self._formers: list[crdt.Document] = []  # that are being compared, the oldest first
+        self._formers: list[crdt.Document] = []  # replaced documents that are still being compared, oldest first
         replica.doc.before_write = partial(_before_write, replica)
 
     @classmethod
-    def of(cls, replica: Replica, key: str) -> _View:
-        """The view that the table's watches keep alive, or a new one."""
+    def of(cls, replica: Replica, key: str) -> _TableView:
+        """Return the view that the table's watches keep alive, or a new one."""
         for reader in replica.watches:
             if isinstance(reader, cls) and reader.key == key and not reader._is_ended:
                 return reader
         return cls(replica, key)
 
     def remember(self, id: object) -> None:
-        """The record ``id`` is about to change. Anything but a string stands for all records."""
+        """Save the record ``id`` before it changes. Anything but a string stands for all records."""
         doc = self._formers[0] if self._formers else self._replica.doc
         for changing in (id,) if type(id) is str else ids_in(self._replica.doc, self.key):
             if changing not in self._reported:
                 self._reported[changing] = self._read(doc, changing)
 
     def feed(self, events: list[Event]) -> None:
-        """What changed just now."""
+        """Report each record that ``events`` have changed, once."""
         origins: dict[str, str] = {}
         changes: dict[object, set[tuple[str, int]]] = {}  # by id
         for event in events:
@@ -125,7 +125,8 @@ class _View(Reader[None]):
                 continue
             if event.path:
                 changes.setdefault(event.path[0], set()).update((event.origin, seq) for seq in event.seqs)
-            for id in [str(event.path[0])] if event.path else sorted(self._reported):
+            ids = [str(event.path[0])] if event.path else sorted(self._reported)
+            for id in ids:
                 origins[id] = event.origin if origins.get(id, event.origin) == event.origin else ""
         for id, origin in origins.items():
             self._report(id, origin, skipped=max(0, len(changes.get(id, ())) - 1))
@@ -155,19 +156,19 @@ class _View(Reader[None]):
         if self._formers:
             self._reported[id] = new
         for watch in self.watches:
-            watch._receive(_Packed(id, old, new, origin), skipped)
+            watch._receive(_PackedChange(id, old, new, origin), skipped)
 
     def _read(self, doc: crdt.Document, id: str) -> bytes | None:
         plain = plain_record(doc, self.key, id)
         return None if plain is ABSENT else marshal.dumps(plain, _WITHOUT_REFERENCES)
 
     def _next(self) -> None:
-        """It has no items of its own."""
+        """Return nothing, since only the watches have items."""
 
 
 def _before_write(replica: Replica, subject: tuple[object, ...]) -> None:
     readers: Iterable[object] = replica.watches
-    views = [reader for reader in readers if isinstance(reader, _View) and not reader._is_ended]
+    views = [reader for reader in readers if isinstance(reader, _TableView) and not reader._is_ended]
     if not views:
         replica.doc.before_write = None
     for view in views:
@@ -187,11 +188,11 @@ class PlainWatch(Reader[T]):
         self.coalesced = 0
         self._replica = replica
         self._convert = convert
-        self._view = _View.of(replica, key)
+        self._view = _TableView.of(replica, key)
         self._view.watches.add(self)  # type: ignore[arg-type]
         self._numbers = count()
-        self._taken = 0
-        self._unread: OrderedDict[int, _Packed] = OrderedDict()
+        self._taken = 0  # counts the reads, to yield to the event loop at intervals
+        self._unread: OrderedDict[int, _PackedChange] = OrderedDict()
         self._latest: dict[str, int] = {}  # the number of the latest unread change of each record
 
     @property
@@ -219,7 +220,7 @@ class PlainWatch(Reader[T]):
         if not self._view.watches:
             await self._view.aclose()
 
-    def _receive(self, change: _Packed, skipped: int) -> None:
+    def _receive(self, change: _PackedChange, skipped: int) -> None:
         if self._is_ended:
             return
         self.coalesced += skipped
@@ -230,7 +231,8 @@ class PlainWatch(Reader[T]):
             change = change._replace(old=earlier.old, origin=change.origin if change.origin == earlier.origin else "")
             self.coalesced += 1
         if change.old != change.new:
-            self._latest[change.id] = number = next(self._numbers)
+            number = next(self._numbers)
+            self._latest[change.id] = number
             self._unread[number] = change
             self._filled.set()
 
@@ -240,12 +242,12 @@ class PlainWatch(Reader[T]):
             number, change = self._unread.popitem(last=False)
             if self._latest.get(change.id) == number:
                 del self._latest[change.id]
-            old, new = (ABSENT if raw is None else marshal.loads(raw) for raw in (change.old, change.new))
+            old = ABSENT if change.old is None else marshal.loads(change.old)
+            new = ABSENT if change.new is None else marshal.loads(change.new)
             writer = Origin.parse(change.origin).node if change.origin else None
             member = None if writer is None else services.network.table.name_of(writer)
-            if (
-                item := self._convert(PlainChange(change.id, old, new, member, writer == services.identity.id))
-            ) is not None:
+            item = self._convert(PlainChange(change.id, old, new, member, writer == services.identity.id))
+            if item is not None:
                 return item
         return None
 

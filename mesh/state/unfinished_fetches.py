@@ -13,7 +13,7 @@ NIL = b"\xc0"  # None, packed
 
 
 def load_unfinished(storage: Records) -> set[str]:
-    """Return the streams. One whose record cannot be read counts as fetched."""
+    """Return the streams that are only partly fetched. One whose record cannot be read counts as fetched."""
     streams = set()
     with suppress(StorageFault):
         for key, _ in storage.scan(records.STORE, PREFIX, PREFIX + b"\xff"):

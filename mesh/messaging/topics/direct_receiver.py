@@ -39,7 +39,7 @@ class DirectReceiver:
         self._witnessed: set[Origin] = set()
         self._suppliers: deque[tuple[NodeId, Origin]] = deque(maxlen=SUPPLIERS_MAX)
         self._is_closed = False
-        reach.directory.on_owed.add(self._on_owed)
+        reach.directory.on_outstanding.add(self._on_owed)
 
     def _log(self, peer: NodeId, origin: bytes) -> TopicLog | None:
         """Only its publisher speaks for a log."""
@@ -137,7 +137,7 @@ class DirectReceiver:
     def _give_up(self, log: TopicLog, seq: int) -> None:
         origin = log.slot.origin
         self._awaited.discard(origin)
-        after, upto = self._reach.directory.owed.get(str(self._me), {}).get(origin, (0, 0))
+        after, upto = self._reach.directory.outstanding.get(str(self._me), {}).get(origin, (0, 0))
         upto = max(upto, log.offered, max(log.aside, default=1) - 1)
         if self._is_closed or log.fork or self._logs.get(log.slot) is not log or upto <= log.head.seq:
             return

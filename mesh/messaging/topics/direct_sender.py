@@ -251,7 +251,7 @@ class DirectSender:
             else:
                 each.offered_at = None
             is_silent = self._silence(each) >= SILENT_NS
-            if is_silent != (self._logs.own.slot.origin in self._reach.directory.owed.get(str(node), ())):
+            if is_silent != (self._logs.own.slot.origin in self._reach.directory.outstanding.get(str(node), ())):
                 self._note(each, is_owed=is_silent)
             if not is_behind and self._env.mono() - each.matched_at >= PAUSE_NS:
                 del self._followers[node]
@@ -262,7 +262,7 @@ class DirectSender:
     def _note(self, follower: _Follower, *, is_owed: bool) -> None:
         """With this note the subscriber counts what it missed, even if it never reaches this node again."""
         owed = (follower.acknowledged, self._last) if is_owed else None
-        self._reach.directory.set_owed(self._logs.own.slot.origin, follower.peer, owed)
+        self._reach.directory.set_outstanding(self._logs.own.slot.origin, follower.peer, owed)
 
     # -- the end -----------------------------------------------------------------------------------------------------
 

@@ -14,22 +14,26 @@ class Audience:
     - ``partial`` streams, which any member may hold. The directory lists those that do.
     - Spaces for whose name ``members`` returns a set. Exactly these hold it, and the directory does not list it.
 
-    ``may_keep`` says whether a member may be a keeper of a partial space. After a change of either function, call
+    ``may_keep`` returns whether a member may be a keeper of a partial space. After a change of either function, call
     ``Holders.audience_changed``.
     """
 
     def __init__(self) -> None:
-        self.partial: set[str] = set()  # until they are dropped
+        self.partial: set[str] = set()  # a stream stays partial until it is dropped
         self.members: Callable[[str], frozenset[NodeId] | None] | None = None
         self.may_keep: Callable[[NodeId, str], bool] = lambda member, name: True
 
     def fixed(self, stream: str) -> frozenset[NodeId] | None:
-        """The only members that may hold ``stream``. None: any may."""
-        return None if self.members is None else self.members(read_stream(stream)[0])
+        """Return the only members that may hold ``stream``, or ``None`` if any member may."""
+        if self.members is None:
+            return None
+        title, _ = read_stream(stream)
+        return self.members(title)
 
     def is_limited(self, stream: str) -> bool:
         return stream in self.partial or (self.members is not None and self.fixed(stream) is not None)
 
     def allows(self, member: NodeId, stream: str) -> bool:
         """Whether ``member`` may hold ``stream``, and receive its frames, snapshots and heads."""
-        return (fixed := self.fixed(stream)) is None or member in fixed
+        fixed = self.fixed(stream)
+        return fixed is None or member in fixed

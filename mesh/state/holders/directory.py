@@ -1,11 +1,7 @@
 """The directory of audiences: which members hold a partial space, and which subscribe to a topic.
 
-It is an ordinary space, so every member has it. Each key is a register, and begins with the member that writes it:
-
-    ID holds STREAM        [replicas, is a keeper, has fetched the space]
-    ID ended LOG STREAM    the last sequence of a log, after its writer has deleted its copy
-    ID reads PATTERN       true
-    ID owes LOG MEMBER     [after, up to]: published messages that this subscriber has not acknowledged
+It is an ordinary space, so every member has it. Each key is a register, and consists of the id of the member that
+writes it, one of the verbs below, and a subject.
 
 Any member may delete a key that is out of date. A member that misses one of its own writes it again.
 """
@@ -32,63 +28,68 @@ from mesh.transport.identity import NodeId, Origin
 
 SPACE = "mesh.audiences"
 
+HOLDS = "holds"  # followed by a stream. The value is a ``HolderEntry``
+ENDED = "ended"  # followed by a log id and a stream: that log's last sequence number, once its writer has no copy
+READS = "reads"  # followed by a pattern of topics. The value is true
+OUTSTANDING = "owes"  # followed by a log id and a subscriber: the range of messages that it has not acknowledged
+
 K = TypeVar("K")
 V = TypeVar("V")
 
 
-class Entry(NamedTuple):
-    """One holder of one space. ``is_complete``: it has fetched the space, or was there when it was created."""
+class HolderEntry(NamedTuple):
+    """Describes one holder of one space."""
 
     replicas: Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)]
     is_keeper: bool
-    is_complete: bool
+    is_complete: bool  # it has fetched the space, or was present when the space was created
 
 
 def may_be_partial(stream: str) -> bool:
-    """False for the mesh's own spaces, which every member needs, and for what is no name of a space."""
+    """Whether ``stream`` is a valid name, and not one of the mesh's own spaces, which every member needs."""
     name, _ = read_stream(stream)
     is_own = name == "groups" or name.startswith(("mesh.", "gossamer.", TRANSIENT))
     return not is_own and 0 < len(stream.encode()) <= STREAM_BYTES_MAX
 
 
 class Directory:
-    """An index of ``SPACE``. ``open_space`` finds or creates its replica, which ``attach`` gets once there is one.
+    """An index of ``SPACE``. ``open_space`` returns its replica, and calls ``attach`` if it has to create it.
 
-    A write that the disk refuses changes nothing, so callers compare the index with what they want, and try again.
+    A write that fails raises nothing. So callers compare the index with what they want, and try again.
     """
 
     def __init__(self, open_space: Callable[[], Replica]) -> None:
         self._open = open_space
-        self._changes: _Changes | None = None
-        self.holders: dict[str, dict[NodeId, Entry]] = {}  # by stream
+        self._changes: _ChangedKeys | None = None
+        self.holders: dict[str, dict[NodeId, HolderEntry]] = {}  # by stream
         self.ended: dict[str, dict[Origin, int]] = {}  # by stream
         self.readers: dict[str, dict[NodeId, bool]] = {}  # by pattern
-        self.owed: dict[str, dict[Origin, tuple[int, int]]] = {}  # by subscriber
-        self.on_owed = Callbacks[Callable[[str, Origin], object]]()
+        self.outstanding: dict[str, dict[Origin, tuple[int, int]]] = {}  # by subscriber
+        self.on_outstanding = Callbacks[Callable[[str, Origin], object]]()
         self.on_holders = Callbacks[Callable[[str], object]]()
         self.on_readers = Callbacks[Callable[[str], object]]()
 
     def attach(self, replica: Replica) -> None:
-        """``replica`` holds the directory from now on."""
-        self._changes = _Changes(replica, self._read)
+        """Index the entries in ``replica``, and watch it from now on."""
+        self._changes = _ChangedKeys(replica, self._read)
         self._read(replica.doc.live_keys())
 
-    def set_holder(self, node: NodeId, stream: str, entry: Entry | None) -> None:
+    def set_holder(self, node: NodeId, stream: str, entry: HolderEntry | None) -> None:
         if self.holders.get(stream, {}).get(node) != entry:
-            self._write(f"{node} holds {stream}", None if entry is None else [*entry])
+            self._write(f"{node} {HOLDS} {stream}", None if entry is None else [*entry])
 
     def set_ended(self, slot: Slot, seq: int | None) -> None:
-        self._write(f"{slot.origin.node} ended {slot.origin.log.hex()} {slot.stream}", seq)
+        self._write(f"{slot.origin.node} {ENDED} {slot.origin.log.hex()} {slot.stream}", seq)
 
     def set_reader(self, node: NodeId, pattern: str, reads: bool) -> None:
         if (node in self.readers.get(pattern, ())) != reads:
-            self._write(f"{node} reads {pattern}", reads or None)
+            self._write(f"{node} {READS} {pattern}", reads or None)
 
-    def set_owed(self, origin: Origin, subscriber: NodeId, seqs: tuple[int, int] | None) -> None:
-        self._write(f"{origin.node} owes {origin.log.hex()} {subscriber}", None if seqs is None else [*seqs])
+    def set_outstanding(self, origin: Origin, subscriber: NodeId, seqs: tuple[int, int] | None) -> None:
+        self._write(f"{origin.node} {OUTSTANDING} {origin.log.hex()} {subscriber}", None if seqs is None else [*seqs])
 
     def seal(self) -> None:
-        """What was written here reaches the disk before anything that is written later."""
+        """Sign the pending entries, so that they reach the disk before anything that is written later."""
         if self._changes is not None:
             self._open().writer.seal()
 
@@ -108,29 +109,36 @@ class Directory:
         for key in keys:
             with suppress(ValueError):  # any member can write anything here
                 member, verb, name = key.split(" ", 2)
-                node, value = NodeId.parse(member), doc.get(key)
-                if verb == "holds" and may_be_partial(name):
-                    if _put(self.holders, name, node, _as(Entry, value)):
+                node = NodeId.parse(member)
+                value = doc.get(key)
+                if verb == HOLDS and may_be_partial(name):
+                    if _put(self.holders, name, node, _convert_or_none(HolderEntry, value)):
                         self.on_holders(name)
-                elif verb == "reads":
+                elif verb == READS:
                     if _put(self.readers, name, node, value is True or None):
                         self.on_readers(name)
-                elif verb == "owes":
+                elif verb == OUTSTANDING:
                     log, subscriber = name.split(" ", 1)
                     origin = Origin.of(node, bytes.fromhex(log))
-                    if _put(self.owed, str(NodeId.parse(subscriber)), origin, _as(tuple[SEQ, SEQ], value)):
-                        self.on_owed(subscriber, origin)
-                elif verb == "ended":
+                    if _put(
+                        self.outstanding,
+                        str(NodeId.parse(subscriber)),
+                        origin,
+                        _convert_or_none(tuple[SEQ, SEQ], value),
+                    ):
+                        self.on_outstanding(subscriber, origin)
+                elif verb == ENDED:
                     log, stream = name.split(" ", 1)
-                    _put(self.ended, stream, Origin.of(node, bytes.fromhex(log)), _as(SEQ, value))
+                    _put(self.ended, stream, Origin.of(node, bytes.fromhex(log)), _convert_or_none(SEQ, value))
 
 
-class _Changes(Watch):
+class _ChangedKeys(Watch):
     """Passes the keys that changed to ``read``, in the next turn of the loop."""
 
     def __init__(self, replica: Replica, read: Callable[[Iterable[str]], None]) -> None:
         super().__init__(replica.watches, None, replica.services.config.watch_events_max)
-        self._later, self._read = replica.services.later, read
+        self._later = replica.services.later
+        self._read = read
 
     def feed(self, events: list[Event]) -> None:
         if not self.queued:
@@ -138,7 +146,7 @@ class _Changes(Watch):
         super().feed(events)
 
 
-def _as(kind: Any, value: object) -> Any:
+def _convert_or_none(kind: Any, value: object) -> Any:
     try:
         return msgspec.convert(value, kind)
     except msgspec.ValidationError:
@@ -146,7 +154,7 @@ def _as(kind: Any, value: object) -> Any:
 
 
 def _put(index: dict[str, dict[K, V]], name: str, key: K, value: V | None) -> bool:
-    """Whether that changed the index."""
+    """Set ``index[name][key]``, or delete it for ``None``. Returns whether the index has changed."""
     if index.get(name, {}).get(key) == value:
         return False
     if value is not None:

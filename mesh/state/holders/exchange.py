@@ -1,13 +1,14 @@
 """Anti-entropy between the holders of one space: compares logs with each partner, and fetches what is missing.
 
 Unlike ``mesh.protocol.antientropy`` it needs no link, so any message may be lost. Each question has a number, and is
-repeated until it is answered. The answers also say what is on a partner's disk, which ``ready`` and a hand-over need.
+repeated until it is answered. An answer also reports what is on the partner's disk, for ``ready`` and hand-overs.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import msgspec
 
@@ -17,45 +18,62 @@ from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, StorageFault
 from mesh.transport.identity import NodeId, Origin, fingerprint
 
-PATIENCE_NS = SECOND  # for an answer, or the next frame that was asked for
-PATIENCE_MAX_NS = 8 * SECOND  # it doubles up to this
+TIMEOUT_NS = SECOND  # for an answer, or the next frame that was asked for
+TIMEOUT_MAX_NS = 8 * SECOND  # it doubles up to this
 PAGE = 1024  # positions in one message: 80 KB
 ASKS_MAX = 256  # logs that are requested at a time
 
 
 @dataclass(slots=True)
 class Partner:
-    """Another holder. ``answer``: its last one, and ``logs`` the positions in it."""
+    """The state of the exchange with one other holder."""
 
-    is_due: bool = True  # it is to be asked
-    has_news: bool = True  # and to ask in return, since it may lack something
-    number: int = 0  # of the question that is open
-    again_at: int = 0
-    patience_ns: int = PATIENCE_NS
-    mine: list[Position] = field(default_factory=list)  # when it was asked
-    pages: list[Position] = field(default_factory=list)
-    answer: Holds | None = None
-    logs: dict[Origin, Position] = field(default_factory=dict)
-    first: dict[Origin, Position] | None = None  # its logs when this node began to fetch the space
+    is_due: bool = True  # the next step sends it a question
+    has_news: bool = True  # it may lack something, so the question invites one in return
+
+    # The open question.
+    number: int = 0  # 0 if there is none
+    again_at: int = 0  # when it is repeated
+    timeout_ns: int = TIMEOUT_NS
+    mine: list[Position] = field(default_factory=list)  # this node's positions when it asked
+    pages: list[Position] = field(default_factory=list)  # the part of the answer that has arrived
+
+    # The complete answers.
+    answer: Holds | None = None  # the last one
+    logs: dict[Origin, Position] = field(default_factory=dict)  # the positions in it
+    first: dict[Origin, Position] | None = None  # the positions when this node began to fetch the space
+
+    def needs_question(self, now: int) -> bool:
+        return now >= self.again_at if self.number else self.is_due
+
+
+class _LogRequest(NamedTuple):
+    """A request to ``peer`` for a log up to ``seq``."""
+
+    peer: NodeId
+    seq: int
 
 
 class Exchange:
-    """``peer_holds`` gets each answer, to notice a restored backup."""
+    """The exchange of one replica with all its partners. ``Holding`` chooses them, and calls ``step``."""
 
     def __init__(self, replica: Replica, peer_holds: Callable[[NodeId, Iterable[Have]], None]) -> None:
-        self._replica, self._peer_holds = replica, peer_holds
-        self._env, self._network = replica.services.env, replica.services.network
+        self._replica = replica
+        self._peer_holds = peer_holds  # receives each answer, to detect a restored backup
+        self._env = replica.services.env
+        self._network = replica.services.network
         self._rng = self._env.rng("holders")
         self.partners: dict[NodeId, Partner] = {}
-        self.number = int.from_bytes(self._env.entropy(6), "big")  # of the last question
-        self._asked: dict[Origin, tuple[NodeId, int]] = {}
-        self._moved_at: dict[NodeId, int] = {}  # when a requested frame last came from each
-        self._patience_ns = PATIENCE_NS
+        # The number of the last question. It starts at random, so that an answer to an earlier run does not match.
+        self.number = int.from_bytes(self._env.entropy(6), "big")
+        self._asked: dict[Origin, _LogRequest] = {}
+        self._progress_at: dict[NodeId, int] = {}  # when a requested frame last came from each partner
+        self._timeout_ns = TIMEOUT_NS  # for the next such frame
         replica.state.backup.awaits_answer = True
 
     @property
     def is_busy(self) -> bool:
-        return bool(self._asked) or any(each.is_due or each.number for each in self.partners.values())
+        return bool(self._asked) or any(partner.is_due or partner.number for partner in self.partners.values())
 
     def set_partners(self, nodes: Iterable[NodeId]) -> None:
         self.partners = {node: self.partners.get(node) or Partner() for node in nodes}
@@ -63,50 +81,59 @@ class Exchange:
     def compare(self, nodes: Iterable[NodeId]) -> None:
         """Compare with these at the next ``step``, in both directions."""
         for node in nodes:
-            if (partner := self.partners.get(node)) is not None:
-                partner.is_due = partner.has_news = True
+            partner = self.partners.get(node)
+            if partner is not None:
+                partner.is_due = True
+                partner.has_news = True
 
     def start_over(self) -> None:
-        """``has_fetched`` counts only answers to questions from now on."""
+        """Ask all partners again. From now on, ``has_fetched`` counts only their new answers."""
         for partner in self.partners.values():
-            partner.first, partner.number = None, 0
+            partner.first = None
+            partner.number = 0
         self.compare(self.partners)
 
     def step(self, invitation: Callable[[NodeId], int], *, is_leaving: bool) -> None:
         """Send the questions and requests that are due."""
         self._fetch()
         now = self._env.mono()
-        due = [node for node, it in self.partners.items() if (now >= it.again_at if it.number else it.is_due)]
+        due = [node for node, partner in self.partners.items() if partner.needs_question(now)]
         mine = self._positions() if due else []
         for node in due:
             partner = self.partners[node]
             is_mutual = partner.has_news or bool(partner.number)
-            partner.patience_ns = min(2 * partner.patience_ns, PATIENCE_MAX_NS) if partner.number else PATIENCE_NS
+            partner.timeout_ns = min(2 * partner.timeout_ns, TIMEOUT_MAX_NS) if partner.number else TIMEOUT_NS
             self.number += 1
-            partner.number, partner.again_at = self.number, now + partner.patience_ns
-            partner.mine, partner.pages = mine, []
-            partner.is_due = partner.has_news = False
+            partner.number = self.number
+            partner.again_at = now + partner.timeout_ns
+            partner.mine = mine
+            partner.pages = []
+            partner.is_due = False
+            partner.has_news = False
             question = Compare(self._replica.name, self.number, _digest(mine), is_mutual, invitation(node), is_leaving)
             self._network.post(node, question)
 
     # -- comparing ---------------------------------------------------------------------------------------------------
 
     def _positions(self) -> list[Position]:
-        own, found = self._replica.state.own, []
+        own = self._replica.state.own
+        found = []
         for origin, log in sorted(self._replica.logs.items()):
-            if (head := log.saved if log is own else log.head).seq:
+            head = log.saved if log is own else log.head  # own writes are announced only once they are on disk
+            if head.seq:
                 found.append(Position(bytes(origin), head.seq, head.hash, log.saved.seq))
         return found
 
     def answer(self, peer: NodeId, question: Compare, *, is_keeper: bool, is_complete: bool) -> None:
+        """Send this node's positions in pages, unless the digest in ``question`` shows that they equal the peer's."""
         if question.is_leaving and any(log.unsaved for log in self._replica.logs.values()):
             self._replica.services.journal.hasten()
         mine = self._positions()
         is_same = question.digest == _digest(mine)
-        told = [] if is_same else mine
-        for at in range(0, len(told) or 1, PAGE):
-            page = told[at : at + PAGE]
-            answer = Holds(question.stream, question.number, is_keeper, is_complete, is_same, len(told), page)
+        positions = [] if is_same else mine
+        for at in range(0, len(positions) or 1, PAGE):
+            page = positions[at : at + PAGE]
+            answer = Holds(question.stream, question.number, is_keeper, is_complete, is_same, len(positions), page)
             self._network.post(peer, answer)
         if not is_same:
             for proof in self._replica.state.forks.proofs.values():
@@ -115,28 +142,34 @@ class Exchange:
                 self.partners[peer].is_due = True
 
     def on_answer(self, peer: NodeId, answer: Holds) -> None:
-        partner, replica = self.partners.get(peer), self._replica
+        partner = self.partners.get(peer)
+        replica = self._replica
         if partner is None or not 0 < answer.number == partner.number:
             return
         partner.pages += answer.positions
         if len(partner.pages) < min(answer.total, replica.services.config.origins_max):
             return
-        partner.logs = {Origin(each.origin): each for each in (partner.mine if answer.is_same else partner.pages)}
+        positions = partner.mine if answer.is_same else partner.pages
+        partner.logs = {Origin(position.origin): position for position in positions}
         if partner.first is None or (partner.answer is not None and answer.is_complete > partner.answer.is_complete):
             partner.first = partner.logs
-        partner.answer, partner.number, partner.mine, partner.pages = answer, 0, [], []
+        partner.answer = answer
+        partner.number = 0
+        partner.mine = []
+        partner.pages = []
         replica.state.backup.awaits_answer = False
-        self._peer_holds(peer, [Have(replica.name, each.origin, each.seq, each.head) for each in partner.logs.values()])
+        heads = [Have(replica.name, theirs.origin, theirs.seq, theirs.head) for theirs in partner.logs.values()]
+        self._peer_holds(peer, heads)
         for origin, theirs in partner.logs.items():
             log = replica.logs.get(origin)
             if log is not None and not log.fork and 0 < theirs.seq == log.head.seq and theirs.head != log.head.hash:
                 self._network.post(peer, Want(replica.name, origin, theirs.seq - 1))  # both frames prove a fork
 
     def has_fetched(self, partner: Partner) -> bool:
-        """Whether all that it had at its first answer, and still has, is here."""
+        """Whether this node has all that ``partner`` had at its first answer and still has."""
         return partner.first is not None and not any(
-            self.lacks(origin, min(each.seq, partner.logs[origin].seq))
-            for origin, each in partner.first.items()
+            self.lacks(origin, min(position.seq, partner.logs[origin].seq))
+            for origin, position in partner.first.items()
             if origin in partner.logs
         )
 
@@ -147,12 +180,14 @@ class Exchange:
         origin = held.slot.origin
         for node in nodes:
             partner = self.partners[node]
-            if (theirs := partner.logs.get(origin)) is not None and theirs.seq >= held.head.seq:
+            theirs = partner.logs.get(origin)
+            if theirs is not None and theirs.seq >= held.head.seq:
                 continue
-            # Not before its first answer: it may know another history of this log, if this disk is a restored backup.
+            # Wait for its first answer. If this disk is a restored backup, it may have another history of the log.
             raw = None if partner.answer is None else self._frame_of(held)
             if raw is None or not self._network.push(node, raw):
-                partner.is_due = partner.has_news = True
+                partner.is_due = True
+                partner.has_news = True
 
     def _frame_of(self, held: Held) -> bytes | None:
         try:
@@ -161,35 +196,45 @@ class Exchange:
             return None
 
     def on_held(self, held: Held) -> bool:
-        """Whether that completes a request."""
-        peer, upto = self._asked.get(held.slot.origin, (None, 0))
-        if peer is not None and peer == held.source:
-            self._moved_at[peer], self._patience_ns = self._env.mono(), PATIENCE_NS
-        return 0 < upto <= held.head.seq
+        """Note that a log has grown, and return whether that completes a request."""
+        request = self._asked.get(held.slot.origin)
+        if request is None:
+            return False
+        if request.peer == held.source:
+            self._progress_at[request.peer] = self._env.mono()
+            self._timeout_ns = TIMEOUT_NS
+        return 0 < request.seq <= held.head.seq
 
     def lacks(self, origin: Origin, seq: int) -> bool:
         """Whether that position of a log has yet to arrive."""
-        if (log := self._replica.logs.get(origin)) is None:
+        log = self._replica.logs.get(origin)
+        if log is None:
             return seq > self._replica.state.pruned_end(origin)
         return log.head.seq < (min(seq, log.fork - 1) if log.fork else seq)
 
     def _fetch(self) -> None:
         """Request each missing log from one partner. One that does not deliver is compared again."""
         now = self._env.mono()
-        asked = {log: ask for log, ask in self._asked.items() if ask[0] in self.partners and self.lacks(log, ask[1])}
-        moved = {peer: self._moved_at[peer] for peer, _ in asked.values()}
-        if late := [peer for peer, at in moved.items() if now - at > self._patience_ns]:
-            moved.update(dict.fromkeys(late, now))
+        asked = {
+            origin: request
+            for origin, request in self._asked.items()
+            if request.peer in self.partners and self.lacks(origin, request.seq)
+        }
+        progress_at = {request.peer: self._progress_at[request.peer] for request in asked.values()}
+        if late := [peer for peer, at in progress_at.items() if now - at > self._timeout_ns]:
+            progress_at.update(dict.fromkeys(late, now))
+            # A partner is not silent if its data has arrived, and only waits to be verified or applied.
             if silent := set(late).difference(self._network.arriving()):
-                asked = {log: ask for log, ask in asked.items() if ask[0] not in silent}
-                self._patience_ns = min(2 * self._patience_ns, PATIENCE_MAX_NS)
+                asked = {origin: request for origin, request in asked.items() if request.peer not in silent}
+                self._timeout_ns = min(2 * self._timeout_ns, TIMEOUT_MAX_NS)
                 self.compare(self.partners)
-        self._asked, self._moved_at = asked, moved
+        self._asked = asked
+        self._progress_at = progress_at
         for node in self._rng.sample([*self.partners], len(self.partners)):
             for origin, theirs in self.partners[node].logs.items():
                 if origin not in asked and len(asked) < ASKS_MAX and self.lacks(origin, theirs.seq):
-                    asked[origin] = node, theirs.seq
-                    moved.setdefault(node, now)
+                    asked[origin] = _LogRequest(node, theirs.seq)
+                    progress_at.setdefault(node, now)
                     log = self._replica.logs.get(origin)
                     after = self._replica.state.pruned_end(origin) if log is None else log.head.seq
                     self._network.post(node, Want(self._replica.name, origin, after))

@@ -31,13 +31,13 @@ from mesh.transport.identity import NodeId, Origin
 
 STAY_NS = 10 * SECOND  # a copy stays after a start, an invitation or a command: it may be needed in a moment
 LAST_WRITES_NS = 5 * SECOND  # holders that stop together wait this long for each other
-LOOK_NS = 50 * MILLISECOND  # how often a caller that waits looks again, besides after each step
+POLL_NS = 50 * MILLISECOND  # how often ``until`` checks its condition, besides after each step
 EARLY_MAX = 1024  # invitations that wait for the directory; beyond that the oldest is dropped, and comes again
 LINKS_MAX = 64  # to other holders that stay open while idle; further ones are opened when they are needed
 
 
-class Copies(Protocol):
-    """The replicas of a node."""
+class LocalReplicas(Protocol):
+    """What partial spaces need of ``Spaces``."""
 
     def create(self, stream: str, /) -> Replica | None: ...
     def delete(self, stream: str, /) -> None: ...
@@ -48,18 +48,28 @@ class Copies(Protocol):
 
 
 class Holders:
-    """Law: each replica of a limited stream has a ``Holding``."""
+    """Keeps one ``Holding`` for each replica of a limited stream (``audience.py``)."""
 
     def __init__(
-        self, services: Services, replicas: Mapping[str, Replica], copies: Copies, directory: Directory, quorum: Quorum
+        self,
+        services: Services,
+        replicas: Mapping[str, Replica],
+        copies: LocalReplicas,
+        directory: Directory,
+        quorum: Quorum,
     ) -> None:
-        self._services, self._replicas, self._copies, self._quorum = services, replicas, copies, quorum
-        self._env, self._me = services.env, services.identity.id
-        self.directory, self.audience = directory, Audience()
-        self.holdings: dict[str, Holding] = {}
-        self._waiting: dict[asyncio.Event, None] = {}
-        self._early: dict[tuple[str, NodeId], Compare] = {}
-        self._notes: set[tuple[Origin, NodeId]] = set()
+        self._services = services
+        self._replicas = replicas
+        self._copies = copies
+        self._quorum = quorum
+        self._env = services.env
+        self._me = services.identity.id
+        self.directory = directory
+        self.audience = Audience()
+        self.holdings: dict[str, Holding] = {}  # by stream
+        self._waiting: dict[asyncio.Event, None] = {}  # wakes each call of ``until``
+        self._early: dict[tuple[str, NodeId], Compare] = {}  # invitations that arrived before the directory's entry
+        self._notes: set[tuple[Origin, NodeId]] = set()  # notes for subscribers that the next clean-up may delete
         self._is_stopping = False
         self.handles: Handled = {Compare: self._on_compare, Holds: self._on_holds}
         directory.on_holders.add(self._on_directory)
@@ -67,14 +77,15 @@ class Holders:
     # -- which spaces ------------------------------------------------------------------------------------------------
 
     def add(self, replica: Replica) -> None:
-        """``replica`` is new here, or its stream may have become limited."""
+        """Create a holding for ``replica`` if its stream is limited, unless it has one."""
         stream = replica.name
         if stream in self.holdings or not self.audience.is_limited(stream):
             return
         self._services.network.withhold(stream)
         exchange = Exchange(replica, self._copies.peer_holds)
         holding = Holding(replica, exchange, self.directory, self.audience, self._quorum, self._on_step)
-        holding.is_open, holding.stays_until = self._copies.is_open(replica.title), self._env.mono() + STAY_NS
+        holding.is_open = self._copies.is_open(replica.title)
+        holding.stays_until = self._env.mono() + STAY_NS
         if self._is_stopping:
             holding.stop()
         self.holdings[stream] = holding
@@ -94,8 +105,9 @@ class Holders:
         return holding
 
     def remove(self, stream: str) -> None:
-        """The replica was deleted or dropped."""
-        if (holding := self.holdings.pop(stream, None)) is not None:
+        """End the holding of ``stream``, and delete this node's entry in the directory."""
+        holding = self.holdings.pop(stream, None)
+        if holding is not None:
             holding.close()
             self.directory.set_holder(self._me, stream, None)
 
@@ -114,7 +126,7 @@ class Holders:
         return self.audience.allows(peer, stream) and not self.is_deleting(stream)
 
     def audience_changed(self) -> None:
-        """``Audience.members`` or ``may_keep`` may give other answers."""
+        """Review all spaces, because ``Audience.members`` or ``may_keep`` may now give other answers."""
         for stream in sorted(self.directory.holders.keys() - self.audience.partial):
             self._on_directory(stream)
         for stream, replica in [*self._replicas.items()]:
@@ -131,8 +143,9 @@ class Holders:
         if self._copies.is_dropped(stream) or self._services.journal.is_closed:
             return
         if stream not in self.audience.partial:
-            name, listed = read_stream(stream)[0], self.directory.holders.get(stream, ())
-            if self._services.rights is not None and not any(self.audience.may_keep(each, name) for each in listed):
+            name, _ = read_stream(stream)
+            listed = self.directory.holders.get(stream, ())
+            if self._services.rights is not None and not any(self.audience.may_keep(node, name) for node in listed):
                 return  # a reader must not make the members delete their copies
             self.audience.partial.add(stream)
             self._services.network.withhold(stream)
@@ -141,11 +154,12 @@ class Holders:
             self.holdings[stream].wake()
         else:
             self._services.later(lambda: self._restore(stream))
-        for key in [key for key in self._early if key[0] == stream]:
-            self._services.later(partial(self._on_compare, key[1], self._early.pop(key)))
+        for invited_to, peer in list(self._early):
+            if invited_to == stream:
+                self._services.later(partial(self._on_compare, peer, self._early.pop((stream, peer))))
 
     def _restore(self, stream: str) -> None:
-        """If this node is listed, others wait for it. Its disk has nothing of the space yet, or was lost."""
+        """Create a missing replica for which this node is listed, or else delete the entry, since others rely on it."""
         if self._me in self.directory.holders.get(stream, ()) and self._create(stream) is None:
             self.directory.set_holder(self._me, stream, None)
 
@@ -165,13 +179,13 @@ class Holders:
             for slot, seq in ended:  # on disk after the deletion, so that these logs cannot continue
                 self.directory.set_ended(slot, seq)
         self._copies.holders_changed(holding)
-        for each in self._waiting:
-            each.set()
+        for changed in self._waiting:
+            changed.set()
 
     # -- events and messages -----------------------------------------------------------------------------------------
 
     def on_event(self, stream: str, event: Event) -> None:
-        """What the overlay would get, if this were an ordinary space."""
+        """Handle an event that would go to the overlay if this were an ordinary space."""
         holding = self.holdings.get(stream)
         if holding is not None and isinstance(event, Held):
             holding.on_held(event)
@@ -184,8 +198,10 @@ class Holders:
         if not (self.audience.allows(peer, stream) and self.audience.allows(self._me, stream)):
             return
         is_invited = question.replicas and stream not in self.holdings and self.audience.is_limited(stream)
-        if is_invited and self._services.journal.fault is None and (replica := self._create(stream)) is not None:
-            self.limit(replica, question.replicas)
+        if is_invited and self._services.journal.fault is None:
+            replica = self._create(stream)
+            if replica is not None:
+                self.limit(replica, question.replicas)
         if (holding := self.holdings.get(stream)) is not None:
             holding.on_compare(peer, question)
         elif question.replicas and may_be_partial(stream) and not self.audience.is_limited(stream):
@@ -203,48 +219,53 @@ class Holders:
             holding.wake(GATHER_NS)
 
     def is_placed(self, stream: str) -> bool:
-        """False while it is open which members hold ``stream``."""
-        return (holding := self.holdings.get(stream)) is None or holding.is_placed
+        """Whether it is decided which members hold ``stream``."""
+        holding = self.holdings.get(stream)
+        return holding is None or holding.is_placed
 
     def disks(self, stream: str) -> list[NodeId]:
-        """See ``Holding.disks``. An ordinary space has none."""
-        return [] if (holding := self.holdings.get(stream)) is None else holding.disks()
+        """Return the holders with a disk that count for ``confirm``. An ordinary space has none."""
+        holding = self.holdings.get(stream)
+        return [] if holding is None else holding.disks()
 
     def lost(self, peer: NodeId) -> None:
-        """A link ended, and with it the frames that were on their way."""
+        """Compare with ``peer`` again, because its link has ended and frames may have been lost."""
         for holding in self.holdings.values():
             if peer in holding.exchange.partners:
                 holding.exchange.compare([peer])
                 holding.wake(GATHER_NS)
 
     def partners(self) -> Iterable[NodeId]:
-        """The members to which links should stay open."""
-        nodes = dict.fromkeys(node for each in self.holdings.values() for node in each.exchange.partners)
+        """Return the members to which links should stay open."""
+        nodes = dict.fromkeys(node for holding in self.holdings.values() for node in holding.exchange.partners)
         return [*islice(nodes, LINKS_MAX)]
 
     def describe(self) -> list[dict[str, Any]]:
-        """The partial spaces by name, each with the holders that are online or may return, keepers first."""
-        table, rows = self._services.network.table, []
+        """Return a row for each partial space, with its holders that are online or may return, keepers first."""
+        table = self._services.network.table
+        rows = []
         for stream, entries in sorted(self.directory.holders.items()):
             holders = []
             for node, entry in entries.items():
                 member = table.get(node)
                 if self._quorum.why_gone(node) or (member is None and not self._quorum.counts(node)):
                     continue
-                name, state = (node.short, "down") if member is None else (member.record.name, member.state.word)
+                name = node.short if member is None else member.record.name
+                state = "down" if member is None else member.state.word
                 role = "keeper" if entry.is_keeper else "user"
                 row = {"id": str(node), "name": name, "role": role, "state": state, "ready": entry.is_complete}
                 holders.append(row)
             if holders and not self._copies.is_dropped(stream):
-                replicas = max(each.replicas for each in entries.values())
+                title, _ = read_stream(stream)
+                replicas = max(entry.replicas for entry in entries.values())
                 holders.sort(key=itemgetter("role", "name"))
-                rows.append({"name": read_stream(stream)[0], "replicas": replicas, "holders": holders})
+                rows.append({"name": title, "replicas": replicas, "holders": holders})
         return rows
 
     # -- clean-up ----------------------------------------------------------------------------------------------------
 
     def census(self, stream: str) -> tuple[bool, list[NodeId]] | None:
-        """Whether this node leads the garbage collection of a partial space, and who has to answer."""
+        """Return whether this node leads the garbage collection of a partial space, and who has to answer."""
         holding = self.holdings.get(stream)
         return None if holding is None else (holding.keepers[:1] == [self._me], holding.listed())
 
@@ -259,50 +280,59 @@ class Holders:
                 if 0 < seq <= replica.state.pruned_end(origin):
                     self.directory.set_ended(Slot(stream, origin), None)
                 elif log is not None and 0 < seq <= log.head.seq and log is not replica.state.own:
-                    with suppress(MeshError, LogClosed), replica.writer.resumed():  # else next time
+                    with suppress(MeshError, LogClosed), replica.writer.resumed():  # the next round tries again
                         replica.doc.retire(log.actor)
                         replica.writer.seal()
                         self.directory.set_ended(log.slot, None)
-        if (self.directory.holders or self.directory.readers or self.directory.owed) and self._quorum.leads(DIRECTORY):
+        if (self.directory.holders or self.directory.readers or self.directory.outstanding) and self._quorum.leads(
+            DIRECTORY
+        ):
             self._tidy()
 
     def _tidy(self) -> None:
-        directory, is_dropped = self.directory, self._copies.is_dropped
+        """Delete the directory's entries for dropped spaces, and for members that no longer count."""
+        directory = self.directory
+        is_dropped = self._copies.is_dropped
         is_present = self._services.network.table.is_present
 
-        def gone(nodes: Iterable[NodeId]) -> list[NodeId]:
-            return [node for node in nodes if not is_present(node) and not self._quorum.counts(node)]
+        def is_former(node: NodeId) -> bool:
+            return not is_present(node) and not self._quorum.counts(node)
 
         for stream, entries in [*directory.holders.items()]:
-            is_kept = any(each.is_complete and is_present(node) for node, each in entries.items())
-            for node in [*entries] if is_dropped(stream) else gone(entries) if is_kept else ():
-                directory.set_holder(node, stream, None)
-        for slot in [Slot(stream, it) for stream, logs in directory.ended.items() if is_dropped(stream) for it in logs]:
-            directory.set_ended(slot, None)
+            # Unless a complete copy is online, a former holder may have the only one.
+            is_kept = any(entry.is_complete and is_present(node) for node, entry in entries.items())
+            for node in list(entries):
+                if is_dropped(stream) or (is_kept and is_former(node)):
+                    directory.set_holder(node, stream, None)
+        for stream, logs in [*directory.ended.items()]:
+            if is_dropped(stream):
+                for origin in list(logs):
+                    directory.set_ended(Slot(stream, origin), None)
         for pattern, readers in [*directory.readers.items()]:
-            for node in gone(readers):
+            for node in list(filter(is_former, readers)):
                 directory.set_reader(node, pattern, False)
-        # A subscriber that was online at the last clean-up, too, has read its note.
-        notes = [(origin, NodeId.parse(node)) for node, logs in directory.owed.items() for origin in logs]
-        read, self._notes = self._notes, {each for each in notes if is_present(each[1]) or gone([each[1]])}
-        for origin, node in sorted(read & self._notes):
-            directory.set_owed(origin, node, None)
+        # A subscriber that was online at two clean-ups in a row has read the note of its unacknowledged messages.
+        notes = [(origin, NodeId.parse(node)) for node, logs in directory.outstanding.items() for origin in logs]
+        earlier = self._notes
+        self._notes = {(origin, node) for origin, node in notes if is_present(node) or is_former(node)}
+        for origin, node in sorted(earlier & self._notes):
+            directory.set_outstanding(origin, node, None)
 
     # -- waiting -----------------------------------------------------------------------------------------------------
 
     async def ready(self, replica: Replica, deadline_ns: int) -> None:
-        """See ``Space.ready``."""
+        """Wait until the space is fetched, as ``Space.ready`` describes. Raises ``SpaceNotReady``."""
         network = self._services.network
 
         def is_cut_short() -> bool:
-            """An earlier run has fetched a part, and no member is there to announce the rest again."""
+            """Whether an earlier run has fetched only a part, and no member is reachable to announce the rest."""
             return network.is_unfinished(replica.name) and network.joining.misses_mesh()
 
         def is_ready() -> bool:
             replica.writer.check_open()
-            if network.joining.awaits("required member") or (
-                not network.joining.may_be_alone and self.misses_insiders(replica.name)
-            ):
+            if network.joining.awaits("required member"):
+                return False
+            if not network.joining.may_be_alone and self.misses_insiders(replica.name):
                 return False
             if self._announcers(replica.name) or is_cut_short():
                 return False
@@ -320,10 +350,11 @@ class Holders:
             raise network.joining.explained(SpaceNotReady(replica.title, missing, network.table.name_of))
 
     def _announcers(self, stream: str) -> list[NodeId]:
-        """The members whose announcements the first fetch of ``stream`` still waits for."""
+        """Return the members that have announced data for which the first fetch of ``stream`` still waits."""
         if (holding := self.holdings.get(stream)) is not None:
             return holding.announcers()
-        network, may_deliver = self._services.network, self._quorum.may_deliver
+        network = self._services.network
+        may_deliver = self._quorum.may_deliver
         announcers = network.announcers(stream, may_deliver)
         if announcers or network.has_fetched(stream):
             return announcers
@@ -349,22 +380,23 @@ class Holders:
         return network.joining.awaits("directory") if network.table.others else network.joining.awaits("writes")
 
     def written(self) -> list[Replica]:
-        """The program's spaces to which this node has written, as far as it takes them for ordinary ones."""
-        ordinary = (it for stream, it in self._replicas.items() if stream not in self.holdings)
-        return [each for each in ordinary if may_be_partial(each.name) and each.writer.has_written]
+        """Return the program's spaces to which this node has written, except those known to be limited."""
+        ordinary = (replica for stream, replica in self._replicas.items() if stream not in self.holdings)
+        return [replica for replica in ordinary if may_be_partial(replica.name) and replica.writer.has_written]
 
     def only_here(self) -> list[Replica]:
-        """The same, if it has no disk."""
+        """Return the ``written`` spaces if this node has no disk, and otherwise none."""
         me = self._services.network.table.get(self._me)
         return [] if me is None or me.record.durable else self.written()
 
     async def release(self, holding: Holding, deadline_ns: int) -> None:
-        """See ``Space.close``."""
-        holding.is_open, holding.stays_until = False, 0
+        """Stop using a space, and wait until it is handed over or this node is its keeper. Raises ``NotHandedOver``."""
+        holding.is_open = False
+        holding.stays_until = 0
         holding.is_given_up = True
         holding.replica.writer.is_suspended = not holding.is_used
         holding.wake()
-        await holding.replica.writer.flush()  # only now: the program may open the space again meanwhile
+        await holding.replica.writer.flush()  # after the flags are set, as the program may reopen the space meanwhile
         has_written = holding.replica.writer.has_written
 
         def is_done() -> bool:
@@ -391,7 +423,7 @@ class Holders:
             holding.wake()
 
     def count_unconfirmed(self) -> int:
-        """Return how many spaces those keepers have not confirmed yet."""
+        """Return the number of spaces whose hand-over the keepers have not confirmed yet."""
         if not self._services.network.table.others:
             return 0
         holdings = [holding for holding in self.holdings.values() if not holding.is_excluded]
@@ -404,16 +436,16 @@ class Holders:
         await self.until(lambda: not any(holding.awaits_last_writes for holding in holdings), deadline_ns)
 
     def left_behind(self, *, joins: bool) -> list[NotHandedOver]:
-        """Return what the keepers that stay do not have.
+        """Return an error for each space that the remaining keepers do not have completely.
 
         ``joins``: this node was given addresses, so it is not the last member just because it knows no other.
         """
         table = self._services.network.table
         holdings = self.holdings.values()
         others = map(table.get, self._quorum.counted())
-        stays = any(each is None or each.record.status != "stopping" for each in others)
+        stays = any(member is None or member.record.status != "stopping" for member in others)
         is_last = not stays and not (joins and len(table) == 1)
-        is_all_in_memory = is_last and not joins and not any(each.record.durable for each in table)
+        is_all_in_memory = is_last and not joins and not any(member.record.durable for member in table)
 
         def has_failed(holding: Holding) -> bool:
             if holding.is_excluded:
@@ -424,15 +456,16 @@ class Holders:
                 return not is_last and not holding.keepers and bool(holding.replica.doc.clock)
             return holding.is_in_memory_only and not holding.confirmed() and not is_all_in_memory
 
-        return [self._not_handed_over(each) for each in holdings if has_failed(each)]
+        return [self._not_handed_over(holding) for holding in holdings if has_failed(holding)]
 
     async def until(self, is_done: Callable[[], bool], deadline_ns: int) -> bool:
-        """Wait for ``is_done``. False: the deadline came first."""
+        """Wait until ``is_done`` returns true. Returns ``False`` if the deadline comes first."""
         while not is_done():
-            if (now := self._env.mono()) >= deadline_ns:
+            now = self._env.mono()
+            if now >= deadline_ns:
                 return False
             changed = asyncio.Event()
-            timer = self._env.call_at(min(now + LOOK_NS, deadline_ns), changed.set)
+            timer = self._env.call_at(min(now + POLL_NS, deadline_ns), changed.set)
             self._waiting[changed] = None
             try:
                 await changed.wait()
@@ -445,5 +478,5 @@ class Holders:
         self._is_stopping = True
         for holding in self.holdings.values():
             holding.close()
-        for each in self._waiting:
-            each.set()
+        for changed in self._waiting:
+            changed.set()

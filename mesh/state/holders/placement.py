@@ -15,7 +15,7 @@ from mesh.transport.identity import NodeId
 def choose_keepers(
     stream: str, replicas: int, keepers: Collection[NodeId], table: MemberTable, may_keep: Callable[[NodeId], bool]
 ) -> list[NodeId]:
-    """At most ``replicas`` online members: first those with a disk, on different machines, and the present ``keepers``.
+    """Choose up to ``replicas`` online members. It prefers disks, different machines, and the present ``keepers``.
 
     Members with ``keeper=False`` are chosen only while no other one with a disk is present.
     Nodes with the same arguments get the same result. It takes O(members) unless exactly ``replicas`` keepers have a
@@ -30,7 +30,8 @@ def choose_keepers(
     def is_reliable(member: Member) -> bool:
         return member.record.durable and member.record.keeping == "yes"
 
-    able = [each for node in keepers if (each := table.get(node)) is not None and is_reliable(each) and is_able(each)]
+    members = map(table.get, keepers)
+    able = [member for member in members if member is not None and is_reliable(member) and is_able(member)]
     machines: dict[NodeId, str] = {}
     is_settled = len(able) == len({member.record.machine for member in able}) == replicas
     if not is_settled:
@@ -43,5 +44,5 @@ def choose_keepers(
 
 
 def keeper_of(holder: NodeId, keepers: list[NodeId]) -> NodeId:
-    """The keeper that forwards changes to ``holder``."""
+    """Return the keeper that forwards changes to ``holder``."""
     return keepers[holder[0] % len(keepers)]

@@ -65,7 +65,7 @@ class Decisions:
     def is_retired(self, node: NodeId) -> bool:
         return node in self._retired
 
-    def look(self) -> None:
+    def apply_new(self) -> None:
         """Act on the new decisions, unless one of this node is not on disk yet."""
         if self._changes is None:
             return

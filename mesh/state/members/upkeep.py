@@ -64,7 +64,7 @@ class Upkeep:
     def _tend(self) -> None:
         """Run one round of clean-up: close the logs that have ended, and collect garbage in all spaces."""
         self._schedule_round()  # comes first, so that an error below does not end all clean-up
-        self._decisions.look()
+        self._decisions.apply_new()
         self._decisions.clear_retired()
         self._decisions.clear_older()
         self._holders.tend()
