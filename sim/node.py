@@ -29,6 +29,39 @@ KILLED = (Fate.LOST, Fate.KEPT)  # the kernel survives a kill, so no write is to
 SECRET = "the secret of a world"  # of the spawned nodes that are given no other way to admit members
 
 
+class DiskDamage:
+    """The data that faults have destroyed for good. Checkers must not report its loss as a bug.
+
+    Nodes are identified by name. An epoch is the number of a process on its machine.
+    """
+
+    def __init__(self) -> None:
+        self.lost_epochs: dict[str, int] = {}  # the last epoch in which a node's disk was wiped, or began to lie
+        self.lost_programs: dict[str, list[Any]] = {}  # the programs of all such epochs
+        self.rotted: set[str] = set()  # the nodes on whose disk a record was damaged
+        self.dead: set[str] = set()  # the nodes that never restart
+        self.ended_programs: dict[str, list[tuple[int, Any]]] = {}  # those that ran on a damaged disk, with epochs
+        self.bridged: dict[tuple[str, object], int] = {}  # by space and log, how far a damaged node has folded it
+        self.on_loss: list[Callable[[SimNode[Any], DiskFate], None]] = []
+
+    def record(self, node: SimNode[Any], fate: DiskFate) -> None:
+        match fate:
+            case "rotted":
+                self.rotted.add(node.name)
+            case "dead":
+                self.dead.add(node.name)
+            case _:
+                self.lost_epochs[node.name] = node.machine.epoch
+                if hasattr(node, "node"):
+                    self.lost_programs.setdefault(node.name, []).append(node.node)
+        for callback in self.on_loss:
+            callback(node, fate)
+
+    def on_program_end(self, node: SimNode[Any]) -> None:
+        if node.name in self.rotted or node.name in self.lost_epochs:
+            self.ended_programs.setdefault(node.name, []).append((node.machine.epoch, node.node))
+
+
 class WorldServices(Protocol):
     """The members of ``World`` that its nodes and hosts use."""
 
@@ -36,9 +69,7 @@ class WorldServices(Protocol):
     scheduler: Scheduler
     source: Source
     suite: Suite
-    forgetful: dict[str, int]
-    rotted: set[str]
-    scarred_lives: dict[str, list[tuple[int, Any]]]
+    damage: DiskDamage
     is_resealed: bool
     on_boot: list[Callable[[SimNode[Any]], None]]
     on_start: list[Callable[[SimNode[Any]], None]]
@@ -213,8 +244,7 @@ class SimNode(Generic[P]):
             return
         world.loop.graveyard.append(self.node)
         detach_agents(self.node)
-        if self.name in world.rotted or self.name in world.forgetful:
-            world.scarred_lives.setdefault(self.name, []).append((self.machine.epoch, self.node))
+        world.damage.on_program_end(self)
 
     def _undo_end(self) -> None:
         if not self.alive:

@@ -38,7 +38,7 @@ from sim.machine.file_system import FileSystem
 from sim.machine.folder import Folder
 from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
-from sim.node import DiskFate, SimNode
+from sim.node import DiskDamage, DiskFate, SimNode
 from sim.process import files, locks, sockets, sqlite  # noqa: F401 - they add their stand-ins
 from sim.process.entry_point import Main, entry_point
 from sim.process.event_loop import WorldLoop
@@ -106,9 +106,8 @@ class World(TimeControl, Trouble, Generic[P]):
     The end of the block raises ``NodeFailed`` for an unhandled exception in a node, and ``NeverFired`` for a fault that
     the test asked for and that had no effect.
 
-    Internal: ``suite``, ``forgetful``, ``lost_lives``, ``rotted``, ``scarred_lives``, ``is_resealed``, ``dead``,
-    ``bridged``, ``operations``, ``marks``, ``on_boot``, ``on_start``, ``on_operation``, ``on_end``, ``on_disk_lost``,
-    ``admin``, ``launch``, ``lost_disk``.
+    Internal: ``suite``, ``damage``, ``is_resealed``, ``operations``, ``marks``, ``on_boot``, ``on_start``,
+    ``on_operation``, ``on_end``, ``admin``, ``launch``, ``lost_disk``.
     """
 
     def __init__(
@@ -146,12 +145,7 @@ class World(TimeControl, Trouble, Generic[P]):
         self.skip_idle = skip_idle
 
         # What checkers have to allow for.
-        self.forgetful: dict[str, int] = {}  # by node, the last epoch in which its disk was wiped or began to lie
-        self.lost_lives: dict[str, list[Any]] = {}  # by node, the programs of those epochs
-        self.rotted: set[str] = set()  # the nodes on whose disk a record was damaged
-        self.scarred_lives: dict[str, list[tuple[int, Any]]] = {}  # their ended epochs, each with its program
-        self.dead: set[str] = set()  # the nodes that never restart
-        self.bridged: dict[tuple[str, object], int] = {}  # by space and log, how far a damaged node has compacted it
+        self.damage = DiskDamage()
         self.is_resealed = False  # whether a node was restarted with another secret
 
         # What is reported with the result.
@@ -166,7 +160,6 @@ class World(TimeControl, Trouble, Generic[P]):
         self.on_start: list[Callable[[SimNode[Any]], None]] = []  # after it has started
         self.on_operation: list[Callable[[str], None]] = []
         self.on_end: list[Callable[[], None]] = []
-        self.on_disk_lost: list[Callable[[SimNode[Any], DiskFate], None]] = []
 
         self._closed = False
         self._gc_was_enabled = False  # before the ``with`` block
@@ -402,17 +395,7 @@ class World(TimeControl, Trouble, Generic[P]):
 
     def lost_disk(self, node: SimNode[Any], fate: DiskFate) -> None:
         """Record that ``node`` has permanently lost data, so that checkers can allow for it."""
-        match fate:
-            case "rotted":
-                self.rotted.add(node.name)
-            case "dead":
-                self.dead.add(node.name)
-            case _:
-                self.forgetful[node.name] = node.machine.epoch
-                if hasattr(node, "node"):
-                    self.lost_lives.setdefault(node.name, []).append(node.node)
-        for callback in self.on_disk_lost:
-            callback(node, fate)
+        self.damage.record(node, fate)
 
     def count(self, what: str, by: int = 1) -> None:
         """Increment a named counter of this run."""

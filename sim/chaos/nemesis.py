@@ -142,7 +142,9 @@ class Nemesis:
 
     def _is_excused(self, planned: Planned) -> bool:
         """Whether the fault can no longer take effect, because its node is dead or its process has ended."""
-        deaths = [other for other in self.plan if other.kind == "death" and other.parameters[0] in self._world.dead]
+        deaths = [
+            other for other in self.plan if other.kind == "death" and other.parameters[0] in self._world.damage.dead
+        ]
         if any(is_about(planned, death) for death in deaths):
             return True
         is_alive = self._is_target_alive.get(planned.name)
@@ -165,7 +167,7 @@ class Nemesis:
     def _is_down(self, node: SimNode) -> bool:
         """Whether the node needs a restart. A program that has exited by itself does not."""
         has_finished = isinstance(node, Host) and node.exit_code is not None
-        return not node.alive and not has_finished and node.name not in self._world.dead
+        return not node.alive and not has_finished and node.name not in self._world.damage.dead
 
     def _restart(self, node: SimNode) -> None:
         if not self._is_down(node):
@@ -185,7 +187,7 @@ class Nemesis:
         is_drawn = planned.name in self._drawn
         node = world.named(planned.parameters[0]) if planned.kind in _NODE_FAULTS else None
         if node is not None and not _can_begin(planned.kind, node):
-            if is_drawn and node.name not in world.dead:
+            if is_drawn and node.name not in world.damage.dead:
                 again = world.loop.now + RECHECK_NS
                 self._at(again, lambda: self._begin(planned, again))
             return

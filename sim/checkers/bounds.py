@@ -40,7 +40,11 @@ def _early_frames(world: World, node: Any) -> int:
     If an author has died or lost data, its log may have a gap that no running node can fill. The frames after such a
     gap are not counted: the node may keep them in case the author returns.
     """
-    broken = {other.node.id for other in world.nodes if other.name in {*world.dead, *world.forgetful, *world.rotted}}
+    broken = {
+        other.node.id
+        for other in world.nodes
+        if other.name in {*world.damage.dead, *world.damage.lost_epochs, *world.damage.rotted}
+    }
     heads: Counter[tuple[str, Any]] = Counter()
     for other in world.nodes:
         if other.is_member:

@@ -38,7 +38,7 @@ class Losses:
         self._damage_reported: set[str] = set()  # the nodes that have reported damaged records
         self.gone: dict[str, LastCopy] = {}  # by element
         self.named: set[str] = set()  # the elements that ``rejected_writes`` has returned
-        world.on_disk_lost.append(self._on_disk_lost)
+        world.damage.on_loss.append(self._on_disk_lost)
         world.on_boot.append(self._on_boot)
         for node in world.nodes:
             if node.alive:
@@ -80,8 +80,8 @@ class Losses:
             node.name
             for node in self._world.nodes
             if node is not excluded
-            and node.name not in self._world.dead
-            and node.machine.epoch > self._world.forgetful.get(node.name, 0)
+            and node.name not in self._world.damage.dead
+            and node.machine.epoch > self._world.damage.lost_epochs.get(node.name, 0)
             and _saved_by(node, self._space)(actor, seq)
             and not _covers(node.machine.disk.rotten(), self._space)(actor, seq)
         ]

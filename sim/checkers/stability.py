@@ -28,38 +28,38 @@ def check_floors(world: World, space: str = "main") -> None:
     }
     for name, mine in logs.items():
         for origin, log in mine.items():
-            if log.floor.seq <= world.bridged.get((space, origin), 0):
+            if log.floor.seq <= world.damage.bridged.get((space, origin), 0):
                 continue
             for other, theirs in logs.items():
-                had = [theirs, *(_logs(life, space) for life in world.lost_lives.get(other, ()))]
+                had = [theirs, *(_logs(life, space) for life in world.damage.lost_programs.get(other, ()))]
                 least = max(copy[origin].saved.seq if origin in copy else 0 for copy in had)
                 # A node with a corrupted record may have less after a restart than it had confirmed.
-                if least < log.floor.seq and other not in world.rotted:
+                if least < log.floor.seq and other not in world.damage.rotted:
                     raise Violated(
                         f"{name} folded {log.actor[:8]} up to {log.floor.seq}; {other} has {least} of it on disk"
                     )
 
 
 def _note_bridges(world: World, space: str) -> None:
-    """Record in ``world.bridged`` how far each log was folded by a node that need not wait for the others.
+    """Record in ``world.damage.bridged`` how far each log was folded by a node that need not wait for the others.
 
     A node with a corrupted record may fold its whole space to bridge the gap (``mesh.state.replica.bridge``), and its
     peers inherit that floor with the snapshot. A node that has lost its disk may fold its new log until it meets
     another member. Processes that have ended or are paused count too, since they may have sent such a snapshot.
     """
     for node in world.nodes:
-        lives = list(world.scarred_lives.get(node.name, ()))
+        lives = list(world.damage.ended_programs.get(node.name, ()))
         if node.alive:
             lives.append((node.machine.epoch, node.node))
-        wiped = world.forgetful.get(node.name, -1)
+        wiped = world.damage.lost_epochs.get(node.name, -1)
         for epoch, program in lives:
             if program._runtime is None:
                 continue  # it has not read its disk yet, or has stopped cleanly
             is_alone = wiped >= 0 and (epoch == wiped + 1 or not program._runtime.spaces.quorum.counted())
             for origin, log in _logs(program, space).items():
-                if node.name in world.rotted or (is_alone and origin.node == program.id):
-                    known = world.bridged.get((space, origin), 0)
-                    world.bridged[space, origin] = max(log.floor.seq, known)
+                if node.name in world.damage.rotted or (is_alone and origin.node == program.id):
+                    known = world.damage.bridged.get((space, origin), 0)
+                    world.damage.bridged[space, origin] = max(log.floor.seq, known)
 
 
 def _logs(node: Any, space: str) -> dict[Any, Any]:

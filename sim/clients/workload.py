@@ -244,7 +244,7 @@ class Workload:
                 write.seen_by.add(node.name)
         if self._epochs.get(node.name, 0) != epoch:
             self._epochs[node.name] = epoch
-            wiped = self._world.forgetful.get(node.name, 0)
+            wiped = self._world.damage.lost_epochs.get(node.name, 0)
             lost = [
                 name
                 for name, write in self.writes.items()
@@ -254,7 +254,7 @@ class Workload:
                 and name not in elements
             ]
             # A node with a corrupted record may have to fetch its writes from peers, so only the final check applies.
-            if lost and node.name not in self._world.rotted:
+            if lost and node.name not in self._world.damage.rotted:
                 raise Violated(f"{node.name} came back without {lost[:5]}, which it had acknowledged or sent")
         return elements
 
@@ -278,7 +278,7 @@ class Workload:
             if writes[element].node == node and not (writes[element].acknowledged or writes[element].seen)
         }
         self._rolled_back |= rolled_back
-        return gone if node in self._world.rotted else frozenset(rolled_back)
+        return gone if node in self._world.damage.rotted else frozenset(rolled_back)
 
     def check_end(self, messages: float = 1.0) -> Delivered:
         """Make the final checks, after convergence. ``messages`` scales the limit on the number of messages."""

@@ -402,4 +402,4 @@ def test_the_default_faults_end_no_host_for_good():
             nemesis = Nemesis(world, draw_plan(world, 30))
             nemesis.run(30)
             nemesis.end()
-            assert host.alive and not world.forgetful
+            assert host.alive and not world.damage.lost_epochs

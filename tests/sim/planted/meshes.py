@@ -51,7 +51,7 @@ def spawn_all(world: World, set_up: Callable[[Node, Agent], object], action: Act
 
 def has_lost_a_disk(world: World) -> bool:
     """An app with one copy of its data promises nothing then."""
-    return bool(world.forgetful or world.rotted)
+    return bool(world.damage.lost_epochs or world.damage.rotted)
 
 
 @planted

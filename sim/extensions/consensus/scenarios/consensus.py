@@ -222,7 +222,7 @@ def consensus_chaos(world: World) -> None:
     for node in world.nodes:
         voters.demand_progress(node)
     for node in list(voters.members):
-        if node.name in world.forgetful:
+        if node.name in world.damage.lost_epochs:
             voters.replace(node, node, node)
         voters.demand_caught_up(node)
     users.check()
