@@ -1,4 +1,8 @@
-"""Typed objects under one clock: a space without a network. Pure and in memory."""
+"""The document: all values that are replicated together. A space of the mesh is a document plus network and disk.
+
+Local writes are in ``engine.writer``, and remote changes in ``engine.intake``. This module adds reading, and all that
+works on the whole state: snapshots, joins and exports.
+"""
 
 from __future__ import annotations
 
@@ -52,18 +56,22 @@ class Document(Intake, Objects):
     """
 
     def __init__(
-        self, actor: str, clock_ms: Callable[[], int] | None = None, on_change: Callable[[Change], None] | None = None,
-        *, keep_history: bool = True,
-    ) -> None:  # fmt: skip
+        self,
+        actor: str,
+        clock_ms: Callable[[], int] | None = None,
+        on_change: Callable[[Change], None] | None = None,
+        *,
+        keep_history: bool = True,
+    ) -> None:
         super().__init__(actor, clock_ms, on_change, keep_history)
-        self._path = ()
-        self._is_reconciling = False
+        self._path = ()  # with ``_doc``, this makes the document the handle of its own top-level map
+        self._is_reconciling = False  # the writes of ``reconcile`` would otherwise call it again
 
     @property
     def _doc(self) -> Document:  # type: ignore[override]
         return self
 
-    # -- what it shows ---------------------------------------------------------------------------------------------
+    # -- reading -----------------------------------------------------------------------------------------------------
 
     @property
     def value(self) -> dict[str, Value]:
@@ -254,36 +262,40 @@ class Document(Intake, Objects):
         mine_before = self.clock
         if mine_before.dominates(their_clock):
             return []
-        if not admitted and (beyond := theirs.beyond(mine_before, self.retired)):
-            raise LogClosed(self.retired, beyond)
+        if not admitted:
+            beyond = theirs.beyond(mine_before, self.retired)
+            if beyond:
+                raise LogClosed(self.retired, beyond)
+        # All of the snapshot is checked before anything changes, since a join cannot be undone.
         root, counts = theirs.thaw(self.actors, self._root)
         self._fill_events()
-        if (before_write := self.before_write) is not None:
+        before_write = self.before_write
+        if before_write is not None:
             for path, store in (*pageable_maps(self._root), *pageable_maps(root)):
                 for key in store.children:
                     before_write(subject_of((*path, key)))
         mine = self._clock
         mine += [0] * (len(self.actors) - len(mine))
-        marks = ValuesBeforeJoin(self._root, root, self.actors) if events else None
+        before = ValuesBeforeJoin(self._root, root, self.actors) if events else None
         if any(mine):
             self._root.join(root, mine, counts)
         else:
-            self._root = root  # the join with nothing
+            self._root = root  # this document is empty
         advanced = []
         for index, count in enumerate(counts):
             if count > mine[index]:
                 mine[index] = count
                 advanced.append(index)
         if self.index in advanced:
-            self._stamp = 0
-        self._note_news(advanced)
+            self._stamp = 0  # a snapshot lacks the timestamp of the previous local change
+        self._add_deps(advanced)
         self._digest = None
         self.stale.note_all(self._root)
-        self._census = None  # what was asked and answered in there is not known
+        self._census = None  # the snapshot may include another leader's mark
         self.hlc.observe(theirs.hlc)
         if self._history is not None:
             self._history.skip({self.actors.names[index]: mine[index] for index in advanced})
-        changed = [] if marks is None else marks.changed(self._root)
+        changed = [] if before is None else before.changed(self._root)
         waited: list[Change] | None = [] if events else None
         try:
             self._drain(advanced, waited)
@@ -295,9 +307,14 @@ class Document(Intake, Objects):
 
     @classmethod
     def load(
-        cls, raw: bytes | memoryview, actor: str, *, clock_ms: Callable[[], int] | None = None,
-        on_change: Callable[[Change], None] | None = None, keep_history: bool = True,
-    ) -> Document:  # fmt: skip
+        cls,
+        raw: bytes | memoryview,
+        actor: str,
+        *,
+        clock_ms: Callable[[], int] | None = None,
+        on_change: Callable[[Change], None] | None = None,
+        keep_history: bool = True,
+    ) -> Document:
         """Create a document from the snapshot ``raw``.
 
         If the snapshot contains ``actor``, the document continues that actor's log. The snapshot must then include
@@ -311,9 +328,13 @@ class Document(Intake, Objects):
 
     @classmethod
     def from_value(
-        cls, value: dict[str, Value], *, actor: str, clock_ms: Callable[[], int] | None = None,
+        cls,
+        value: dict[str, Value],
+        *,
+        actor: str,
+        clock_ms: Callable[[], int] | None = None,
         on_change: Callable[[Change], None] | None = None,
-    ) -> Document:  # fmt: skip
+    ) -> Document:
         """Create a document with the initial ``value``, which may be the value of another document.
 
         Dicts become maps and lists become lists. Everything else becomes a register, except a text or sum that is too
@@ -321,7 +342,9 @@ class Document(Intake, Objects):
         ``InvalidValue``.
         """
         doc = cls(actor, clock_ms, on_change)
-        doc.apply(genesis.changes(value), events=False)
+        author = Document(genesis.actor_for(value))
+        genesis.write(author, value)
+        doc.apply(author.changes_since({}), events=False)
         return doc
 
     def to_json(self) -> str:
@@ -367,7 +390,7 @@ class Document(Intake, Objects):
         ``collect_garbage``, and its ``bytes`` in a snapshot.
         """
         self._require_committed()
-        kept = (0, 0) if self._history is None else self._history.weight()
+        kept_count, kept_bytes = (0, 0) if self._history is None else self._history.weight()
         paged = {path: store.paged for path, store in pageable_maps(self._root) if store.paged is not None}
         trunk = trunk_of(self._root, list(paged))
         keys = snapshots.weights(self._root, trunk, self.actors, self._clock)
@@ -380,7 +403,7 @@ class Document(Intake, Objects):
             "actors": sum(1 for count in self._clock if count),
             "operations": sum(self._clock),
             "retired": len(self._root.closed),
-            "changes": {"kept": kept[0], "bytes": kept[1]},
+            "changes": {"kept": kept_count, "bytes": kept_bytes},
             "waiting": len(self._buffer.held),
             "bytes": size,
             "keys": keys,
@@ -416,10 +439,11 @@ class Document(Intake, Objects):
         return [key for key in dict.fromkeys((*marks, *now)) if not self._is_marked(marks.get(key), now.get(key))]
 
     def _is_marked(self, mark: Any, store: Store | None) -> bool:
-        """Whether ``mark`` was made of what ``store`` shows now."""
+        """Whether ``mark`` is the fingerprint of the current value of ``store``."""
         if mark is None or store is None:
-            return False  # at least one of both is there
-        return bool(mark[0] == store.kind and store.shows(mark[1], self.actors))
+            return False  # the key was added or removed
+        kind, fingerprint = mark
+        return bool(kind == store.kind and store.shows(fingerprint, self.actors))
 
     def _events_at(self, keys: Iterable[str]) -> list[Event]:
         return [event_at(self._root, (key,), self.actors, "", False) for key in keys]

@@ -1,11 +1,18 @@
-"""Creates a document from a plain value. All replicas that begin with the same value get the same document."""
+"""Writes the initial value of a document, for ``Document.from_value``.
+
+If each replica wrote that value under its own actor, merging them would duplicate its lists. So it is written by an
+actor that is named after the value's hash, and deterministically. Replicas that begin with the same value then have the
+same changes, and different values merge as any concurrent writes do.
+
+For that reason the operations that are written for a given value must never change.
+"""
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec.msgpack import Ext
@@ -31,21 +38,11 @@ from crdt.types.list import List
 from crdt.types.objects import Map, Objects
 from crdt.types.text import CHUNK, Text
 
-if TYPE_CHECKING:
-    from crdt.engine.change import Change
-
-STEPS_MAX = 1 << 16  # of counters beyond 64 bits, in all: more is no sum, but somebody's wish to keep us busy
+INCREMENTS_MAX = 1 << 16  # in all, for integers beyond 64 bits. Without a limit, a huge one would never finish
 
 
-def changes(value: dict[str, Value]) -> list[Change]:
-    """What puts ``value`` into an empty document: maps for dicts, lists for lists, registers for the rest, and for what
-    is empty under a key; in a list plain values for the rest. What no register holds, and ``value`` of a document may
-    show, is what it was there: a long text, the sum of a counter, a dict that is as deep as maps go or has keys that no
-    map has. Their author is named by a digest of ``value``, and all about them follows from it. Two replicas that begin
-    with the same value have the same changes, so it is there once; those of another value are another author's, and are
-    joined as any concurrent writes. Raises ``InvalidValue``."""
-    from crdt.document import Document
-
+def actor_for(value: dict[str, Value]) -> str:
+    """Return the name of the actor that writes ``value``. Raises ``InvalidValue``."""
     if type(value) is not dict:
         raise InvalidValue(f"a document is a dict, got {type(value).__name__}")
     for key in value:
@@ -55,26 +52,30 @@ def changes(value: dict[str, Value]) -> list[Change]:
         digest.update(pack(key))
         with _under(key):
             digest.update(_bytes(value[key]))
-    author = Document(f"{GENESIS}{digest.hexdigest()}")
-    _Beginning().fill(author, value)
-    return author.changes_since({})
+    return f"{GENESIS}{digest.hexdigest()}"
 
 
-class _Beginning:
-    """Writes a value, from the outside in."""
+def write(doc: Objects, value: dict[str, Value]) -> None:
+    """Write ``value`` to an empty document. Raises ``InvalidValue``."""
+    _GenesisWriter().fill(doc, value)
+
+
+class _GenesisWriter:
+    """Writes a nested value from the top down."""
 
     def __init__(self) -> None:
-        self._steps = STEPS_MAX
+        self._increments_left = INCREMENTS_MAX
 
     def fill(self, place: Objects, value: dict[str, Value]) -> None:
         for key in sorted_keys(value):
-            each = value[key]
+            item = value[key]
             with _under(key):
-                kind = _type_of(each, len(place._path) + 1) if each else None
+                # An empty map or list would not be visible under a key, so it becomes a register.
+                kind = _type_of(item, len(place._path) + 1) if item else None
                 if kind is None:
-                    place.register(key).set(each)
+                    place.register(key).set(item)
                 else:
-                    self._fill(place, key, kind, each)
+                    self._fill(place, key, kind, item)
 
     def _fill(self, place: Any, at: str | int, kind: type[Handle], value: Any) -> None:
         """Put ``value`` into the object of that type at a key or an index."""
@@ -83,29 +84,30 @@ class _Beginning:
         elif kind is List:
             self._fill_list(place.list(at), value)
         elif kind is Text:
-            for begin in range(0, len(value), CHUNK):  # each a change, since one may not hold them all
+            for begin in range(0, len(value), CHUNK):  # the whole text may not fit one change
                 place.text(at).append(value[begin : begin + CHUNK])
         else:
             self._count(place.counter(at), value)
 
     def _fill_list(self, place: List, values: list[Value]) -> None:
-        at, depth = 0, len(place._path) + 1
+        at = 0
+        depth = len(place._path) + 1
         for part in _parts(values):
-            kinds = [_type_of(each, depth) for each in part]
-            for offset, each in enumerate(part):
-                if kinds[offset] is None and type(each) in (dict, list):
+            kinds = [_type_of(item, depth) for item in part]
+            for offset, item in enumerate(part):
+                if kinds[offset] is None and type(item) in (dict, list):
                     with _under(at + offset):
-                        pack(each)
-            place.extend([kind or each for kind, each in zip(kinds, part, strict=True)])
-            for kind, each in zip(kinds, part, strict=True):
+                        pack(item)  # only to raise an error that has the index
+            place.extend([kind or item for kind, item in zip(kinds, part, strict=True)])
+            for kind, item in zip(kinds, part, strict=True):
                 if kind is not None:
                     with _under(at):
-                        self._fill(place, at, kind, each)
+                        self._fill(place, at, kind, item)
                 at += 1
 
     def _count(self, counter: Counter, total: int) -> None:
-        self._steps -= abs(total) // AMOUNT_MAX
-        if self._steps < 0:
+        self._increments_left -= abs(total) // AMOUNT_MAX
+        if self._increments_left < 0:
             raise InvalidValue(f"an integer of {total.bit_length()} bits, which no counter would have counted to")
         while total:
             step = max(-AMOUNT_MAX, min(total, AMOUNT_MAX))
@@ -114,7 +116,10 @@ class _Beginning:
 
 
 def _type_of(value: Value, depth: int) -> type[Handle] | None:
-    """The type of the object that ``value`` becomes at a place of that depth; ``None``: it is a value there."""
+    """Return the type of object that ``value`` becomes at this depth, or None if it stays a plain value.
+
+    The value of another document may have a text or a sum that is too large for a register.
+    """
     match value:
         case dict():
             is_map = depth + bool(value) <= DEPTH_MAX and all(len(key) <= SHORT_KEY or _is_key(key) for key in value)
@@ -136,20 +141,21 @@ def _is_key(key: str) -> bool:
 
 
 def _parts(values: list[Value]) -> Iterator[list[Value]]:
-    """In order, as much at once as surely fits a change."""
+    """Split ``values`` into parts that each fit one change."""
     part: list[Value] = []
     size = 0
-    for each in values:
-        size += len(_bytes(each))
+    for item in values:
+        size += len(_bytes(item))
         if part and size > VALUE_BYTES_MAX:
             yield part
-            part, size = [], 0
-        part.append(each)
+            part = []
+            size = 0
+        part.append(item)
     yield part
 
 
 def _bytes(value: Value) -> bytes:
-    """The canonical bytes of ``value``, also of one that is deeper, or has greater numbers, than a single one may."""
+    """Return canonical bytes for ``value``, even if it is too deep or has too large integers for a register."""
     try:
         return canonical(value)
     except InvalidValue:
@@ -157,7 +163,7 @@ def _bytes(value: Value) -> bytes:
 
 
 def _wide(value: Value, depth: int) -> Any:
-    """``value`` with what MessagePack cannot hold as extensions. Raises ``InvalidValue`` for what is no value."""
+    """Return ``value`` with its integers beyond 64 bits as MessagePack extensions. Raises ``InvalidValue``."""
     kind = type(value)
     if kind is int and not INT_MIN <= value <= INT_MAX:
         return Ext(0, b"%x" % value)
@@ -165,21 +171,22 @@ def _wide(value: Value, depth: int) -> Any:
         canonical(value)
         return value
     if kind is dict:
-        canonical(dict.fromkeys(value))
+        canonical(dict.fromkeys(value))  # checks the keys
     wide: Any = {} if kind is dict else [None] * len(value)
-    for at, each in value.items() if kind is dict else enumerate(value):
+    items = value.items() if kind is dict else enumerate(value)
+    for at, item in items:
         with _under(at):
-            wide[at] = _wide(each, depth - 1)
+            wide[at] = _wide(item, depth - 1)
     return wide
 
 
 @contextmanager
 def _under(key: str | int) -> Iterator[None]:
-    """What is wrong in here is wrong under ``key``."""
+    """Add ``key`` to the path of an ``InvalidValue`` that the block raises."""
     try:
         yield
-    except InvalidValue as wrong:
-        wrong.below(key)
+    except InvalidValue as error:
+        error.below(key)
         raise
 
 

@@ -1,1 +1,1 @@
-"""What all values rest on: actors, clocks, paths, plain values, and the causal kernel."""
+"""What all value types share: actors, clocks, paths, plain values and containers. Begin with ``causal``."""

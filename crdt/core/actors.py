@@ -1,4 +1,8 @@
-"""Numbers the actors of one document, so that short numbers stand for their names."""
+"""An actor is the writer of one log. Its name is long, so numbers stand for it.
+
+In memory that is its number in the document's ``ActorTable``. In a change it is a reference into the change's names,
+which ``Needs`` checks. In a snapshot it is a rank (see ``ranks``).
+"""
 
 from __future__ import annotations
 
@@ -10,33 +14,37 @@ from crdt.core.clock import ACTORS_MAX
 from crdt.core.errors import CrdtError, InvalidBytes
 
 ACTOR_BYTES_MAX = 256
-GENESIS = "genesis-"  # begins the name of who writes what a document begins with (``from_value``)
+GENESIS = "genesis-"  # the prefix of an actor that writes the initial value of a document
 
 
 @lru_cache(4096)
 def shared(name: str) -> str:
-    """One object for equal names, which a dict then finds without comparing letters. Not ``sys.intern``: Python 3.12
-    never frees those, and peers choose the names."""
+    """Return one object for equal names, which a dict then finds without comparing their characters.
+
+    ``sys.intern`` would leak: Python 3.12 never frees those strings, and peers choose the names.
+    """
     return name
 
 
 class ActorTable:
-    """Name to number and back. Numbers follow order of arrival, so they differ between replicas: **never order by
-    them**; order by the name's bytes."""
+    """Numbers the actors of one document in their order of arrival.
+
+    The numbers differ between replicas, so **never break a tie by them**. Use the names.
+    """
 
     __slots__ = ("indices", "names", "skipped", "unasked")
 
     def __init__(self) -> None:
-        self.names: list[str] = []
-        self.indices: dict[str, int] = {}
-        self.unasked: set[str] = set()  # actors that have purged elements which still showed
+        self.names: list[str] = []  # by number
+        self.indices: dict[str, int] = {}  # the number of each name
+        self.unasked: set[str] = set()  # actors that have purged elements which were still visible
         self.skipped: set[str] = set()  # actors of which a forged purge was skipped
 
     def __len__(self) -> int:
         return len(self.names)
 
     def intern(self, name: str) -> int:
-        """The number of ``name``, a new one at need. Raises ``CrdtError`` past 2^20 actors."""
+        """Return the number of ``name``, which is added if necessary. Raises ``CrdtError`` past 2^20 actors."""
         index = self.indices.get(name)
         if index is None:
             index = len(self.names)
@@ -48,24 +56,24 @@ class ActorTable:
         return index
 
     def find(self, name: str) -> int | None:
-        """The number of ``name``, if it has one."""
+        """Return the number of ``name``, if it has one."""
         return self.indices.get(name)
 
     def forget(self, known: int) -> None:
-        """Take back all numbers from ``known`` on: nothing refers to them."""
+        """Remove all but the first ``known`` actors. No state may refer to them."""
         for name in self.names[known:]:
             del self.indices[name]
         del self.names[known:]
 
     def ordered(self, indices: Iterable[int]) -> list[int]:
-        """``indices`` in the order of their names' bytes, which is that of their code points: the same everywhere."""
+        """Sort actor numbers by name. The order of code points is also that of the names' bytes in UTF-8."""
         return sorted(indices, key=self.names.__getitem__)
 
 
 def check_actor(name: object) -> str:
-    """``name`` if it may be an actor. Raises ``ValueError``."""
+    """Return ``name`` if it is valid for an actor. Raises ``ValueError``."""
     if isinstance(name, str) and name.isascii() and 0 < len(name) <= ACTOR_BYTES_MAX:
-        return name  # nearly all of them
+        return name  # the usual name needs no encoding to be measured
     if not isinstance(name, str) or not name:
         raise ValueError(f"an actor is a non-empty str, got {name!r}")
     if len(name) > ACTOR_BYTES_MAX or len(name.encode()) > ACTOR_BYTES_MAX:  # UnicodeEncodeError is a ValueError
@@ -74,28 +82,33 @@ def check_actor(name: object) -> str:
 
 
 def is_genesis(actor: str) -> bool:
-    """Whether this is the author of a beginning, who writes nothing else."""
+    """Whether this actor has only written an initial value. No replica writes under it, so it never answers."""
     return actor.startswith(GENESIS)
 
 
 class Needs:
-    """References of one change while it is checked: whom it names, and the counts it must have seen of them."""
+    """Checks the references in a decoded change, and collects its dependencies.
+
+    Each dot that an operation names becomes one, whatever the change declares. Otherwise a forged operation could be
+    applied before that dot on some replicas and after it on others.
+    """
 
     __slots__ = ("actors", "counts", "own")
 
     def __init__(self, own: str, actors: Sequence[str]) -> None:
-        self.own, self.actors = own, actors
-        self.counts: dict[str, int] = {}
+        self.own = own  # the author of the change
+        self.actors = actors  # by reference
+        self.counts: dict[str, int] = {}  # by actor, the operations that must be applied first
 
     def seen(self, flat: Sequence[int]) -> None:
-        """Note dots given as reference, seq, reference, seq, …"""
+        """Call ``see`` for each pair in a flat list."""
         if len(flat) % 2:
             raise InvalidBytes("half a dot")
         for at in range(0, len(flat), 2):
             self.see(flat[at], flat[at + 1])
 
     def see(self, ref: Any, seq: Any) -> None:
-        """Note one dot."""
+        """Add a dependency on one dot of another actor. Raises ``InvalidBytes``."""
         if type(ref) is not int or type(seq) is not int or not 0 <= ref < len(self.actors) or not 0 < seq < 1 << 42:
             raise InvalidBytes("a dot of an actor the change does not name")
         actor = self.actors[ref]
@@ -105,7 +118,7 @@ class Needs:
             self.counts[actor] = seq
 
     def named(self, ref: Any) -> str:
-        """The actor behind a reference."""
+        """Return the actor of a reference, without depending on it. Raises ``InvalidBytes``."""
         if type(ref) is not int or not 0 <= ref < len(self.actors):
             raise InvalidBytes("an actor the change does not name")
         return self.actors[ref]

@@ -17,8 +17,8 @@ import msgspec
 from crdt.core.errors import InvalidBytes
 
 WHOLE_BYTES_MAX = 4 << 20  # read in one call: a few milliseconds, 30 if all items are small numbers
-PORTION = 1024  # items
-PORTION_BYTES = 64 << 10  # or fewer, that are at most so large; a larger item is alone
+PORTION = 1024  # the most items in one portion
+PORTION_BYTES = 64 << 10  # the largest portion, unless it is a single item
 BUFFER_BYTES_MAX = 1 << 20  # more than any string or bytes in a snapshot, except the content of a text
 LONG_STRING = 0xDB  # MessagePack's str 32: four bytes of length follow
 
@@ -35,23 +35,26 @@ def is_large(plain: bytes | memoryview) -> bool:
 
 
 def array_header(count: int) -> bytes:
-    """What MessagePack puts before so many items."""
+    """Return the MessagePack header of an array with ``count`` items."""
     if count < 16:
         return bytes((0x90 | count,))
     return b"\xdc" + count.to_bytes(2) if count < 1 << 16 else b"\xdd" + count.to_bytes(4)
 
 
 def runs(plain: bytes | memoryview, items_max: int) -> Iterator[tuple[int, memoryview]]:
-    """The items of the array ``plain``, a portion at a time: how many, and their bytes. Raises ``InvalidBytes``."""
-    raw, count = memoryview(plain), 0
+    """Yield the array ``plain`` in portions: the number of items, and their bytes. Raises ``InvalidBytes``."""
+    raw = memoryview(plain)
+    count = 0
     try:
         items, begin = _header(raw, 0)
         end = begin
         for after in _ends(raw, begin, items):
             if count == items_max or (count and after - begin > PORTION_BYTES):
                 yield count, raw[begin:end]
-                begin, count = end, 0
-            end, count = after, count + 1
+                begin = end
+                count = 0
+            end = after
+            count += 1
     except (ValueError, msgpack.UnpackException):
         raise InvalidBytes("a snapshot that is cut off, or has no list where one belongs") from None
     if end < len(raw):
@@ -61,7 +64,7 @@ def runs(plain: bytes | memoryview, items_max: int) -> Iterator[tuple[int, memor
 
 
 def end_of(plain: bytes | memoryview, at: int, count: int) -> int:
-    """Where ``count`` items that begin at offset ``at`` end. Raises ``ValueError`` if there are fewer."""
+    """Return the offset after ``count`` items that begin at ``at``. Raises ``ValueError`` if there are fewer."""
     try:
         return max(_ends(memoryview(plain), at, count))
     except msgpack.UnpackException:
@@ -69,28 +72,32 @@ def end_of(plain: bytes | memoryview, at: int, count: int) -> int:
 
 
 def _header(raw: memoryview, at: int) -> tuple[int, int]:
-    """How many items the array at ``at`` has, and where they begin. Raises msgpack's errors."""
+    """Return the length of the array at ``at``, and the offset of its first item. Raises msgpack's errors."""
     unpacker = _unpacker(raw[at : at + 5])
     return unpacker.read_array_header(), at + unpacker.tell()
 
 
 def _ends(raw: memoryview, at: int, count: int) -> Iterator[int]:
-    """Where each of so many items from ``at`` on ends. Raises msgpack's errors."""
+    """Yield the offset after each of ``count`` items that begin at ``at``. Raises msgpack's errors."""
     while count:
-        begin, unpacker = at, _unpacker(raw[at:])
-        skip, tell = unpacker.skip, unpacker.tell
+        begin = at
+        unpacker = _unpacker(raw[at:])
+        skip = unpacker.skip
+        offset = unpacker.tell
         try:
             while count:
                 skip()
-                at, count = begin + tell(), count - 1
+                at = begin + offset()
+                count -= 1
                 yield at
-        except msgpack.BufferFull:  # it would copy all of a long string to pass over it
-            at, count = _long_end(raw, at), count - 1
+        except msgpack.BufferFull:  # msgpack would copy all of a long string to skip it
+            at = _long_end(raw, at)
+            count -= 1
             yield at
 
 
 def _long_end(raw: memoryview, at: int) -> int:
-    """Where the item at ``at`` ends: a long string, or an array that holds one. Raises msgpack's errors."""
+    """Return the offset after a long string at ``at``, or an array that holds one. Raises msgpack's errors."""
     if raw[at] != LONG_STRING:
         count, begin = _header(raw, at)
         return max(_ends(raw, begin, count))
@@ -102,13 +109,13 @@ def _long_end(raw: memoryview, at: int) -> int:
 
 def _unpacker(raw: memoryview) -> Any:
     limits = dict.fromkeys(("max_str_len", "max_array_len"), 1 << 32)  # else they follow the size of the buffer
-    return msgpack.Unpacker(_Reader(raw), read_size=PORTION_BYTES, max_buffer_size=BUFFER_BYTES_MAX, **limits)
+    return msgpack.Unpacker(_MemoryFile(raw), read_size=PORTION_BYTES, max_buffer_size=BUFFER_BYTES_MAX, **limits)
 
 
 def fields(plain: bytes | memoryview, count: int) -> Sequence[Any]:
-    """The bytes of each item of an array of ``count``, without a copy. Raises ``InvalidBytes`` or msgspec's errors."""
+    """Split an array of ``count`` items, without copying them. Raises ``InvalidBytes`` or msgspec's errors."""
     if is_large(plain):
-        found = [each for _, each in islice(runs(plain, 1), count + 1)]
+        found = [item for _, item in islice(runs(plain, 1), count + 1)]
     else:
         found = _decode(list[msgspec.Raw])(plain)
     if len(found) != count:
@@ -123,7 +130,8 @@ def decoder(shape: Any) -> Callable[[bytes], Any]:
 
 
 def _in_parts(plain: bytes | memoryview, shape: Any) -> Any:
-    kind, inner = get_origin(shape), get_args(shape)
+    kind = get_origin(shape)
+    inner = get_args(shape)
     if shape is msgspec.Raw:
         return plain
     if len(plain) <= PORTION_BYTES or kind not in (tuple, list):
@@ -137,7 +145,7 @@ def _in_parts(plain: bytes | memoryview, shape: Any) -> Any:
 
 
 def text_parts(plain: bytes | memoryview) -> Iterator[str]:
-    """The string ``plain``, a portion at a time. Raises ``UnicodeError`` or msgspec's errors."""
+    """Decode the string ``plain`` in portions. Raises ``UnicodeError`` or msgspec's errors."""
     raw = memoryview(plain)
     if len(raw) <= PORTION_BYTES or raw[0] != LONG_STRING:
         yield _decode(str)(raw)
@@ -147,17 +155,18 @@ def text_parts(plain: bytes | memoryview) -> Iterator[str]:
         yield decode(raw[at : at + PORTION_BYTES], at + PORTION_BYTES >= len(raw))
 
 
-@cache  # of the few types in our source
+@cache  # bounded, since the types come from this code base and not from peers
 def _decode(shape: Any) -> Callable[[Any], Any]:
     return msgspec.msgpack.Decoder(shape).decode
 
 
-class _Reader:
-    """A file for msgpack. It is Python's own code, so other threads get their turn at each ``read``."""
+class _MemoryFile:
+    """A file for msgpack. It is written in Python, so other threads get their turn at each ``read``."""
 
     def __init__(self, raw: memoryview) -> None:
         self._rest = raw
 
     def read(self, size: int) -> bytes:
-        part, self._rest = self._rest[:size], self._rest[size:]
+        part = self._rest[:size]
+        self._rest = self._rest[size:]
         return bytes(part)

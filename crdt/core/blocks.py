@@ -6,7 +6,7 @@
 A body names its own actors, so its bytes depend on nothing around it, and a block is rewritten without decoding them.
 The keys are not compressed, since most look-ups of a new key only need to learn that it is absent.
 
-A block begins at each key whose hash says so. Replicas that have the same entries therefore have the same blocks, in
+The hash of a key decides whether a block begins there. So replicas with the same entries have the same blocks, in
 whatever steps they got there, and need to exchange only those that differ. Other boundaries are valid too.
 
 Source  content-defined chunking, Muthitacharoen et al. 2001 (LBFS), applied to sorted keys as in Noms' prolly trees.
@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from heapq import merge
 from itertools import groupby
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from typing import Annotated, Any, NamedTuple, TypeAlias
 
 import msgspec
@@ -31,7 +31,7 @@ from msgspec import Meta
 from crdt.core.errors import InvalidBytes
 
 BLOCK_ENTRIES = 64  # on average. An edit costs its block: about 4 KB on disk and on a link, and 0.5 ms in a fold
-BLOCK_BYTES = 128 << 10  # of bodies; a block that has so many ends there
+BLOCK_BYTES = 128 << 10  # of bodies; a block ends when it reaches this size
 COMPRESSED_BYTES_MAX = 4 << 20  # more are stored as they are, so that a small block cannot inflate to any size
 DIGEST_BYTES = 16
 CACHED_MIN = 2  # whatever the limit of a cache: the keys and the bodies of one block
@@ -96,12 +96,12 @@ def entries_in(blocks: Iterable[Block], read: Read) -> Iterator[BlockEntry]:
 
 
 def checked_entries(block: Block, raw: bytes) -> list[BlockEntry]:
-    """The entries of a peer's block. Raises ``InvalidBytes`` unless ``block`` describes ``raw``, and that is one."""
+    """Return the entries of a peer's block. Raises ``InvalidBytes`` unless ``raw`` is valid and matches ``block``."""
     try:
         contents = _decode_contents(raw)
         bodies = contents.bodies()
-    except (msgspec.MsgspecError, zlib.error, ValueError) as wrong:
-        raise InvalidBytes(f"bytes that are no block: {wrong}") from None
+    except (msgspec.MsgspecError, zlib.error, ValueError) as error:
+        raise InvalidBytes(f"bytes that are no block: {error}") from None
     positions = [*map(position_of, contents.keys)]
     if not len(positions) == len(contents.flags) == len(bodies) > 0 or positions != sorted(set(positions)):
         raise InvalidBytes("a block whose keys are in disorder")
@@ -149,7 +149,7 @@ def rewrite(
         done = index + 1
         # The merge is stable, so a change comes before the entry that it replaces.
         previous = b""
-        for entry in merge(group, entries_in(blocks[index:done], read), key=itemgetter(0)):
+        for entry in merge(group, entries_in(blocks[index:done], read), key=attrgetter("position")):
             if entry.body and entry.position != previous:
                 cutter.add(entry)
             previous = entry.position
@@ -166,8 +166,8 @@ class _Cutter:
         self.blocks: list[Block] = []
         self._read = read
         self._write = write
-        self._entries: list[BlockEntry] = []
-        self._size = 0
+        self._entries: list[BlockEntry] = []  # of the current block
+        self._size = 0  # of their bodies
 
     def keep(self, unchanged: Sequence[Block]) -> None:
         if unchanged:
@@ -216,7 +216,7 @@ class BlockCache:
     def __init__(self, bytes_max: int = 0) -> None:
         self.size = 0
         self._bytes_max = bytes_max
-        self._items: OrderedDict[object, tuple[Any, int]] = OrderedDict()
+        self._items: OrderedDict[object, tuple[Any, int]] = OrderedDict()  # each value with its size
 
     def contents(self, block: Block, read: Read) -> Contents:
         contents: Contents | None = self._get(block.digest)
@@ -235,9 +235,10 @@ class BlockCache:
     def _get(self, name: object) -> Any:
         try:
             self._items.move_to_end(name)
-            return self._items[name][0]
+            value, _ = self._items[name]
         except KeyError:
             return None
+        return value
 
     def _put(self, name: object, value: object, size: int) -> None:
         item = (value, size)

@@ -1,12 +1,15 @@
-"""The causal kernel of all value types: which concurrent writes an object holds, and how they are joined.
+"""The kernel of all value types: the rule for which concurrent writes survive, and the interface of a type.
 
-A *cell* is what survives of concurrent operations on one thing: mostly one dot, a bare int; a tuple of them under
-concurrency. Each operation supersedes the dots its author had seen there, and leaves its own. Everything else follows
-from that: a register shows the winner of a cell, a set holds an element while its cell has an addition, and so on.
+A *dot* is the id of an operation. A *cell* has the dots of the surviving operations on one item, such as an element of
+a set. Each operation replaces the dots that its author had seen there with its own, so a cell has several only after
+concurrent writes. A register shows the winner of its cell, and a set has an element while its cell has an addition.
 
-Two rules keep operations small. An actor has seen all its own earlier operations, so only *others'* dots are named.
-And one dot names all of its actor's earlier ones on the same thing: whoever saw it saw those. So what a removal saw, of
-an element or of a whole subtree, is at most one dot an actor.
+Two rules keep operations small. An actor has seen all its own operations, so it lists only the dots of others. And logs
+are applied in order, so a dot also stands for the earlier ones of its actor. Even the removal of a whole subtree
+therefore lists at most one dot for each actor.
+
+A type has three parts: a ``Store`` for its state, an ``Op`` for each kind of write, and a handle that builds those
+operations and passes them to the ``Owner``. ``register`` makes it known. ``crdt/types/register.py`` is a short example.
 
 Source  Bieniusa et al. 2012 (arXiv:1210.3368); Almeida, Shoker, Baquero 2018, doi:10.1016/j.jpdc.2017.08.003.
 """
@@ -28,18 +31,17 @@ from crdt.core.ranks import Ranks as Ranks
 from crdt.core.ranks import Thaw as Thaw
 from crdt.core.value import Value
 
-Cell: TypeAlias = int | tuple[int, ...]
-Seen: TypeAlias = Sequence[Dot]  # one dot an actor: that one and all its earlier ones
-Clock: TypeAlias = Sequence[int]  # count by actor number; numbers past its end count 0
+Cell: TypeAlias = int | tuple[int, ...]  # the usual single dot is a bare int, which saves memory
+Seen: TypeAlias = Sequence[Dot]  # the latest dot that an operation had seen of each other actor
+Clock: TypeAlias = Sequence[int]  # the count of operations by actor number; 0 for numbers past its end
 
 
 def dots_of(cell: Cell) -> tuple[int, ...]:
-    """A cell as a tuple."""
     return (cell,) if type(cell) is int else cell  # type: ignore[return-value]
 
 
 def is_seen(dot: Dot, by: Dot, seen: Seen) -> bool:
-    """Whether the author of ``by``, who named ``seen``, had seen ``dot``."""
+    """Whether the author of operation ``by``, which lists ``seen``, had seen ``dot``."""
     index = dot & INDEX_MASK
     if index == by & INDEX_MASK:
         return True
@@ -47,43 +49,45 @@ def is_seen(dot: Dot, by: Dot, seen: Seen) -> bool:
 
 
 def survivors(cell: Cell, by: Dot, seen: Seen) -> Cell | None:
-    """What operation ``by`` leaves of ``cell``; ``None`` for nothing."""
+    """Return the dots of ``cell`` that are concurrent with operation ``by``, or None if there are none."""
     if type(cell) is int:
         return None if is_seen(cell, by, seen) else cell
     return as_cell([dot for dot in dots_of(cell) if not is_seen(dot, by, seen)])
 
 
 def as_cell(dots: Sequence[Dot]) -> Cell | None:
-    """The cell of ``dots``."""
     if not dots:
         return None
     return dots[0] if len(dots) == 1 else tuple(dots)
 
 
 def with_dot(cell: Cell | None, dot: Dot) -> Cell:
-    """``cell`` and one more."""
     return dot if cell is None else (*dots_of(cell), dot)
 
 
 def covers(clock: Clock, dot: Dot) -> bool:
-    """Whether ``clock`` counts ``dot``."""
+    """Whether ``clock`` includes ``dot``."""
     index = dot & INDEX_MASK
     return index < len(clock) and dot >> INDEX_BITS <= clock[index]
 
 
 def join_dots(mine: Sequence[Dot], theirs: Sequence[Dot], my_clock: Clock, their_clock: Clock) -> list[Dot]:
-    """A dot stays if both have it, or one has it and the other never saw it."""
+    """Return the dots that both sides have, or that one has and the other has never seen.
+
+    A side that has seen a dot and lacks it has removed it. So a removal needs no tombstone to survive a join.
+    """
     kept = [dot for dot in mine if dot in theirs or not covers(their_clock, dot)]
     kept += [dot for dot in theirs if dot not in mine and not covers(my_clock, dot)]
     return kept
 
 
 def join_cells(mine: Cell | None, theirs: Cell | None, my_clock: Clock, their_clock: Clock) -> Cell | None:
-    """The join of two cells, each under its document's clock."""
+    """Like ``join_dots``, for two cells."""
     if mine == theirs:
         return mine
-    ours = () if mine is None else dots_of(mine)
-    return as_cell(join_dots(ours, () if theirs is None else dots_of(theirs), my_clock, their_clock))
+    my_dots = () if mine is None else dots_of(mine)
+    their_dots = () if theirs is None else dots_of(theirs)
+    return as_cell(join_dots(my_dots, their_dots, my_clock, their_clock))
 
 
 Rows: TypeAlias = dict[int, tuple[Any, ...]]  # by actor number: what a removal saw of a counter
@@ -124,7 +128,7 @@ class Store:
 
     def mark(self, names: ActorTable) -> Any:
         """Return a fingerprint that is equal if and only if the visible value is. Later changes do not alter it."""
-        return repr(self.value(names))  # tells 1, 1.0 and True apart
+        return repr(self.value(names))  # distinguishes 1, 1.0 and True
 
     def shows(self, mark: Any, names: ActorTable) -> bool:
         """Whether the visible value is the same as when ``mark`` was taken."""
@@ -253,6 +257,9 @@ class Owner(Protocol):
     """The document of an object, as its handle and its ``Store`` see it.
 
     To write an operation, ask ``target`` for the object, name the dots it replaces with ``seen``, and ``write`` it.
+
+    Actor numbers differ between replicas, so an operation names another actor by a *reference*: an index into the names
+    of its change. References are valid only for the next operation, or until the open transaction ends.
     """
 
     @property
@@ -269,46 +276,54 @@ class Owner(Protocol):
 
     @property
     def actor_of(self) -> Callable[[str], str]:
-        """The actor that a user's name for it means. Raises ``ValueError``."""
+        """A function from a name that a user gives to the actor that it means. That raises ``ValueError``."""
 
     @property
     def upcoming(self) -> int:
-        """The sequence of the operation about to be written."""
+        """The sequence number of the next operation."""
 
     @property
     def forgets(self) -> bool:
-        """Whether removed elements may be forgotten, so that no new one may hang on them."""
+        """Whether tombstones may be purged, so that an insertion must not choose one as its parent."""
 
     def find(self, path: tuple[Step, ...], store: type[Store]) -> Any:
-        """The object of that type at ``path``, or ``None``."""
+        """Return the object of this type at ``path``, or None."""
 
     def target(self, path: Path | tuple[Step, ...], store: type[Store], expands: bool = True) -> Any:
-        """``find`` for writing. Raises ``TypeClash`` or ``ObjectRemoved``. It ``expands`` a default."""
+        """Like ``find``, but raise ``TypeClash`` or ``ObjectRemoved`` if the object may not be written.
+
+        With ``expands``, a default at that path is first turned into such an object.
+        """
 
     def write(self, op: Op, checked: bool = False, found: Any = None) -> None:
-        """Perform one local operation. ``checked``: ``target`` has just been asked for its place, and returned
-        ``found``."""
+        """Perform one local operation. If it is rejected, nothing has changed.
+
+        ``checked`` saves a look-up: the caller has just called ``target`` for its path, which returned ``found``.
+        """
 
     def seen(self, dots: Iterable[Dot]) -> tuple[int, ...]:
-        """Others' dots as reference, seq, …, for the operation about to be written."""
+        """Encode the dots of other actors as a flat tuple of pairs: a reference and a sequence number.
+
+        Outside a transaction this also drops all earlier references. So call it before ``refer``, even without dots.
+        """
 
     def refer(self, actor: str) -> int:
-        """A reference to ``actor`` for the operation about to be written."""
+        """Return a reference to ``actor``."""
 
     def spelled(self, path: Iterable[Step]) -> tuple[WireStep, ...]:
-        """Steps in the shape they travel in, for the operation about to be written."""
+        """Return the wire form of ``path``, with references for the actors of its list elements."""
 
     def deleting(self) -> AbstractContextManager[None]:
-        """What is written inside only deletes."""
+        """Declare that the writes in the block only delete, which a guard may allow on a full disk."""
 
     def together(self) -> AbstractContextManager[None]:
-        """What is written inside is kept whole or not at all."""
+        """Return a transaction, which may be nested in an open one."""
 
     def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:
         """Whether the open transaction has emptied that object, so that only a default is left which it had hidden."""
 
     def excess(self, path: tuple[Step, ...]) -> int:
-        """What the counter at ``path`` has too much, since several replicas have expanded its default."""
+        """Return by how much the counter at ``path`` is too high, since several replicas have expanded its default."""
 
     def weakly(self, stamp: int) -> AbstractContextManager[None]:
         """Like ``together``. The registers that are written inside get ``stamp``."""
@@ -317,70 +332,78 @@ class Owner(Protocol):
         """Write a register so that it loses to every concurrent ordinary write."""
 
     def shown_path(self, path: tuple[Step, ...]) -> tuple[str | int, ...]:
-        """``path`` with indices, as they are now, for elements of lists."""
+        """Return ``path`` with the current index in place of each list element's name."""
 
     def conflicts_below(self, path: tuple[Step, ...]) -> list[Any]:
-        """The conflicts in the map or list at ``path``."""
+        """Return the conflicts in the map or list at ``path``."""
 
 
 def resolve(flat: Sequence[int], refs: Sequence[int]) -> Seen:
-    """Dots given by reference as dots of this document."""
+    """Decode the result of ``Owner.seen`` into dots of this document."""
     if not flat:
         return flat
     return [flat[at + 1] << INDEX_BITS | refs[flat[at]] for at in range(0, len(flat), 2)]
 
 
 def read_limits(flat: Sequence[int], dot: Dot, refs: Sequence[int]) -> dict[int, int]:
-    """Sequences by actor number, given as who, seq, who, seq, …: who is 0 for the author of ``dot``, else a reference,
-    plus 1."""
-    own = dot & INDEX_MASK
-    return {refs[flat[at] - 1] if flat[at] else own: flat[at + 1] for at in range(0, len(flat), 2)}
+    """Decode the *limits* of operation ``dot``: a sequence number for each of some actors.
+
+    They are a flat list of pairs. The first of a pair is 0 for the operation's author, or else a reference plus 1.
+    """
+    limits = {}
+    for at in range(0, len(flat), 2):
+        who, seq = flat[at : at + 2]
+        actor = refs[who - 1] if who else dot & INDEX_MASK
+        limits[actor] = seq
+    return limits
 
 
 def write_limits(limits: Mapping[int, int], doc: Owner) -> list[int]:
-    """Back to ``read_limits``, for the operation about to be written."""
+    """Encode limits, given by actor number, for the next operation of ``doc``."""
     doc.seen(())
     return more_limits(limits, doc)
 
 
 def more_limits(limits: Mapping[int, int], doc: Owner) -> list[int]:
-    """``write_limits`` for an operation that has made references already."""
+    """Like ``write_limits``, but keep the references that the operation has made already."""
     flat: list[int] = []
     for index in doc.actors.ordered(limits):
-        flat += (0 if index == doc.index else doc.refer(doc.actors.names[index]) + 1, limits[index])
+        who = 0 if index == doc.index else doc.refer(doc.actors.names[index]) + 1
+        flat += (who, limits[index])
     return flat
 
 
 def check_limits(flat: Sequence[int], needs: Needs) -> None:
-    """Raise ``InvalidBytes`` unless these are limits; note what must have been seen."""
+    """Raise ``InvalidBytes`` if the limits are malformed, and add their dependencies to ``needs``."""
     if len(flat) % 2:
         raise InvalidBytes("half a limit")
     for at in range(0, len(flat), 2):
-        if flat[at]:
-            needs.see(flat[at] - 1, flat[at + 1])
-        elif not 0 < flat[at + 1] <= SEQ_MAX:
+        who, seq = flat[at : at + 2]
+        if who:
+            needs.see(who - 1, seq)
+        elif not 0 < seq <= SEQ_MAX:
             raise InvalidBytes("a limit out of bounds")
 
 
-STORES: dict[str, type[Store]] = {}
-OPERATIONS: dict[int, type[Op]] = {}
+STORES: dict[str, type[Store]] = {}  # by ``kind``
+OPERATIONS: dict[int, type[Op]] = {}  # by tag
 
 
 def register(*operations: type[Op]) -> Callable[[type[Store]], type[Store]]:
-    """Make a type known, with the operations that are written for it: the one door for new types."""
+    """Return a class decorator that registers a ``Store`` with its operations, so that both can be decoded."""
 
     def enter(store: type[Store]) -> type[Store]:
         STORES[store.kind] = store
-        for each in operations:
-            each.store = store
-            enter_operation(each)
+        for operation in operations:
+            operation.store = store
+            enter_operation(operation)
         return store
 
     return enter
 
 
 def enter_operation(operation: type[Op]) -> None:
-    """Make an operation known. Its tag is its number on the wire, for ever."""
+    """Register an operation. Its tag is stored in logs, so it must never change or be reused."""
     tag = operation.__struct_config__.tag
     if type(tag) is not int or tag in OPERATIONS:
         raise ValueError(f"operation number {tag!r} is taken")

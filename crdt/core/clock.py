@@ -1,7 +1,8 @@
-"""Dots and vector clocks.
+"""Dots identify operations, and vector clocks summarise which of them a replica has applied.
 
-A *dot* names one operation: (actor, counter). Inside a document it is one int, ``seq << 20 | actor index``: dots of one
-actor compare like their sequences, dots of different actors must never be ordered by it.
+A *dot* is an actor and a sequence number. A document holds very many, so each is one int: ``seq << INDEX_BITS | actor
+number``. Dots of one actor compare like their sequence numbers. Never order the dots of different actors, since actor
+numbers differ between replicas.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ Dot: TypeAlias = int
 
 INDEX_BITS = 20
 INDEX_MASK = (1 << INDEX_BITS) - 1
-ONE = 1 << INDEX_BITS  # from a dot to its actor's next
-SEQ_MAX = (1 << 42) - 1  # the frame header's bound too
+ONE = 1 << INDEX_BITS  # added to a dot, it gives the same actor's next one
+SEQ_MAX = (1 << 42) - 1  # also the limit in the header of a frame
 ACTORS_MAX = 1 << INDEX_BITS
 
 
@@ -39,7 +40,7 @@ class VectorClock(Mapping[str, int]):
     def __getitem__(self, actor: str) -> int:
         return self._counts[actor]
 
-    def get(self, actor: str, default: Any = 0) -> Any:  # absent is 0 here, so that is the default
+    def get(self, actor: str, default: Any = 0) -> Any:
         """Return the count of ``actor``, or ``default`` if none of its operations were seen."""
         return self._counts.get(actor, default)
 

@@ -1,4 +1,4 @@
-"""Errors of documents and values, and what became of the state."""
+"""The errors of documents and values. Each describes what has become of the state, and what the caller can do."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PLACES_SHOWN = 8  # steps of a path in a message; ``path`` has all
 
 
 class CrdtError(MeshError):
-    """Base class of the errors of documents and values. The document is unchanged unless a subclass says otherwise."""
+    """Base class of the errors of documents and values. The document is unchanged unless a subclass notes otherwise."""
 
 
 class InvalidValue(CrdtError, ValueRefused):
@@ -32,7 +32,7 @@ class InvalidValue(CrdtError, ValueRefused):
         self.path: tuple[str | int, ...] = ()
 
     def below(self, step: str | int) -> None:
-        """Note that it was found under this key or index."""
+        """Put a key or index in front of ``path``, as the error passes through that container."""
         self.path = (step, *self.path)
 
     def detached(self, *above: str) -> InvalidValue:
@@ -42,7 +42,7 @@ class InvalidValue(CrdtError, ValueRefused):
         return copy
 
     def __str__(self) -> str:
-        steps = [f"[{each}]" if type(each) is int else f".{str(each)[:40]}" for each in self.path[:PLACES_SHOWN]]
+        steps = [f"[{step}]" if type(step) is int else f".{str(step)[:40]}" for step in self.path[:PLACES_SHOWN]]
         where = "".join(steps).removeprefix(".") + ("…" if len(self.path) > PLACES_SHOWN else "")
         return f"{where}: {self.rule}" if self.path else self.rule
 
@@ -54,7 +54,9 @@ class TypeClash(CrdtError, UsageError, TypeError):
         super().__init__(
             f"{'/'.join(map(str, path))} is a {' and a '.join(found)}, not a {wanted}: delete it or use another key"
         )
-        self.path, self.wanted, self.found = path, wanted, tuple(found)
+        self.path = path
+        self.wanted = wanted
+        self.found = tuple(found)
 
 
 class ObjectRemoved(CrdtError, LookupError):
@@ -74,7 +76,10 @@ class BoundExceeded(CrdtError):
     def __init__(self, path: tuple[str | int, ...], wanted: int, rights: int, holders: Mapping[str, int]) -> None:
         rest = ", ".join(f"{actor} holds {held}" for actor, held in holders.items()) or "nobody holds any other"
         super().__init__(f"{'/'.join(map(str, path))}: {wanted} wanted, {rights} held here; {rest}")
-        self.path, self.wanted, self.rights, self.holders = path, wanted, rights, dict(holders)
+        self.path = path
+        self.wanted = wanted
+        self.rights = rights
+        self.holders = dict(holders)
 
 
 class ChangeTooLarge(CrdtError, UsageError):
@@ -82,7 +87,8 @@ class ChangeTooLarge(CrdtError, UsageError):
 
     def __init__(self, size: int, size_max: int) -> None:
         super().__init__(f"a change of {size} bytes, {size_max} fit: split it")
-        self.size, self.size_max = size, size_max
+        self.size = size
+        self.size_max = size_max
 
 
 class TransactionOpen(CrdtError, UsageError):
@@ -104,7 +110,9 @@ class UnknownOperation(CrdtError):
 
     def __init__(self, actor: str, seq: int, kind: int | str) -> None:
         super().__init__(f"{actor or 'somebody'} wrote kind {kind!r} (seq {seq}), newer than this version: upgrade")
-        self.actor, self.seq, self.kind = actor, seq, kind
+        self.actor = actor
+        self.seq = seq
+        self.kind = kind
 
 
 class CausalBufferFull(CrdtError):
@@ -116,7 +124,9 @@ class CausalBufferFull(CrdtError):
 
     def __init__(self, held: int, offered: int, missing: Mapping[str, int]) -> None:
         super().__init__(f"{held} changes wait already and {offered} more would; missing: {dict(missing)}")
-        self.held, self.offered, self.missing = held, offered, dict(missing)
+        self.held = held
+        self.offered = offered
+        self.missing = dict(missing)
 
 
 class HistoryCut(CrdtError):
@@ -134,9 +144,13 @@ class LogClosed(CrdtError):
     """
 
     def __init__(self, closed: Mapping[str, int], refused: Mapping[str, tuple[int, int]], do: str = "") -> None:
-        each = ", ".join(f"{actor} at {closed[actor]}, not {a} to {b}" for actor, (a, b) in refused.items())
-        super().__init__(f"closed: {each or ', '.join(f'{actor} at {seq}' for actor, seq in closed.items())}{do}")
-        self.closed, self.refused = dict(closed), dict(refused)
+        if refused:
+            logs = [f"{actor} at {closed[actor]}, not {first} to {last}" for actor, (first, last) in refused.items()]
+        else:
+            logs = [f"{actor} at {seq}" for actor, seq in closed.items()]
+        super().__init__(f"closed: {', '.join(logs)}{do}")
+        self.closed = dict(closed)
+        self.refused = dict(refused)
         self.events: list[Event] = []
 
 
@@ -148,5 +162,6 @@ class ActorReused(CrdtError):
 
     def __init__(self, actor: str, seq: int) -> None:
         super().__init__(f"{actor} wrote two different changes at {seq}: one of its writers needs a new actor")
-        self.actor, self.seq = actor, seq
+        self.actor = actor
+        self.seq = seq
         self.events: list[Event] = []

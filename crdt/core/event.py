@@ -1,12 +1,13 @@
-"""One change for an observer: a plain value at a path."""
+"""What an observer learns of a change: a plain value at a path. ``engine.events`` computes it."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Any, TypeAlias
 
-from crdt.core.value import Value
+Value: TypeAlias = Any  # as in ``value``, which imports the errors, and those carry events
 
-EAGER_ELEMENTS_MAX = 256  # a list of so many costs about 20 us; much more would make writing to a watched set quadratic
+EAGER_ELEMENTS_MAX = 256  # copied in about 20 us. Without a limit, filling a watched set would take quadratic time
 
 
 class Event:
@@ -26,19 +27,32 @@ class Event:
     __slots__ = ("_later", "_value", "key", "local", "origin", "path", "present", "seqs", "type")
 
     def __init__(
-        self, key: str, path: tuple[str | int, ...], type: str, value: Value, origin: str, local: bool,
-        present: bool = True, later: Callable[[], Value] | None = None,
-    ) -> None:  # fmt: skip
-        self.key, self.path, self.type, self.origin = key, path, type, origin
-        self.local, self.present = local, present
-        self._value, self._later = value, later
+        self,
+        key: str,
+        path: tuple[str | int, ...],
+        type: str,
+        value: Value,
+        origin: str,
+        local: bool,
+        present: bool = True,
+        later: Callable[[], Value] | None = None,
+    ) -> None:
+        self.key = key
+        self.path = path
+        self.type = type
+        self.origin = origin
+        self.local = local
+        self.present = present
+        self._value = value
+        self._later = later  # computes the value of a large collection when it is first read
         self.seqs: Sequence[int] = ()  # of the changes that it stands for, if it was made together with others
 
     @property
     def value(self) -> Value:
         """The new value, or None if it was removed."""
         if self._later is not None:
-            self._value, self._later = self._later(), None
+            self._value = self._later()
+            self._later = None
         return self._value
 
     @property

@@ -13,7 +13,7 @@ from typing import Any
 from crdt.core.value import Value, canonical
 
 TABLE_MARKS = "$gossamer/"  # followed by the key of the table; below it: a section, then the id of a record
-RECORDS = "records"  # the section that says which records exist
+RECORDS = "records"  # the section that lists the records that exist
 DEFAULT_MARKS = "$gossamer.defaults"  # below it: the first two keys of a default's path
 
 

@@ -4,7 +4,7 @@ An entry is looked up in three layers, as in a log-structured merge tree:
 
     written  objects that operations change in place. ``pin`` puts an entry here before an operation touches it
     frozen   what was written before the last checkpoint. A thread encodes it meanwhile, so it is only ever copied
-    blocks   the base of the space
+    blocks   the last stored checkpoint
 
 An object that ``get`` returns from a lower layer is a temporary copy. It stays the same object while it is among the
 few that were read last, which is long enough for a handle to find it, write to it and look at it again.
@@ -63,7 +63,7 @@ class Pager:
         self._clock = clock
 
     def decode(self, body: bytes, depth: int = DEPTH_MAX, counts: Callable[[str], int] | None = None) -> Slot:
-        """The objects of an entry. Those of a peer must lie within ``depth`` and the ``counts`` of its clock.
+        """Return the objects of an entry. Those of a peer must lie within ``depth`` and the ``counts`` of its clock.
 
         Raises ``InvalidBytes``, ``UnknownOperation`` and msgspec's errors.
         """
@@ -79,8 +79,11 @@ class Pager:
 
 
 class Paged(MutableMapping[str, Slot]):
-    """See the module. Its iterators tolerate changes between two keys, also a new base. They may then miss a key that
-    was added, or return one that was deleted. Reading raises what ``Pager.read`` raises."""
+    """Takes the place of the dict of children in a large map. Reading raises what ``Pager.read`` raises.
+
+    Its iterators tolerate writes and a ``rebase`` between two keys. They may then miss a key that was added, or return
+    one that was deleted.
+    """
 
     __slots__ = ("_count", "_live", "_recent", "blocks", "frozen", "pager", "written")
 
@@ -90,9 +93,9 @@ class Paged(MutableMapping[str, Slot]):
         self.blocks = blocks
         self.frozen: Layer = {}
         self.written = written
-        self._recent: Layer = {}
+        self._recent: Layer = {}  # the temporary copies, with the most recently read one last
         self._count = len(written) + sum([block.count for block in blocks])
-        self._live = sum([block.live for block in blocks])  # of the blocks alone
+        self._live = sum([block.live for block in blocks])  # visible entries, in the blocks alone
 
     # -- entries -------------------------------------------------------------------------------------------------------
 
@@ -116,7 +119,7 @@ class Paged(MutableMapping[str, Slot]):
         return None if body is None else self.pager.decode(body)
 
     def encoded(self, key: str) -> bytes | None:
-        """The body of the entry, for a reader that needs no objects. None: it is absent, or must be read by ``get``."""
+        """Return the stored body of an entry, or None if it is absent or has changed. Then use ``get``."""
         return None if key in self.written or key in self.frozen else self._body(key)
 
     def _body(self, key: str) -> bytes | None:
@@ -155,7 +158,8 @@ class Paged(MutableMapping[str, Slot]):
 
     def __setitem__(self, key: str, slot: Slot) -> None:
         self.pin(key)
-        self._count += self.written[key] is None
+        if self.written[key] is None:
+            self._count += 1
         self.written[key] = slot
 
     def __delitem__(self, key: str) -> None:
@@ -171,28 +175,28 @@ class Paged(MutableMapping[str, Slot]):
     # -- keys ----------------------------------------------------------------------------------------------------------
 
     def __iter__(self) -> Iterator[str]:
-        """In the order of their positions."""
+        """Yield the keys in the order of their positions."""
         return self._merged(self.stored_keys(), in_steps(self.changed_keys(), position_of), position_of)
 
     def keys_in_order(self) -> Iterator[str]:
-        """In the order of Python's strings. Blocks have one such run for each length of keys."""
+        """Yield the keys sorted as strings. Blocks sort by length first, so this merges one run for each length."""
         longest = min(len(self.blocks[-1].last), KEY_BYTES_MAX) if self.blocks else -1
         starts = [position_of("\0" * length) for length in range(longest + 2)]
         runs = map(self.stored_keys, starts, starts[1:])
         return self._merged(merge(*runs), in_steps(self.changed_keys()))
 
     def live_keys(self) -> Iterator[str]:
-        """Those with a visible value, in the order of their positions."""
+        """Yield the keys with a visible value, in the order of their positions."""
         keys = self._merged(self.stored_keys(flag=LIVE), in_steps(self.changed_keys(), position_of), position_of)
         return (key for key in keys if not self._is_changed(key) or self._shows(key))
 
     def notable_keys(self) -> Iterator[str]:
-        """Those that may have garbage, a conflict or a bounded counter, in the order of their positions."""
+        """Yield the keys that may have garbage, a conflict or a bounded counter, in the order of their positions."""
         return self._merged(self.stored_keys(flag=NOTABLE), in_steps(self.changed_keys(), position_of), position_of)
 
     def has_live_key(self) -> bool:
         if self._live > len(self.written) + len(self.frozen):
-            return True
+            return True  # even if each changed key has deleted a stored one
         if any(map(self._shows, chain(reversed(self.written), reversed(self.frozen)))):  # old keys are deleted first
             return True
         return not all(map(self._is_changed, self.stored_keys(flag=LIVE)))
@@ -202,8 +206,11 @@ class Paged(MutableMapping[str, Slot]):
         return [*self.written, *self.frozen]
 
     def stored_keys(self, start: bytes = b"", end: bytes = END, flag: int = 0) -> Iterator[str]:
-        """The keys in the blocks from the position ``start`` to before ``end``. With ``flag``, those that have it."""
-        while (block := self._block_from(start, flag)) is not None and block.first < end:
+        """Yield the stored keys from the position ``start`` to before ``end``. With ``flag``, those that have it."""
+        while True:
+            block = self._block_from(start, flag)  # by position, since the blocks may be replaced between two keys
+            if block is None or block.first >= end:
+                return
             contents = self.pager.cache.contents(block, self.pager.read)
             keys = contents.keys
             if flag:
@@ -217,7 +224,8 @@ class Paged(MutableMapping[str, Slot]):
         blocks = self.blocks
         for index in range(index_at(blocks, start), len(blocks)):
             block = blocks[index]
-            if block.last >= start and (not flag or (block.live if flag == LIVE else block.is_notable)):
+            has_flag = block.live if flag == LIVE else block.is_notable
+            if block.last >= start and (has_flag or not flag):
                 return block
         return None
 
@@ -235,31 +243,31 @@ class Paged(MutableMapping[str, Slot]):
     # -- checkpoints ---------------------------------------------------------------------------------------------------
 
     def freeze(self) -> None:
-        """Let nothing change the objects that were written so far. ``frozen`` is another dict if it has changed."""
+        """Move the written entries to ``frozen``. That becomes a new dict, since a thread may be reading the old."""
         if self.written:
             self.frozen = self.frozen | self.written if self.frozen else self.written
             self.written = {}
             self._recent = {}
 
     def rebase(self, blocks: Sequence[Block], frozen: Layer) -> None:
-        """``blocks`` take the place of the present ones, and include ``frozen``."""
+        """Replace the blocks with new ones, which include the entries of ``frozen``."""
         self.blocks = blocks
         self._live = sum([block.live for block in blocks])
-        if self.frozen is frozen:
+        if self.frozen is frozen:  # otherwise a later checkpoint has added entries that these blocks lack
             self.frozen = {}
 
     def copy(self) -> Paged:
-        twin = Paged(self.pager, (), {})
-        twin.blocks = self.blocks
-        twin.frozen = self.frozen
-        twin.written = {key: None if slot is None else copy_slot(slot) for key, slot in self.written.items()}
-        twin._count = self._count
-        twin._live = self._live
-        return twin
+        copy = Paged(self.pager, (), {})
+        copy.blocks = self.blocks
+        copy.frozen = self.frozen
+        copy.written = {key: None if slot is None else copy_slot(slot) for key, slot in self.written.items()}
+        copy._count = self._count
+        copy._live = self._live
+        return copy
 
 
 def in_steps(keys: list[str], order: Any = None) -> Iterator[str]:
-    """``keys`` in their order, sorted by many short calls."""
+    """Sort ``keys`` in many short calls, so that other threads can run in between."""
     runs = [sorted(keys[at : at + SORTED_KEYS], key=order) for at in range(0, len(keys), SORTED_KEYS)]
     return iter(runs[0]) if len(runs) == 1 else merge(*runs, key=order)
 

@@ -1,4 +1,8 @@
-"""Paths of objects: keys of maps and elements of lists, from the top of a document down."""
+"""The path of an object: the keys of maps and the elements of lists that lead to it from the top of a document.
+
+The index of an element changes, so a path has its ``Name`` instead. An operation has it in *wire form*: a single
+key is a bare string, and the actor of a name is a number.
+"""
 
 from __future__ import annotations
 
@@ -10,68 +14,72 @@ from crdt.core.clock import INDEX_MASK, SEQ_MAX, Dot
 from crdt.core.errors import InvalidBytes
 from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX, check_key
 
-Name: TypeAlias = tuple[str, int, int]  # an element of a list: actor and sequence of what put it in, offset in that
+Name: TypeAlias = tuple[str, int, int]  # the actor and sequence number of an element's insertion, and its offset
 Step: TypeAlias = str | Name
-WireStep: TypeAlias = (
-    str | tuple[int, int, int]
-)  # whose an element is: 0 for the operation's author, else a reference, + 1
-Path: TypeAlias = str | tuple[WireStep, ...]  # a bare str when it has one key: the shape it travels in
+WireStep: TypeAlias = str | tuple[int, int, int]  # the actor is 0 for the operation's author, or a reference plus 1
+Path: TypeAlias = str | tuple[WireStep, ...]
 
-SHORT_KEY = KEY_BYTES_MAX // 4  # as many code points surely fit
-OFFSET_MAX = 1 << 20  # no operation puts in as many elements
+SHORT_KEY = KEY_BYTES_MAX // 4  # a key with at most this many code points cannot be too long
+OFFSET_MAX = 1 << 20  # an operation inserts fewer elements than this
 
 
 class Route(tuple[Step, ...]):
-    """A path through elements of lists, as handles keep it. It is put in wire steps when an operation is written."""
+    """A path with names of list elements. Its class shows that each write must convert it, with new references."""
 
     __slots__ = ()
 
 
 def below(path: tuple[Step, ...], step: Step) -> tuple[Step, ...]:
-    """The place under ``path`` that ``step`` names."""
+    """Return ``path`` with one more step."""
     return Route((*path, step)) if path.__class__ is Route or step.__class__ is tuple else (*path, step)
 
 
 def as_wire(path: tuple[Step, ...]) -> Path:
-    """A path in the shape it travels in, but for a ``Route``."""
+    """Return the wire form of a path of keys. A ``Route`` is returned as it is."""
     return path[0] if len(path) == 1 else path  # type: ignore[return-value]
 
 
 def is_deep(path: Path) -> bool:
-    """Whether a path that travels goes through an element of a list."""
+    """Whether a path in wire form goes through an element of a list."""
     return path.__class__ is tuple and (path[-1].__class__ is tuple or (len(path) > 2 and tuple in map(type, path)))
 
 
 def as_keys(path: Path) -> tuple[Any, ...]:
-    """A path that goes through no list as its keys."""
+    """Return a path in wire form as a tuple, even if it is a single key."""
     return (path,) if type(path) is str else path  # type: ignore[return-value]
 
 
-def resolved(steps: Sequence[WireStep], whose: Sequence[str]) -> Route:
-    """Steps as everybody names them. ``whose``: the author of the operation, and the actors it refers to."""
-    return Route([step if type(step) is str else (whose[step[0]], step[1], step[2]) for step in steps])  # type: ignore[index, misc]
+def resolved(steps: Sequence[WireStep], actors: Sequence[str]) -> Route:
+    """Convert steps from their wire form. ``actors`` is the result of ``actors_of`` for their operation."""
+    route: list[Any] = list(steps)
+    for at, step in enumerate(route):
+        if type(step) is not str:
+            who, seq, offset = step
+            route[at] = (actors[who], seq, offset)
+    return Route(route)
 
 
-def as_steps(path: Path, whose: Sequence[str]) -> tuple[Step, ...]:
-    """A path as its steps, as everybody names them."""
-    return resolved(path, whose) if is_deep(path) else as_keys(path)
+def as_steps(path: Path, actors: Sequence[str]) -> tuple[Step, ...]:
+    """Like ``resolved``, for any path. The result is a ``Route`` only if it goes through a list."""
+    return resolved(path, actors) if is_deep(path) else as_keys(path)
 
 
-def whose(by: Dot, refs: Sequence[int], actors: ActorTable) -> list[str]:
-    """The author of operation ``by`` and the actors it refers to."""
+def actors_of(by: Dot, refs: Sequence[int], actors: ActorTable) -> list[str]:
+    """Return the author of operation ``by``, followed by the actors of its references."""
     names = actors.names
     return [names[by & INDEX_MASK], *(names[index] for index in refs)]
 
 
 def check_path(path: Path, needs: Needs) -> None:
-    """Raise ``InvalidBytes`` unless ``path`` is in the one shape it may travel in; note what must have been seen."""
+    """Raise ``InvalidBytes`` unless ``path`` is in wire form, and add its dependencies to ``needs``."""
     if type(path) is str:
         if len(path) > SHORT_KEY and len(path.encode()) > KEY_BYTES_MAX:
             raise InvalidBytes("a key that is too long")
         return
-    if len(path) == 2:  # an entry of a map, mostly
-        above, key = path[0], path[1]
-        if type(above) is type(key) is str and len(above) <= SHORT_KEY and len(key) <= SHORT_KEY:
+    if len(path) == 2:  # usually an entry of a map
+        top_key = path[0]
+        key = path[1]
+        if type(top_key) is type(key) is str and len(top_key) <= SHORT_KEY and len(key) <= SHORT_KEY:
             return
     if not 1 < len(path) <= DEPTH_MAX or type(path[0]) is not str:
         raise InvalidBytes("a path of no allowed depth")
@@ -79,7 +87,7 @@ def check_path(path: Path, needs: Needs) -> None:
 
 
 def check_steps(steps: Sequence[WireStep], needs: Needs) -> None:
-    """The same of a part of a path."""
+    """Like ``check_path``, for a part of a path."""
     for step in steps:
         if type(step) is tuple:
             who, seq, offset = step
@@ -90,5 +98,5 @@ def check_steps(steps: Sequence[WireStep], needs: Needs) -> None:
         elif len(step) > SHORT_KEY:
             try:
                 check_key(step)
-            except ValueError as wrong:
-                raise InvalidBytes(f"a path with {wrong}") from None
+            except ValueError as error:
+                raise InvalidBytes(f"a path with {error}") from None

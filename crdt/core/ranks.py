@@ -1,4 +1,7 @@
-"""Encodes actors in a snapshot as ranks in its sorted list of names."""
+"""Encodes actors in a snapshot as ranks in its sorted list of names.
+
+Actor numbers would not do: they differ between replicas, and equal states must have equal bytes.
+"""
 
 from __future__ import annotations
 
@@ -12,36 +15,39 @@ from crdt.core.actors import ActorTable
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
 
-LANES_MIN = 64 if byteorder == "little" else 1 << 62  # dots from which on it pays to make them all at once
+# From this many dots on, ``_dots_in_bulk`` is quicker than a loop. It works only on a little-endian machine.
+BULK_DOTS_MIN = 64 if byteorder == "little" else 1 << 62
 
 
 class Ranks:
-    """Actor numbers as they are written in one snapshot or digest: ranks in the order of the names' bytes."""
+    """Converts actor numbers to ranks while one snapshot or digest is encoded."""
 
-    __slots__ = ("_table", "names", "ranks")
+    __slots__ = ("names", "ranks")
 
     def __init__(self, table: ActorTable, indices: Sequence[int]) -> None:
         ordered = table.ordered(indices)
-        self.names = [table.names[index] for index in ordered]
-        self.ranks = {index: rank for rank, index in enumerate(ordered)}
+        self.names = [table.names[index] for index in ordered]  # by rank
+        self.ranks = {index: rank for rank, index in enumerate(ordered)}  # by actor number
 
     def flat(self, dots: Sequence[Dot]) -> list[int]:
-        """Dots as rank, seq, rank, seq, … in canonical order."""
-        ranks = self.ranks
-        return [each for pair in sorted((ranks[d & INDEX_MASK], d >> INDEX_BITS) for d in dots) for each in pair]
+        """Encode dots as a flat list of sorted pairs: a rank and a sequence number."""
+        pairs = sorted((self.ranks[dot & INDEX_MASK], dot >> INDEX_BITS) for dot in dots)
+        return [field for pair in pairs for field in pair]
 
 
 class Thaw:
-    """Ranks of one snapshot back into numbers of this document, each checked against the snapshot's clock.
+    """Converts ranks to actor numbers while one snapshot is decoded. Its methods raise ``InvalidBytes``.
 
-    ``here`` is the object of this document that is where the one is that is being read, if there is one: what it holds
-    was checked before.
+    Each dot must lie within the snapshot's clock. Otherwise the real operation with that dot could still be applied.
     """
 
     __slots__ = ("_counts", "_indices", "existing")
 
-    def __init__(self, indices: Sequence[int], counts: Sequence[int], here: Any = None) -> None:
-        self._indices, self._counts, self.existing = indices, counts, here
+    def __init__(self, indices: Sequence[int], counts: Sequence[int], existing: Any = None) -> None:
+        self._indices = indices  # actor numbers by rank
+        self._counts = counts  # the snapshot's clock by rank
+        # This document's object at the path that is being decoded, if any. What equals it need not be checked again.
+        self.existing = existing
 
     def __len__(self) -> int:
         return len(self._indices)
@@ -57,29 +63,30 @@ class Thaw:
         return seq << INDEX_BITS | self._indices[rank]
 
     def each(self, ranks: Sequence[int], seqs: Sequence[int]) -> list[Dot]:
-        """The dots of two columns."""
-        indices, counts = self._indices, self._counts
+        """Like ``dot``, for a column of ranks and one of sequence numbers."""
+        indices = self._indices
+        counts = self._counts
         if not ranks:
             return []
         if not (min(ranks) >= 0 and max(ranks) < len(indices)):
             raise InvalidBytes("an actor the snapshot does not name")
-        if len(ranks) >= LANES_MIN and len(indices) <= 256:
-            narrow, top = bytes(ranks), max(seqs)
-            if top > min(counts[rank] for rank in {*narrow}) and any(map(gt, seqs, map(counts.__getitem__, ranks))):
+        if len(ranks) >= BULK_DOTS_MIN and len(indices) <= 256:
+            rank_bytes = bytes(ranks)
+            lowest_count = min(counts[rank] for rank in set(rank_bytes))
+            if max(seqs) > lowest_count and any(map(gt, seqs, map(counts.__getitem__, ranks))):
                 raise InvalidBytes("a dot outside the snapshot's clock")
             if min(seqs) <= 0:
                 raise InvalidBytes("a dot outside the snapshot's clock")
-            return _dots(narrow, seqs, indices)
+            return _dots_in_bulk(rank_bytes, seqs, indices)
         dots = [
-            seq << INDEX_BITS | indices[rank]
-            for rank, seq in zip(ranks, seqs, strict=True)
-            if 0 < seq <= counts[rank]
-        ]  # fmt: skip
+            seq << INDEX_BITS | indices[rank] for rank, seq in zip(ranks, seqs, strict=True) if 0 < seq <= counts[rank]
+        ]
         if len(dots) < len(ranks):
             raise InvalidBytes("a dot outside the snapshot's clock")
         return dots
 
     def dots(self, flat: Sequence[int]) -> list[Dot]:
+        """Decode a cell from the result of ``Ranks.flat``."""
         if len(flat) % 2:
             raise InvalidBytes("half a dot")
         dots = [self.dot(flat[at], flat[at + 1]) for at in range(0, len(flat), 2)]
@@ -88,12 +95,15 @@ class Thaw:
         return dots
 
 
-def _dots(ranks: bytes, seqs: Sequence[int], indices: Sequence[int]) -> list[Dot]:
-    """``seq << INDEX_BITS | indices[rank]`` of each, by arithmetic on one number that holds them all in 64 bits each:
-    a third of the time that a loop takes."""
+def _dots_in_bulk(ranks: bytes, seqs: Sequence[int], indices: Sequence[int]) -> list[Dot]:
+    """Compute ``seq << INDEX_BITS | indices[rank]`` for each pair, in a third of the time of a loop.
+
+    It does one shift and one "or" on a long integer that has 64 bits for each dot.
+    """
     low = bytearray(8 * len(ranks))
-    for place in range(3):  # the bytes of an index
-        low[place::8] = ranks.translate(bytes(index >> 8 * place & 255 for index in indices).ljust(256))
+    for byte in range(3):  # of an actor number
+        by_rank = bytes((index >> 8 * byte) & 255 for index in indices)
+        low[byte::8] = ranks.translate(by_rank.ljust(256))
     number = int.from_bytes(array("Q", seqs).tobytes(), byteorder) << INDEX_BITS | int.from_bytes(low, "little")
     dots = array("Q")
     dots.frombytes(number.to_bytes(len(low), byteorder))

@@ -1,4 +1,8 @@
-"""The removal of whole objects: which writes it saw, at most one dot per actor, and the totals of counters."""
+"""Describes what the removal of whole objects has seen, so that concurrent writes survive it.
+
+For most types the latest dot of each actor suffices. A counter keeps only a total for each actor, and not its single
+increments, so the removal also carries the totals that it has seen.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from crdt.core.actors import ActorTable
 from crdt.core.causal import STORES, Needs, Owner, Rows, Store
 from crdt.core.clock import INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes, UnknownOperation
-from crdt.core.path import Step, WireStep, check_steps, resolved, whose
+from crdt.core.path import Step, WireStep, actors_of, check_steps, resolved
 from crdt.core.value import DEPTH_MAX
 
 Totals: TypeAlias = dict[tuple[tuple[Step, ...], str], Rows]  # by path below what is removed, and kind
@@ -17,7 +21,7 @@ TotalsPlain: TypeAlias = list[tuple[tuple[WireStep, ...], str, list[list[int | b
 
 
 def latest(stores: Iterable[Store]) -> list[Dot]:
-    """The last dot of each actor in these."""
+    """Return the latest dot of each actor in these objects."""
     found: dict[int, Dot] = {}
     for store in stores:
         for dot in store.dots():
@@ -28,22 +32,22 @@ def latest(stores: Iterable[Store]) -> list[Dot]:
 
 
 def _rows(store: Store, path: tuple[Step, ...]) -> Iterator[tuple[tuple[Step, ...], Store, Rows]]:
-    """All counters in ``store``, which is at ``path``."""
+    """Yield each counter in or below ``store``, which is at ``path``, with its path and its rows."""
     rows = store.rows()
     if rows:
         yield path, store, rows
-    for step, each in store.inside():
-        yield from _rows(each, (*path, step))
+    for step, child in store.inside():
+        yield from _rows(child, (*path, step))
 
 
 def write_totals(removed: Iterable[tuple[tuple[Step, ...], Store]], doc: Owner) -> TotalsPlain:
-    """What others added to the counters in these objects, for the removal about to be written."""
+    """Encode the totals of other actors in the ``removed`` objects, for the next operation of ``doc``."""
     totals: TotalsPlain = []
     names = doc.actors.names
-    for path, each in removed:
-        for place, store, rows in _rows(each, path):
+    for path, top in removed:
+        for place, store, rows in _rows(top, path):
             plain = [
-                [doc.refer(names[index]), *store.write_row(row, lambda i: doc.refer(names[i]))]
+                [doc.refer(names[index]), *store.write_row(row, lambda actor: doc.refer(names[actor]))]
                 for index, row in rows.items()
                 if index != doc.index
             ]
@@ -53,17 +57,17 @@ def write_totals(removed: Iterable[tuple[tuple[Step, ...], Store]], doc: Owner) 
 
 
 def read_totals(plain: TotalsPlain, dot: Dot, refs: Sequence[int], actors: ActorTable) -> Totals:
-    """Back from ``write_totals``."""
+    """Decode the result of ``write_totals``."""
     totals: Totals = {}
-    names = whose(dot, refs, actors) if plain else ()
+    names = actors_of(dot, refs, actors) if plain else ()
     for place, kind, rows in plain:
         read = STORES[kind]().read_row
-        totals[resolved(place, names), kind] = {refs[row[0]]: read(row[1:], refs) for row in rows}  # type: ignore[index]
+        totals[resolved(place, names), kind] = {refs[ref]: read(row, refs) for ref, *row in rows}  # type: ignore[index]
     return totals
 
 
 def check_totals(plain: TotalsPlain, needs: Needs) -> None:
-    """Raise ``InvalidBytes`` or ``UnknownOperation`` unless these are totals; note what must have been seen."""
+    """Raise ``InvalidBytes`` or ``UnknownOperation`` for bad totals, and add their dependencies to ``needs``."""
     for place, kind, rows in plain:
         if len(place) > DEPTH_MAX:
             raise InvalidBytes("a path of no allowed depth")
@@ -73,5 +77,6 @@ def check_totals(plain: TotalsPlain, needs: Needs) -> None:
         for row in rows:
             if len(row) < 2:
                 raise InvalidBytes("a row of no allowed shape")
-            needs.see(row[0], row[1])
+            ref, seq = row[:2]
+            needs.see(ref, seq)
             STORES[kind].check_row(row[1:], needs)

@@ -11,16 +11,18 @@ __all__ = ["MayHaveHappened", "MeshError", "NotPermitted", "TryAgain", "UsageErr
 
 
 class MeshError(Exception):
-    """Root of all that a node raises. State is unchanged unless a subclass says otherwise."""
+    """Root of all that a node raises. State is unchanged unless a subclass notes otherwise."""
 
-    _may_be_hidden = False  # the error says that something does not exist, but a member with more rights may see it
+    _may_be_hidden = False  # it reports that something does not exist, but a member with more rights may see it
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Copy and pickle it without ``__init__``, which takes the fields, whereas ``args`` has the text."""
         state = {"args": self.args, **vars(self)}
         if isinstance(self, OSError):
-            names = "errno", "strerror", "filename", "filename2"
-            state |= {name: value for name in names if (value := getattr(self, name)) is not None}
+            for name in ("errno", "strerror", "filename", "filename2"):
+                value = getattr(self, name)
+                if value is not None:
+                    state[name] = value
         return _blank, (type(self),), state
 
 
@@ -52,7 +54,7 @@ class UsageError(MeshError):
 class ValueRefused(UsageError, ValueError):
     """A value that can be neither sent nor held in a space: wrong type, too large, too deep, NaN, over 64 bits.
 
-    Nothing was sent or written. ``rule`` says which limit or type it was.
+    Nothing was sent or written. ``rule`` names the limit or the type.
     """
 
     rule: str

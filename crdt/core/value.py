@@ -1,7 +1,8 @@
-"""Values: None, bool, int (64 bits), float (no NaN), str, bytes, list, dict with str keys.
+"""Plain values: None, bool, int (64 bits), float (not NaN), str, bytes, list, and dict with str keys.
 
-Inside, a value *is* its canonical MessagePack bytes (shortest integers and lengths, floats as 64 bits, dict keys
-sorted): so 1, 1.0 and True are three, equality is equality of bytes, and order is theirs.
+Replicas must agree on which values are equal, and on their order. So a document stores a value as its *canonical*
+MessagePack bytes, with the shortest integers and lengths, 64-bit floats and sorted keys, and compares those bytes.
+Unlike in Python, 1, 1.0 and True are therefore three different values.
 """
 
 from __future__ import annotations
@@ -18,19 +19,20 @@ Value: TypeAlias = Any  # None | bool | int | float | str | bytes | list[Value] 
 VALUE_BYTES_MAX = 256 << 10
 KEY_BYTES_MAX = 512
 DEPTH_MAX = 32  # of nested containers in a value, and of nested maps
-WHOLE_DEPTH_MAX = 2 * DEPTH_MAX + 1  # of what a document shows: maps, and in the deepest a list of values
+WHOLE_DEPTH_MAX = 2 * DEPTH_MAX + 1  # of a document's value: nested maps, in the deepest a list, and a value in that
 PART = 256  # values that are checked at once
-INT_MIN, INT_MAX = -(1 << 63), (1 << 64) - 1  # what MessagePack's integers hold
+INT_MIN = -(1 << 63)  # the range of MessagePack's integers
+INT_MAX = (1 << 64) - 1
 
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 _decode = msgspec.msgpack.Decoder().decode
 _scalars_decode = msgspec.msgpack.Decoder(list[bool | int | float | str | None]).decode
 
-unpack = _decode  # of bytes that ``pack`` made or ``check_packed`` let pass
+unpack = _decode  # only for bytes that come from ``pack`` or have passed ``check_packed``
 
 
 def pack(value: Value) -> bytes:
-    """The canonical bytes of ``value``. Raises ``InvalidValue`` for anything that is no value, or too large."""
+    """Return the canonical bytes of ``value``. Raises ``InvalidValue`` if it is not a plain value, or too large."""
     raw = canonical(value)
     if len(raw) > VALUE_BYTES_MAX:
         raise InvalidValue(f"a value of {len(raw)} bytes, at most {VALUE_BYTES_MAX} are allowed")
@@ -38,7 +40,7 @@ def pack(value: Value) -> bytes:
 
 
 def canonical(value: Value) -> bytes:
-    """``pack`` without its bound."""
+    """Like ``pack``, without the limit on the size."""
     if type(value) is not str:
         _check(value, DEPTH_MAX)
     try:
@@ -49,16 +51,17 @@ def canonical(value: Value) -> bytes:
 
 
 def check_packed(raw: bytes) -> None:
-    """Raise ``InvalidBytes`` unless ``raw`` is what ``pack`` makes. Time and memory bounded by ``VALUE_BYTES_MAX``."""
+    """Raise ``InvalidBytes`` unless ``raw`` is canonical. Otherwise a peer could add one value to a set twice."""
     size = len(raw)
     first = raw[0] if size else 0
-    if size == 3 and first == 0xCD:
+    # Common values are recognised by their first bytes. All others are decoded and encoded again.
+    if size == 3 and first == 0xCD:  # a 16-bit integer, which must not fit 8 bits
         if raw[1]:
             return
-    elif size == 1:
+    elif size == 1:  # a small integer, None or a bool
         if first < 0x80 or first > 0xDF or first in (0xC0, 0xC2, 0xC3):
             return
-    elif first == 0x9F + size and size <= 32:
+    elif first == 0x9F + size and size <= 32:  # a short string
         if raw[1:].isascii():
             return
     elif not 0 < size <= VALUE_BYTES_MAX:
@@ -68,13 +71,13 @@ def check_packed(raw: bytes) -> None:
     try:
         if pack(_decode(raw)) == raw:
             return
-    except (InvalidValue, msgspec.MsgspecError, RecursionError, ValueError) as wrong:
-        raise InvalidBytes(f"bytes that are no value: {wrong}") from None
+    except (InvalidValue, msgspec.MsgspecError, RecursionError, ValueError) as error:
+        raise InvalidBytes(f"bytes that are no value: {error}") from None
     raise InvalidBytes("a value that is not in canonical form")
 
 
 def check_every_packed(raws: list[bytes]) -> None:
-    """``check_packed`` of each. Faster where nearly all are numbers and texts."""
+    """Like ``check_packed`` for each, but quicker if nearly all are numbers and strings."""
     for at in range(0, len(raws), PART):
         part = raws[at : at + PART]
         if sum(map(len, part)) <= VALUE_BYTES_MAX:
@@ -89,21 +92,21 @@ def check_every_packed(raws: list[bytes]) -> None:
 
 
 def check_key(key: object) -> str:
-    """``key`` if a map may have it. Raises ``InvalidValue``."""
+    """Return ``key`` if it is valid in a map. Raises ``InvalidValue``."""
     if type(key) is not str:
         raise InvalidValue(f"a key is a str, got {type(key).__name__}")
     if len(key) * 4 > KEY_BYTES_MAX or not key.isascii():
         try:
             size = len(key.encode())
-        except UnicodeEncodeError as wrong:
-            raise InvalidValue(f"a key with a lone surrogate: {wrong}") from None
+        except UnicodeEncodeError as error:
+            raise InvalidValue(f"a key with a lone surrogate: {error}") from None
         if size > KEY_BYTES_MAX:
             raise InvalidValue(f"a key of {size} bytes, at most {KEY_BYTES_MAX} are allowed")
     return key
 
 
 def sorted_keys(keys: Any) -> list[str]:
-    """Keys in the order of their canonical bytes."""
+    """Sort keys by their canonical bytes, which puts shorter ones first."""
     return sorted(keys, key=_encode)
 
 
@@ -125,19 +128,20 @@ def _check(value: Value, depth: int) -> None:
                 if type(key) is not str:
                     raise InvalidValue(f"keys inside a value are str, got {type(key).__name__}")
         place: Any = None
+        items = value.items() if kind is dict else enumerate(value)
         try:
-            for at, each in value.items() if kind is dict else enumerate(value):
+            for at, item in items:
                 place = at
-                _check(each, depth - 1)
-        except InvalidValue as wrong:
-            wrong.below(place)
+                _check(item, depth - 1)
+        except InvalidValue as error:
+            error.below(place)
             raise
     else:
         raise InvalidValue(_why_not(value))
 
 
 def _why_not(value: object) -> str:
-    """What to give instead of something of a type that is no value."""
+    """Return the message for an object of an unsupported type."""
     instead = getattr(value, "no_value", None)
     if type(instead) is not str:
         kinds = "None, bool, int, float, str, bytes, list or dict with str keys"
@@ -148,18 +152,19 @@ def _why_not(value: object) -> str:
 
 
 def _check_texts(value: Value) -> None:
-    """Find the text in ``value`` that cannot be encoded, and say where it is."""
+    """Raise ``InvalidValue`` with the path of the string in ``value`` that cannot be encoded."""
     if type(value) is str:
         try:
             value.encode()
-        except UnicodeEncodeError as wrong:
-            raise InvalidValue(f"text with a lone surrogate: {wrong}") from None
+        except UnicodeEncodeError as error:
+            raise InvalidValue(f"text with a lone surrogate: {error}") from None
     elif type(value) is list or type(value) is dict:
-        for at, each in value.items() if type(value) is dict else enumerate(value):
+        items = value.items() if type(value) is dict else enumerate(value)
+        for at, item in items:
             if type(at) is str:
                 _check_texts(at)
             try:
-                _check_texts(each)
-            except InvalidValue as wrong:
-                wrong.below(at)
+                _check_texts(item)
+            except InvalidValue as error:
+                error.below(at)
                 raise

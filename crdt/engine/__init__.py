@@ -1,4 +1,9 @@
-"""How a document changes: writing, taking in, snapshots, events, and forgetting what was removed."""
+"""The parts of a ``Document`` that do not depend on one type of value.
+
+A document is built in layers: ``tree`` finds objects by path, ``writer`` adds local writes, and ``intake`` adds the
+changes of other replicas. ``change`` and ``snapshot`` are the two forms in which state travels. ``retirement``,
+``census`` and ``garbage`` keep it from growing with its history.
+"""
 
 # A type registers its operations when it is imported, and a change from a peer may have those of any type.
 from crdt.engine import retirement  # noqa: F401

@@ -1,4 +1,8 @@
-"""Buffers changes that arrived before the ones they depend on."""
+"""Buffers changes that arrived before the ones they depend on.
+
+The buffer is bounded, since a peer can send changes whose dependencies never come. A batch that would overflow it is
+refused before any of it is applied, so the caller can fetch what is missing and simply repeat the call.
+"""
 
 from __future__ import annotations
 
@@ -10,39 +14,38 @@ from crdt.engine.change import Change
 
 CHANGES_MAX = 8192  # guess: two largest frames of smallest changes
 BYTES_MAX = 16 << 20  # guess: sixteen largest frames
-ROUNDS_MAX = 16  # of looking ahead; whoever forges stamps to need more is refused where there was room
+ROUNDS_MAX = 16  # of the dry run. This bounds the work for forged timestamps, whose batch may then be refused
 
 
 class CausalBuffer:
-    """Waiting changes by the actor whose operations each lacks first. Bounded: past it, a whole batch is refused."""
+    """The waiting changes, each under the first actor whose operations it lacks."""
 
-    __slots__ = ("_bytes", "_number", "_waiting", "_wanted", "held")
+    __slots__ = ("_added", "_bytes", "_waiting", "_wanted", "_wanted_key", "held")
 
     def __init__(self) -> None:
-        self._waiting: dict[int, list[tuple[int, int, Change]]] = {}  # heaps of (count waited for, number, change)
-        self.held: dict[tuple[str, int], int] = {}  # what is in them by actor and sequence, and its size
+        # By actor number, a heap of the count that a change waits for, its serial number, and the change.
+        self._waiting: dict[int, list[tuple[int, int, Change]]] = {}
+        self.held: dict[tuple[str, int], int] = {}  # the size of each waiting change, by actor and sequence number
         self._bytes = 0
-        self._number = 0  # settles ties in a heap
-        self._wanted: tuple[object, dict[str, int]] = (None, {})
+        self._added = 0  # the last serial number
+        self._wanted: dict[str, int] = {}  # the cached result of ``wanted``
+        self._wanted_key: object = None  # the state for which that was computed
 
-    def require_room(self, batch: list[Change], count: Callable[[str], int]) -> None:
-        """Raise ``CausalBufferFull`` if more of ``batch`` would wait than there is room for.
-
-        Costs next to nothing while there is room for all of it.
-        """
+    def require_capacity(self, batch: list[Change], count: Callable[[str], int]) -> None:
+        """Raise ``CausalBufferFull`` if too much of ``batch`` would wait. ``count`` reads the document's clock."""
         if len(self.held) + len(batch) <= CHANGES_MAX and self._bytes + sum(map(_size, batch)) <= BYTES_MAX:
             return
-        # Which ones would wait? Everything that follows from what is there, in as many rounds as it takes.
+        # A large batch is fine if most of it can be applied. Find out by a dry run on a copy of the clock.
         counts: dict[str, int] = {}
         missing: dict[str, int] = {}
         left = [*batch, *(change for heap in self._waiting.values() for _, _, change in heap)]
-        left.sort(key=_stamp)  # honest stamps rise along every dependency, so one round does
+        left.sort(key=_stamp)  # timestamps normally rise along dependencies, so one round suffices
         for _ in range(ROUNDS_MAX):
             rest: list[Change] = []
             missing.clear()
             for change in left:
-                have = counts.setdefault(change.actor, count(change.actor))
-                if change.last <= have:
+                applied = counts.setdefault(change.actor, count(change.actor))
+                if change.last <= applied:
                     continue
                 lacking = {
                     actor: needed
@@ -60,6 +63,7 @@ class CausalBuffer:
             left = rest
         distinct = {(change.actor, change.seq): change for change in left}
         if len(distinct) > CHANGES_MAX or sum(map(_size, distinct.values())) > BYTES_MAX:
+            # Report only the dependencies that are absent, and not those that are waiting themselves.
             offered: dict[str, int] = {}
             for actor, seq in distinct:
                 offered[actor] = min(seq, offered.get(actor, seq))
@@ -71,29 +75,34 @@ class CausalBuffer:
         name = (change.actor, change.seq)
         if name in self.held:
             return
-        self.held[name] = size = _size(change)
+        size = change.size
+        self.held[name] = size
         self._bytes += size
-        self._number += 1
-        heapq.heappush(self._waiting.setdefault(index, []), (needed, self._number, change))
+        self._added += 1
+        heapq.heappush(self._waiting.setdefault(index, []), (needed, self._added, change))
 
     def wanted(self, closed: Mapping[str, int]) -> dict[str, int]:
-        """How much of each actor the waiting changes rest on, those beyond the end of a ``closed`` log aside."""
-        state = self._number, len(self.held), dict(closed)
-        if self._wanted[0] != state:
+        """Return the clock that the waiting changes depend on, ignoring those beyond the end of a ``closed`` log."""
+        key = (self._added, len(self.held), dict(closed))
+        if self._wanted_key != key:
             counts: dict[str, int] = {}
             for heap in self._waiting.values():
                 for _, _, change in heap:
                     if change.last <= closed.get(change.actor, change.last):
                         for actor, count in change.needs.items():
                             counts[actor] = max(count, counts.get(actor, 0))
-            self._wanted = state, counts
-        return self._wanted[1]
+            self._wanted = counts
+            self._wanted_key = key
+        return self._wanted
 
     def ready(self, index: int, count: int) -> Iterable[Change]:
-        """Take out those that waited for at most ``count`` operations of actor number ``index``."""
+        """Remove and yield the changes that wait for at most ``count`` operations of actor number ``index``."""
         heap = self._waiting.get(index)
-        while heap and heap[0][0] <= count:
-            change = heapq.heappop(heap)[2]
+        while heap:
+            needed, _, change = heap[0]
+            if needed > count:
+                break
+            heapq.heappop(heap)
             self._bytes -= self.held.pop((change.actor, change.seq))
             yield change
         if heap is not None and not heap:

@@ -1,10 +1,15 @@
-"""A change: one transaction, and its encoding.
+"""A change is one committed transaction, and the unit in which replicas exchange their writes.
 
-An *item* is a change as an entry of a frame's body: ``[deps, step, operations]``, and a fourth field with the names
-that deps and operations refer to, when there are any. ``deps`` is 0 or reference, count, reference, count, …; ``step``
-the HLC's difference from the actor's previous change. A fifth field is true if the HLC has fallen, which only that of a
-weak write does: ``step`` is then the HLC itself. Actor, sequence and absolute HLC are the frame's; the standalone form
-carries them itself.
+In the body of a frame it is an *item*, ``[deps, step, operations, names, is_absolute]``:
+
+    deps         0, or a flat list of pairs: a reference to an actor, and the count of its operations that is needed
+    step         the timestamp minus that of the actor's previous change
+    names        the actors that references point to. It is left out if it is empty and the last field
+    is_absolute  true if the timestamp has fallen, as that of a weak write does, and ``step`` is the timestamp itself
+
+The frame has the actor, the first sequence number and the first timestamp. The *standalone* form carries them itself.
+
+Decoding checks every operation, so that applying a change cannot fail halfway.
 """
 
 from __future__ import annotations
@@ -25,14 +30,14 @@ from crdt.core.errors import CrdtError, InvalidBytes, UnknownOperation
 from crdt.core.hlc import HLC_MAX
 from crdt.engine.packing import Additions, packed, unpacked
 
-FRAME_BYTES_MAX = 1 << 20  # a protocol constant, the transport's
+FRAME_BYTES_MAX = 1 << 20  # must equal the limit of the transport
 CHANGE_BYTES_MAX = FRAME_BYTES_MAX - 4096  # an item must fit one frame, with its header and signature
 ITEMS_MAX = 4096
 VERSION = 1
 
 NO_NEEDS: Mapping[str, int] = MappingProxyType({})
 NO_NAMES: Sequence[str] = ()
-_NAMELESS = Needs("", NO_NAMES)  # names nobody, so it notes nothing and can be shared
+_NAMELESS = Needs("", NO_NAMES)  # it rejects every reference, so it never changes and can be shared
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -44,7 +49,7 @@ class Item(msgspec.Struct, array_like=True, gc=False):
     """
 
     deps: int | list[int]
-    step: Annotated[int, Meta(ge=0, le=HLC_MAX)]  # the HLC's difference from the actor's previous change
+    step: Annotated[int, Meta(ge=0, le=HLC_MAX)]
     ops: Sequence[Op]
     names: tuple[Annotated[str, Meta(max_length=ACTOR_BYTES_MAX)], ...] = ()
     is_absolute: Any = False  # only True counts, since frames of format 3 may have any value here
@@ -66,8 +71,8 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
     what: Item  # the fields up to here are the standalone form, so that msgspec reads and checks it in one pass
     needs: Any = NO_NEEDS  # a mapping: the dependencies, and what the operations refer to
     source: Any = None  # what it was read from: its standalone form, or the ``FrameBody`` of a frame
-    at: Any = 0  # its place in those
-    raw: Any = None  # its item, once somebody asked for it
+    at: Any = 0  # its index in that body
+    raw: Any = None  # the cached result of ``item``
 
     @property
     def ops(self) -> Sequence[Op]:
@@ -82,7 +87,8 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
     @property
     def deps(self) -> Mapping[str, int]:
         """The clock entries that changed since the actor's previous change, except those that other entries imply."""
-        deps, names = self.what.deps, self.what.names
+        deps = self.what.deps
+        names = self.what.names
         return {names[deps[at]]: deps[at + 1] for at in range(0, len(deps), 2)} if type(deps) is list else NO_NEEDS
 
     @property
@@ -107,7 +113,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         if raw is None:
             source = self.source
             if type(source) is bytes:
-                raw = _standalone_decode(source)[4]
+                _, _, _, _, raw = _standalone_decode(source)
             elif source is not None:
                 raw = source.raws[self.at]
             else:
@@ -116,7 +122,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         return raw if type(raw) is bytes else bytes(raw)
 
     def _wire(self) -> tuple[Any, ...]:
-        """The fields of its item, where it was made here; without names if there are none."""
+        """Return the fields of a local change's item."""
         what = self.what
         ops = what.ops if len(what.ops) == 1 else packed(what.ops)
         if what.is_absolute:
@@ -139,22 +145,23 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         if len(raw) > FRAME_BYTES_MAX:
             raise InvalidBytes(f"a change of {len(raw)} bytes")
         try:
-            read = _reader.change  # called as an attribute, Python 3.11 would look for a method each time
+            read = _decoders.change  # called as an attribute, Python 3.11 would look for a method each time
             change: Change = read(raw)
         except (msgspec.MsgspecError, RecursionError, ValueError):
+            # Decode it again in parts. That learns newly registered operations, or else raises a precise error.
             try:
-                _, actor, seq, hlc, outside = _standalone_decode(raw)
-            except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
-                raise InvalidBytes(f"bytes that are no change: {wrong}") from None
-            change = Change(actor, seq, hlc, _decode_item(outside, actor, seq))  # says what is wrong, and how
+                _, actor, seq, hlc, raw_item = _standalone_decode(raw)
+            except (msgspec.MsgspecError, RecursionError, ValueError) as error:
+                raise InvalidBytes(f"bytes that are no change: {error}") from None
+            change = Change(actor, seq, hlc, _decode_item(raw_item, actor, seq))
         change.source = raw
         what = change.what
-        if not what.deps and not what.names and len(what.ops) == 1:  # the commonest by far
+        if not what.deps and not what.names and len(what.ops) == 1:  # the usual change needs only this check
             try:
                 what.ops[0].check(_NAMELESS)
                 return change
             except (CrdtError, ValueError, OverflowError):
-                pass  # found again, and told in full
+                pass  # the full check raises the proper error
         return _checked(change)
 
     @staticmethod
@@ -171,21 +178,22 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
             raise InvalidBytes("a body that does not hold its items")
         source = FrameBody(body)
         try:
-            decoded = _reader.body(body)
+            decoded = _decoders.body(body)
         except (msgspec.MsgspecError, RecursionError, ValueError):
             try:
                 raws = source.raws
-            except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
-                raise InvalidBytes(f"bytes that are no items: {wrong}") from None
-            decoded = [_decode_item(raw, actor, first) for raw in raws]  # finds the one that is wrong, and says how
+            except (msgspec.MsgspecError, RecursionError, ValueError) as error:
+                raise InvalidBytes(f"bytes that are no items: {error}") from None
+            decoded = [_decode_item(raw, actor, first) for raw in raws]  # in parts, as in ``decode``
         changes: list[Change] = []
-        seq, hlc = first, hlc - decoded[0].step  # the frame says the first one's stamp, its step is from before
+        seq = first
+        hlc -= decoded[0].step  # the frame's timestamp already includes the first step
         for at, item in enumerate(decoded):
             hlc = item.step if item.is_absolute is True else hlc + item.step
             ops = item.ops
-            if len(ops) == 1 and not item.names and not item.deps and type(op := ops[0]) is not Additions:
-                try:  # as above
-                    op.check(_NAMELESS)
+            if len(ops) == 1 and not item.names and not item.deps and type(ops[0]) is not Additions:
+                try:
+                    ops[0].check(_NAMELESS)
                 except (CrdtError, ValueError, OverflowError):
                     _checked(Change(actor, seq, hlc, item))
                     raise
@@ -204,7 +212,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         mine = (self.actor, self.seq, self.hlc, self.item())
         return mine == (other.actor, other.seq, other.hlc, other.item())
 
-    def __ne__(self, other: object) -> bool:  # a struct brings its own, which would ask for identity
+    def __ne__(self, other: object) -> bool:  # the one that a struct inherits would compare identities
         return not self == other
 
     def __hash__(self) -> int:
@@ -215,7 +223,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
 
 
 class FrameBody:
-    """A frame's body, cut into items when somebody asks for the bytes of one."""
+    """The body of a frame. It is split into items only when the bytes of one are needed."""
 
     __slots__ = ("_body", "_raws")
 
@@ -225,37 +233,38 @@ class FrameBody:
 
     @property
     def raws(self) -> list[Any]:
-        """The bytes of each."""
+        """The bytes of each item."""
         if self._raws is None:
             self._raws = _body_decode(self._body)
         return self._raws
 
 
 def _decode_item(raw: Any, actor: str, seq: int) -> Any:
-    _reader.renew()
+    _decoders.refresh()
     try:
-        return _reader.item(raw)
-    except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
-        raise _explain(raw, actor, seq, wrong) from None
+        return _decoders.item(raw)
+    except (msgspec.MsgspecError, RecursionError, ValueError) as error:
+        raise _explain(raw, actor, seq, error) from None
 
 
 def name_of(raw: bytes) -> tuple[str, int]:
-    """Actor and sequence of the standalone form of a change, which was read before."""
+    """Return the actor and the sequence number in a standalone form that is known to be valid."""
     _, actor, seq, _, _ = _standalone_decode(raw)
     return actor, seq
 
 
 def _checked(change: Change) -> Change:
-    """``change``, just read, if a correct replica may have written it."""
+    """Check a decoded change, unpack its operations, set its ``needs``, and return it."""
     what = change.what
     ops = what.ops
     for op in ops:
-        if type(op) is Additions:  # type: ignore[comparison-overlap]  # only as read
+        if type(op) is Additions:  # type: ignore[comparison-overlap]
             ops = what.ops = unpacked(ops)
             break
     if not ops or not 0 < change.seq <= SEQ_MAX + 1 - len(ops) or not 0 <= change.hlc <= HLC_MAX:
         raise InvalidBytes("a change with no operations, or out of bounds")
-    names, deps = what.names, what.deps
+    names = what.names
+    deps = what.deps
     try:
         if not names:
             if deps:
@@ -276,8 +285,8 @@ def _checked(change: Change) -> Change:
         return change
     except UnknownOperation as newer:
         raise UnknownOperation(change.actor, change.seq, newer.kind) from None
-    except (UnicodeEncodeError, OverflowError) as wrong:
-        raise InvalidBytes(str(wrong)) from None
+    except (UnicodeEncodeError, OverflowError) as error:
+        raise InvalidBytes(str(error)) from None
 
 
 def _check_names(names: Sequence[str]) -> None:
@@ -288,12 +297,12 @@ def _check_names(names: Sequence[str]) -> None:
     for name in names:
         try:
             check_actor(name)
-        except ValueError as wrong:
-            raise InvalidBytes(str(wrong)) from None
+        except ValueError as error:
+            raise InvalidBytes(str(error)) from None
 
 
-def _explain(raw: Any, actor: str, seq: int, wrong: Exception) -> CrdtError:
-    """Why an item was not understood: an operation newer than this version, or plain nonsense."""
+def _explain(raw: Any, actor: str, seq: int, error: Exception) -> CrdtError:
+    """Return the error for an undecodable item. An unknown operation calls for an upgrade, and is no fault."""
     try:
         for op in _shape_decode(raw).ops:
             if len(op) and type(op) is list:
@@ -301,12 +310,12 @@ def _explain(raw: Any, actor: str, seq: int, wrong: Exception) -> CrdtError:
                 if tag >= 0 and tag not in OPERATIONS and tag != Additions.__struct_config__.tag:
                     return UnknownOperation(actor, seq, tag)
     except (msgspec.MsgspecError, RecursionError, ValueError):
-        pass  # nonsense down to its shape: say what was wrong first
-    return InvalidBytes(f"bytes that are no change: {wrong}")
+        pass  # not even its shape is valid, so report the original error
+    return InvalidBytes(f"bytes that are no change: {error}")
 
 
 class _Shape(msgspec.Struct, array_like=True):
-    """An item whose operations are not looked into."""
+    """An item whose operations stay encoded."""
 
     deps: msgspec.Raw
     step: int
@@ -314,22 +323,22 @@ class _Shape(msgspec.Struct, array_like=True):
 
 
 class _Unreadable:
-    """The type of a field that bytes cannot fill."""
+    """A type that msgspec cannot decode. It keeps a peer from supplying the internal fields of a change."""
 
 
-class _Reader:
-    """Decoders of an item, a body and a standalone change, for the operations there are by now."""
+class _Decoders:
+    """Decodes an item, a body or a standalone change, with the operations that were registered at the last refresh."""
 
     __slots__ = ("_known", "body", "change", "item")
 
     def __init__(self) -> None:
-        self._known = 0
+        self._known = 0  # the number of operations in the decoders
         self.item: Callable[[Any], Any] = _not_yet
         self.body: Callable[[Any], Any] = _not_yet
         self.change: Callable[[Any], Any] = _not_yet
 
-    def renew(self) -> None:
-        """Learn the operations that were registered meanwhile."""
+    def refresh(self) -> None:
+        """Build the decoders again if operations were registered meanwhile."""
         if self._known == len(OPERATIONS):
             return
         self._known = len(OPERATIONS)
@@ -347,13 +356,13 @@ def _not_yet(raw: Any) -> Any:
     raise msgspec.ValidationError("no operation is known yet")
 
 
-_OUTSIDE: tuple[Any, ...] = (
+_HEADER: tuple[Any, ...] = (
     Annotated[int, Meta(ge=VERSION, le=VERSION)],
     Annotated[str, Meta(min_length=1, max_length=ACTOR_BYTES_MAX)],
     Annotated[int, Meta(ge=1, le=SEQ_MAX)],
     Annotated[int, Meta(ge=0, le=HLC_MAX)],
 )
-_standalone_decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder(tuple[*_OUTSIDE, msgspec.Raw]).decode  # type: ignore[valid-type]
+_standalone_decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder(tuple[*_HEADER, msgspec.Raw]).decode  # type: ignore[valid-type]
 _shape_decode = msgspec.msgpack.Decoder(_Shape).decode
 _body_decode = msgspec.msgpack.Decoder(Annotated[list[msgspec.Raw], Meta(max_length=ITEMS_MAX)]).decode
-_reader = _Reader()
+_decoders = _Decoders()

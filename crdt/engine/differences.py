@@ -1,4 +1,7 @@
-"""Compares what two documents show, in steps that are all short, however large the documents are."""
+"""Compares the values of two documents, so that watchers get events when one replaces the other.
+
+That runs on the event loop, so each step is short, however large the documents are.
+"""
 
 from __future__ import annotations
 
@@ -14,23 +17,27 @@ from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore
 
 COMPARED_MAX = 10_000  # elements of a set or list; a longer one counts as changed, since comparing it would take long
-STEP_ELEMENTS = 2  # take as long as one key
-STEP_COPIES = 256  # of keys, likewise
-ELEMENT_BYTES = 256  # of a register or a text
+STEP_ELEMENTS = 2  # elements whose comparison counts as one step, as that of a key does
+STEP_COPIES = 256  # keys whose copying counts as one step
+ELEMENT_BYTES = 256  # bytes of a register or a text that count as one element
 
 
 def differences(
     old: MapStore, current: Callable[[], MapStore], keys: Iterable[str] | None = None
-) -> Iterator[Event | None]:  # fmt: skip
-    """An event for each key, or each of ``keys``, that shows something else in ``current()``, and ``None`` after every
-    few microseconds of work. Between two steps that may change or be replaced; ``old`` must stay as it is."""
-    for key in _keys(old, current) if keys is None else keys:
+) -> Iterator[Event | None]:
+    """Yield an event for each key, or each of ``keys``, whose value in ``current()`` differs from that in ``old``.
+
+    It yields None every few microseconds. The current state may then change or be replaced, but ``old`` must not.
+    """
+    candidates = _keys(old, current) if keys is None else keys
+    for key in candidates:
         if key is None or is_reserved(key) or (yield from _is_same_with_marks(key, old, current)):
             yield None
             continue
         new = current()
-        weight = 0 if (now := new.shown(key)) is None else weight_of(now)
-        if now is not None and weight > COMPARED_MAX:  # its value is taken when it is looked at
+        now = new.shown(key)
+        weight = 0 if now is None else weight_of(now)
+        if now is not None and weight > COMPARED_MAX:  # its value is computed only if it is read
             yield Event(key, (), now.kind, None, "", False, later=partial(now.value, new.names))
         else:
             yield event_at(new, (key,), new.names, "", False)
@@ -38,10 +45,10 @@ def differences(
 
 
 def _keys(old: MapStore, new: Callable[[], MapStore]) -> Iterator[str | None]:
-    """Each key of either once; ``None`` where one comes again, since to pass over many takes long too."""
+    """Yield each key of both maps once. A repeated key yields None, since skipping many takes time too."""
     yield from old.children
-    yield from repeat(None, len(new().children) // STEP_COPIES)  # so a long copy does not follow other long work
-    copy = tuple(new().children)  # the garbage collector looks at a tuple of texts once, at a list again and again
+    yield from repeat(None, len(new().children) // STEP_COPIES)  # lets the caller pause before a long copy
+    copy = tuple(new().children)  # the garbage collector scans a tuple of strings once, but a list each time
     yield from (None if key in old.children else key for key in copy)
 
 
@@ -57,26 +64,33 @@ def _is_same(before: Store | None, now: Store | None, old: MapStore, new: MapSto
         return before is now
     if isinstance(before, MapStore) and isinstance(now, MapStore):
         is_paged = before.paged is not None or now.paged is not None
-        for key in differing_keys(before.children, now.children) if is_paged else _keys(before, lambda: now):
+        keys = differing_keys(before.children, now.children) if is_paged else _keys(before, lambda: now)
+        for key in keys:
             if key is not None and not (yield from _is_same(before.shown(key), now.shown(key), old, new)):
                 return False
             yield None
         return True
-    if (weight := max(weight_of(before), weight_of(now))) > COMPARED_MAX:
+    weight = max(weight_of(before), weight_of(now))
+    if weight > COMPARED_MAX:
         return False
     yield from repeat(None, weight // STEP_ELEMENTS)
     return bool(before.mark(old.names) == now.mark(new.names))
 
 
-def weight_of(store: Store, most: int = COMPARED_MAX) -> int:
-    """About how many elements are in it, at any depth. Counting ends above ``most``."""
+def weight_of(store: Store, limit: int = COMPARED_MAX) -> int:
+    """Estimate the number of elements in ``store``, at any depth. Counting stops above ``limit``."""
     if isinstance(store, RegisterStore):
-        return 1 + (len(store.last[2]) // ELEMENT_BYTES if store.last else 0)
+        if store.last is None:
+            return 1
+        _, _, raw = store.last
+        return 1 + len(raw) // ELEMENT_BYTES
     if isinstance(store, MapStore) and store.paged is not None:
-        return most + 1
+        return limit + 1
     weight = store.size() // (ELEMENT_BYTES if store.kind == "text" else 1)
-    for _, below in store.inside() if weight <= most else ():
-        weight += weight_of(below, most - weight)
-        if weight > most:
+    if weight > limit:
+        return weight
+    for _, child in store.inside():
+        weight += weight_of(child, limit - weight)
+        if weight > limit:
             break
     return weight

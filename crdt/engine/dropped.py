@@ -1,4 +1,4 @@
-"""Lets a change stand without operations that it had seen, but that all replicas drop."""
+"""Frees a change from its dependencies on operations that all replicas drop, for which it would wait for ever."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from crdt.types.map import Delete
 def detach(change: Change, dropped: Mapping[str, int]) -> None:
     """Alter ``change`` as if it had seen each actor only below the sequence that ``dropped`` has for it.
 
-    Most operations may name what is not there. Removals of counters and retirements store the sequence that they saw,
-    and no snapshot is valid with one beyond its clock.
+    Most operations may name what does not exist. But retirements and removals of counters store the sequence number
+    that they saw, and a snapshot is invalid if that lies beyond its clock. So those numbers are lowered too.
     """
     ends = {actor: dropped[actor] - 1 for actor, seq in change.needs.items() if seq >= dropped.get(actor, seq + 1)}
     if not ends:

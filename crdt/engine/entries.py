@@ -12,14 +12,14 @@ from crdt.core.causal import Ranks, Store
 from crdt.core.clock import INDEX_BITS, INDEX_MASK
 from crdt.core.errors import InvalidBytes, InvalidValue
 from crdt.core.paged import Pager, decode_body
-from crdt.core.slots import Slot, copy_slot, stores_in
+from crdt.core.slots import Slot, Slots, copy_slot, stores_in
 from crdt.core.value import check_key, sorted_keys
 from crdt.sequence.nested import ListStore
 from crdt.types.bounded import BoundedStore
 from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore
 
-SHAPES_MAX = 256  # sets of field names whose order is remembered; at the limit all are forgotten
+SHAPES_MAX = 256  # sets of field names whose order is cached; at the limit the cache is cleared
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -34,16 +34,22 @@ class EntryEncoder:
     def encode(self, key: str, slot: Slot | None) -> BlockEntry:
         if slot is None:
             return BlockEntry(position_of(key), key)
-        if (body := self._flat_body(slot)) is not None:
+        body = self._flat_body(slot)
+        if body is not None:
             return BlockEntry(position_of(key), key, LIVE, body)
         stores = list(stores_in(copy_slot(slot)))  # a sequence renumbers its elements when it is frozen
         names = Ranks(self._names, self._actors_in(stores))
         objects = [(store.kind, store.freeze(names, live=False)) for store in stores]
-        flags = LIVE * any(store.is_live() for store in stores) | NOTABLE * self._is_notable(stores)
+        flags = LIVE if any(store.is_live() for store in stores) else 0
+        if self._is_notable(stores):
+            flags |= NOTABLE
         return BlockEntry(position_of(key), key, flags, _encode((names.names, objects)))
 
     def _flat_body(self, slot: Slot) -> bytes | None:
-        """The same bytes in a third of the time, for a register or a map of registers that one actor has written."""
+        """Encode a register, or a map of registers that one actor has written. Returns None for all else.
+
+        The bytes are those of the general way, which takes three times as long.
+        """
         if type(slot) is RegisterStore:
             if slot.last is None or slot.more:
                 return None
@@ -75,7 +81,7 @@ class EntryEncoder:
         return ordered
 
     def _actors_in(self, stores: Iterable[Store]) -> list[int]:
-        """The actors whose ranks ``freeze`` asks for. Only that knows them all, also for a custom type."""
+        """Return the actors that the objects name. A trial run of ``freeze`` finds them even in a custom type."""
         names = Ranks(self._names, ())
         names.ranks = _AskedRanks()
         for store in stores:
@@ -86,8 +92,8 @@ class EntryEncoder:
         if len(stores) > 1:
             return True
         (store,) = stores
-        holder = store.objects if isinstance(store, ListStore) else store if isinstance(store, MapStore) else None
-        if holder is not None and any(self._is_notable(holder.at(step)) for step in holder.children):
+        holder = store.objects if isinstance(store, ListStore) else store
+        if isinstance(holder, Slots) and any(self._is_notable(holder.at(step)) for step in holder.children):
             return True
         if isinstance(store, MapStore):
             return False
@@ -96,6 +102,8 @@ class EntryEncoder:
 
 
 class _AskedRanks(dict[int, int]):
+    """Records which actors are looked up."""
+
     def __missing__(self, index: int) -> int:
         rank = self[index] = len(self)
         return rank
@@ -117,8 +125,8 @@ class EntryChecker:
                 raise InvalidBytes("an entry whose actors are in disorder, or that has no object")
             strangers = [check_actor(actor) for actor in actors if actor not in self._clock]
             stores = list(stores_in(self._pager.decode(entry.body, depth, self._count)))
-        except (msgspec.MsgspecError, InvalidValue, RecursionError, ValueError, OverflowError) as wrong:
-            raise InvalidBytes(f"bytes that are no entry: {wrong}") from None
+        except (msgspec.MsgspecError, InvalidValue, RecursionError, ValueError, OverflowError) as error:
+            raise InvalidBytes(f"bytes that are no entry: {error}") from None
         # A snapshot finds the actors outside of its clock by the mentions in notable entries.
         if strangers:
             mentioned = {self._pager.names.names[index] for store in stores for index in store.mentions()}

@@ -1,4 +1,7 @@
-"""Computes the events of a change: plain values at paths. Applying them to the old value gives the new one."""
+"""Computes the events of a change: plain values at paths. Applying them to the old value gives the new one.
+
+Events are read from the state and not from the operations, since an operation may lose against a concurrent one.
+"""
 
 from __future__ import annotations
 
@@ -41,33 +44,34 @@ class Conflict:
 
 
 def event_at(root: MapStore, path: tuple[Step, ...], names: ActorTable, origin: str, local: bool) -> Event:
-    """The event for a change at ``path``: at the deepest place along it that an observer can see."""
+    """Return the event for a write to ``path``, at the deepest place on it that is visible."""
     node: Store = root
     shown: list[str | int] = []
     for step in path:
         if type(step) is str and isinstance(node, MapStore):
-            below = node.shown(step)
+            child = node.shown(step)
             shown.append(step)
-            if below is None:
+            if child is None:
                 return Event(path[0], tuple(shown[1:]), "delete", None, origin, local, False)  # type: ignore[arg-type]
-            node = below
+            node = child
         elif type(step) is tuple and isinstance(node, ListStore):
-            held = node.content_of(step)
-            if held is None or len(held) == 1:
-                break  # it went with this change, or is only there since: told as a change of the list
+            marker = node.content_of(step)
+            if marker is None or len(marker) == 1:
+                break  # the element is removed or revived, so the indices may have shifted: report the whole list
             shown.append(node.index_of_name(step))
-            node = node.object_of(held, step)
+            node = node.object_of(marker, step)
         else:
-            break  # something of another type is shown
+            break  # an object of another type hides the one that was written
     assert shown, "a path has at least one key"
-    key, place = path[0], tuple(shown[1:])
+    key = path[0]
+    place = tuple(shown[1:])
     if node.size() > EAGER_ELEMENTS_MAX:
         return Event(key, place, node.kind, None, origin, local, later=partial(node.value, names))  # type: ignore[arg-type]
     return Event(key, place, node.kind, node.value(names), origin, local)  # type: ignore[arg-type]
 
 
 def events_at(root: MapStore, touched: Iterable[Touch], names: ActorTable, own: str) -> list[Event]:
-    """Events for paths that were touched, by whom: each place and origin once, with the values as they are now."""
+    """Return one event for each place and origin in ``touched``, with the current value."""
     by_path: dict[tuple[Path | Route, str], Event] = {}
     events: dict[tuple[str, tuple[str | int, ...], str], Event] = {}
     seqs_of: dict[int, list[int]] = {}  # by the id of an event
@@ -76,15 +80,17 @@ def events_at(root: MapStore, touched: Iterable[Touch], names: ActorTable, own: 
         if event is None:
             steps: tuple[Step, ...] = (path,) if type(path) is str else path  # type: ignore[assignment]
             event = event_at(root, steps, names, origin, origin == own)
-            event = by_path[path, origin] = events.setdefault((event.key, event.path, origin), event)
-        event.seqs = seqs = seqs_of.setdefault(id(event), [seq])
+            event = events.setdefault((event.key, event.path, origin), event)  # several paths can lead to one place
+            by_path[path, origin] = event
+        seqs = seqs_of.setdefault(id(event), [seq])
+        event.seqs = seqs
         if seqs[-1] != seq:  # the values inside one transaction were never visible
             seqs.append(seq)
     return list(events.values())
 
 
 def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[Touch]:
-    """Where these wrote, and who. Forgetting counts only where it may have changed what shows."""
+    """Yield the paths that ``changes`` have written. A purge counts only if it may have changed a visible value."""
     for change in changes:
         for op in change.ops:
             if op.shows or isinstance(op, Purge):
@@ -103,10 +109,10 @@ def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[Touch]:
 
 
 class Events(list[Event]):
-    """A list of the events of some changes, made when it is first looked at.
+    """The events of some changes, as a list that is computed when it is first read.
 
-    It shows values as they were right after those changes: the document lets it ``fill`` before it changes again, if
-    anybody still holds it then.
+    It has the values from right after those changes. If the caller still holds it, the document calls ``fill`` before
+    it changes again.
     """
 
     __slots__ = ("__weakref__", "pending")
@@ -116,13 +122,14 @@ class Events(list[Event]):
     pending: tuple[MapStore, ActorTable, str, Sequence[Change]] | None
 
     def fill(self) -> None:
-        """Make them, of what the document shows now."""
+        """Compute the events from the current state, unless that was done."""
         if self.pending is None:
             return
-        (root, names, own, changes), self.pending = self.pending, None
+        root, names, own, changes = self.pending
+        self.pending = None
         places = [*touched(root, changes)]
-        if len(places) == 1:  # mostly
-            ((path, origin, _),) = places
+        if len(places) == 1:  # the usual case has no duplicates to remove
+            path, origin, _ = places[0]
             steps: Any = (path,) if type(path) is str else path
             list.append(self, event_at(root, steps, names, origin, origin == own))
         else:
@@ -138,25 +145,26 @@ class Events(list[Event]):
         return list, ([*self],)
 
 
-def _looking(method: Callable[..., Any]) -> Callable[..., Any]:
+def _filling_first(method: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(method)
-    def look(self: Events, *args: Any, **named: Any) -> Any:
-        for each in (self, *args):
-            if type(each) is Events and each.pending is not None:
-                each.fill()
+    def wrapper(self: Events, *args: Any, **named: Any) -> Any:
+        for operand in (self, *args):
+            if type(operand) is Events and operand.pending is not None:
+                operand.fill()
         return method(self, *args, **named)
 
-    return look
+    return wrapper
 
 
-AS_THEY_ARE = ("__new__", "__init__", "__hash__", "__getattribute__", "__sizeof__", "__class_getitem__", "copy")
+# The methods of ``list`` read its storage directly, so each of them needs a wrapper.
+_UNWRAPPED = ("__new__", "__init__", "__hash__", "__getattribute__", "__sizeof__", "__class_getitem__", "copy")
 for _name, _method in vars(list).items():
-    if callable(_method) and _name not in AS_THEY_ARE:
-        setattr(Events, _name, _looking(_method))
+    if callable(_method) and _name not in _UNWRAPPED:
+        setattr(Events, _name, _filling_first(_method))
 
 
 def conflicts_under(node: Store, names: ActorTable, above: tuple[str | int, ...] = ()) -> list[Conflict]:
-    """All conflicts, by path in canonical order."""
+    """Return the conflicts below ``node``, whose path is ``above``, in the same order on all replicas."""
     found: list[Conflict] = []
     places: list[tuple[str | int, list[Store]]] = []
     if isinstance(node, MapStore):
@@ -168,14 +176,15 @@ def conflicts_under(node: Store, names: ActorTable, above: tuple[str | int, ...]
         path = (*above, step)
         if not live:
             continue
-        others: list[Any] = live[0].others(names)
-        for each in live[1:]:
-            if not each.is_default():
-                others += [each.value(names), *each.others(names)]
+        visible, *hidden = live
+        others: list[Any] = visible.others(names)
+        for store in hidden:
+            if not store.is_default():
+                others += [store.value(names), *store.others(names)]
         if others:
-            found.append(Conflict(path, tuple(each.kind for each in live), live[0].value(names), tuple(others)))
-        for each in live:
-            found += conflicts_under(each, names, path)
+            found.append(Conflict(path, tuple(store.kind for store in live), visible.value(names), tuple(others)))
+        for store in live:
+            found += conflicts_under(store, names, path)
     return found
 
 
@@ -188,12 +197,13 @@ def fold(value: dict[str, Value], events: Iterable[Event]) -> dict[str, Value]:
         path = (event.key, *event.path)
         node: Any = value
         for step, following in pairwise(path):
-            below = _within(node, step)
-            if not isinstance(below, list if type(following) is int else dict):
-                if not event.present or type(following) is int or type(node) is list:
-                    break  # that list comes by itself
-                below = node[step] = {}
-            node = below
+            child = _within(node, step)
+            expected = list if type(following) is int else dict
+            if not isinstance(child, expected):
+                if not event.present or expected is list or type(node) is list:
+                    break  # there is nothing to remove, or the list has an event of its own
+                child = node[step] = {}
+            node = child
         else:
             last = path[-1]
             if not event.present:
@@ -204,7 +214,7 @@ def fold(value: dict[str, Value], events: Iterable[Event]) -> dict[str, Value]:
 
 
 def _within(node: Any, step: str | int) -> Any:
-    """What is at ``step`` of a dict or list, if anything is."""
+    """Return the item of a dict or list at ``step``, or None."""
     if type(node) is dict:
         return node.get(step)
     return node[step] if step < len(node) else None  # type: ignore[operator]

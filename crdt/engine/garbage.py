@@ -1,41 +1,32 @@
-"""Garbage collection: what removals leave behind, and when it can be deleted.
+"""Discards what removals leave behind, once no concurrent operation can still arrive.
 
-A removal leaves something for operations that were made without having seen it: dots of a remove-wins set, totals of a
-counter, places in a text. *Garbage* is such a thing once no operation without having seen it can come any more. Then an
-operation may say: this goes. It is one like any other, in somebody's log, applied in causal order; so everybody forgets
-the same, equal clocks still mean equal states, and an operation whose author had forgotten finds it forgotten.
+A removal leaves metadata for operations that had not seen it: the dots of a remove-wins set, the totals of a counter,
+the tombstones of a text. Discarding that is itself an operation in a log. So all replicas discard the same, and equal
+clocks still mean equal states. In a join, what one side has seen and lacks, the other side discards too.
 
-Who leads takes a *census*: what could go if everybody saw it, at clock C. Then it writes a ``Mark``, and everybody
-answers by writing something after it, if they write nothing anyway. A change that depends on the mark has seen C; so
-has all its author writes later. When each actor has answered whose log is not closed, what is not here yet comes
+A leader takes a *census* of such metadata, and then writes a ``Mark``. Each replica answers with any change that
+depends on the mark. Once all actors that are not retired have answered, any further operation comes from:
 
-  from one that has answered, after its answer: it saw C, since causes come first;
-  or from a closed log, below its end: everybody had taken in no more of it than its answer rests on, and that is here
-  (``retirement``), as closings that count had been seen before the census;
-  or from somebody nobody had heard of. What those do beside it is defined with each operation that forgets (``Settle``,
-  ``purge``), so that the order does not matter: it commutes with whatever they do. The same holds for an actor that
-  the caller has stopped waiting for (``is_awaited``).
+1. an actor that has answered. It was written after the answer, so its author had seen all removals in the census.
+2. a retired actor. But no replica had accepted more of that log than its answer depends on, and that has arrived. This
+   holds only for logs that were closed before the census (see ``retirement``).
+3. an actor that no replica knew of, or that the caller no longer waits for. Each operation that discards is defined so
+   that it commutes with those (``Settle``, ``sequence.purge``).
 
-A document that has heard of nobody has asked nobody, so it would forget at once. What counts against writes of those it
-has not heard of (removals of a remove-wins set) it keeps until it has; nobody else can name the rest.
+So the leader may then discard what is in the census and has not changed since.
 
-So what is in the census and is still as it was may go: nothing to come can tell, but by those who are new.
+Two purges of one sequence must not be concurrent, so of two leaders one gives up (``Census.on_applied``). Each needs
+the other's answer, which arrives after the other's mark. A snapshot may hide such a mark, so a join ends a census too.
 
-Of two that lead one gives up, so that of any two operations of this kind on one sequence the author of one had seen
-the other (``union``): a census ends where a question arrives that came after its own, or at once with it and
-from an actor of a smaller name, or a whole state of which that is not known. Both would need the other's answer, which
-comes after its question.
-
-Join: what one side lacks and has seen, it has forgotten; so does the other, with the join.
-Source: causal stability, Baquero, Almeida, Shoker 2014 (arXiv:1710.04469, section 5); answers instead of clocks, since
-no replica keeps those of the others.
+Source: causal stability, Baquero, Almeida and Shoker 2014 (arXiv:1710.04469, section 5). Here replicas answer, since
+none keeps the clocks of the others.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TypeAlias
 
 import msgspec
 
@@ -43,88 +34,44 @@ from crdt.core.actors import is_genesis
 from crdt.core.causal import Store
 from crdt.core.path import Step, as_wire, below
 from crdt.core.slots import Slots
+from crdt.engine.census import Census, GarbagePart
 from crdt.engine.retirement import Mark
+from crdt.engine.writer import DocumentWriter
 from crdt.sequence.nested import ListStore
 from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore
 
-if TYPE_CHECKING:
-    from crdt.engine.change import Change
-    from crdt.engine.writer import DocumentWriter
+ASK_AGAIN = 8  # attempts after which the mark is repeated: a replica that got it in a snapshot does not answer
 
-ASK_AGAIN = 8  # attempts after which a mark is made anew: who joined a snapshot does not know that it was asked
-STEP_WORK = 1024  # objects or elements that one step looks at: a few milliseconds
-BLOCK_WORK = 32  # to read an entry of a paged map, for which a block may have to be decoded
-OPERATION_WORK = 4  # to ask an object, or to write an operation, counts as so many
+# Work is counted in objects or elements that are visited.
+STEP_WORK = 1024  # one step, of a few milliseconds
+BLOCK_WORK = 32  # reading an entry of a paged map, for which a block may have to be decoded
+OPERATION_WORK = 4  # asking an object for its garbage, or writing an operation
 
 IsEnough: TypeAlias = Callable[[Collection[str]], bool]
 IsAwaited: TypeAlias = Callable[[str], bool]
-Done: TypeAlias = tuple[int, int]  # work, and how many removed things were forgotten by it
+Progress: TypeAlias = tuple[int, int]  # an amount of work, and the number of items that it has discarded
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Found(NamedTuple):
-    """A part of the garbage of one object."""
-
-    order: bytes  # the same in every run, which the order of a dict is not
-    path: tuple[Step, ...]
-    store: type[Store]
-    part: Any
-
-
-class Census:
-    """What could go, as found by ``clock``, the next part last; and who has answered the mark that followed it."""
-
-    __slots__ = ("answered", "asker", "attempts", "clock", "closed", "found", "mark")
-
-    def __init__(self, doc: DocumentWriter, found: list[Found]) -> None:
-        self.clock = list(doc._clock)
-        self.closed = dict.fromkeys(doc._root.closed)
-        is_alone = all(
-            not count or i == doc.index or is_genesis(doc.actors.names[i]) for i, count in enumerate(self.clock)
-        )
-        self.found = [each for each in found if not each.store.outlasts] if is_alone else found
-        self.answered: dict[int, None] = {}
-        self.asker, self.mark = doc.actor, doc.upcoming
-        self.attempts = 0
-
-    def hear(self, index: int, changes: Iterable[Change]) -> bool:
-        """Changes of that actor were taken in: one that depends on the mark is its answer. Whether this census still
-        counts: a question that came after this one ends it, and of two at once the one of the smaller name does."""
-        for change in changes:
-            if change.deps.get(self.asker, 0) >= self.mark:
-                self.answered[index] = None
-            if (index in self.answered or change.actor.encode() < self.asker.encode()) and any(
-                type(op) is Mark and op.asks for op in change.ops
-            ):
-                return False
-        return True
-
-    def missing(self, doc: DocumentWriter, is_awaited: IsAwaited) -> list[int]:
-        """Awaited actors that have not answered, by number."""
-        names = doc.actors.names
-        return [
-            index
-            for index, count in enumerate(doc._clock)
-            if count and index != doc.index and index not in self.closed and index not in self.answered
-            and not is_genesis(names[index]) and is_awaited(names[index])
-        ]  # fmt: skip
-
-
 def collect(doc: DocumentWriter, *, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[int]:
-    """See ``Document.collect_garbage_in_steps``."""
-    root, work, gone = doc._root, 0, 0
+    """Implement ``Document.collect_garbage_in_steps``, by grouping the work of ``_collect`` into steps."""
+    root = doc._root
+    step_work = 0
+    discarded = 0
     _require_writable(doc)
-    for more, count in _collect(doc, lead, is_enough, is_awaited):
-        work, gone = work + more, gone + count
-        if work >= STEP_WORK:
-            yield gone
-            if doc._root is not root:  # replaced by a document that numbers its actors otherwise
+    for work, count in _collect(doc, lead, is_enough, is_awaited):
+        step_work += work
+        discarded += count
+        if step_work >= STEP_WORK:
+            yield discarded
+            if doc._root is not root:  # the state was replaced, and may number its actors differently
                 return
-            work = gone = 0
+            step_work = 0
+            discarded = 0
             _require_writable(doc)
-    yield gone
+    yield discarded
 
 
 def _require_writable(doc: DocumentWriter) -> None:
@@ -132,96 +79,132 @@ def _require_writable(doc: DocumentWriter) -> None:
     doc.require_open()
 
 
-def _collect(doc: DocumentWriter, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Done]:
+def _collect(doc: DocumentWriter, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Progress]:
     if doc.overtaken:
         doc.retire(*doc.overtaken)
     census = doc._census
     if census is not None:
-        missing = census.missing(doc, is_awaited)
-        if any(index in doc._root.closed for index in missing):
-            doc._census = None  # retired since: what it may still write counts from a closing on
-        elif not missing and is_enough([doc.actors.names[index] for index in census.answered]):
-            yield from _forget(doc, census, lambda: doc._census is census)
+        unanswered = _unanswered(doc, census, is_awaited)
+        if any(index in doc._root.closed for index in unanswered):
+            # That actor will never answer. But replicas that answered before its retirement may have accepted more of
+            # its log since, so they must be asked again.
             doc._census = None
-    if lead and doc._census is not None:
-        doc._census.attempts += 1
-        if doc._census.attempts % ASK_AGAIN == 0:
-            _ask(doc)
-    elif lead and doc._root.patience:
-        doc._root.patience -= 1
-    elif lead:
-        yield from _take_census(doc, is_enough, is_awaited)
+        elif not unanswered and is_enough([doc.actors.names[index] for index in census.answered]):
+            yield from _discard(doc, census, lambda: doc._census is census)
+            doc._census = None
+    if lead:
+        if doc._census is not None:
+            doc._census.attempts += 1
+            if doc._census.attempts % ASK_AGAIN == 0:
+                _ask(doc)
+        elif doc._root.backoff:
+            doc._root.backoff -= 1
+        else:
+            yield from _take_census(doc, is_enough, is_awaited)
     if doc._root.is_asked:
-        doc.write(Mark("", False))
+        doc.write(Mark("", asks=False))
 
 
-def _take_census(doc: DocumentWriter, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Done]:
-    found: list[Found] = []
-    for work in _search(doc._root, (), b"", found):
+def _other_writers(doc: DocumentWriter) -> list[int]:
+    names = doc.actors.names
+    writers = [index for index, count in enumerate(doc._clock) if count]
+    return [index for index in writers if index != doc.index and not is_genesis(names[index])]
+
+
+def _unanswered(doc: DocumentWriter, census: Census, is_awaited: IsAwaited) -> list[int]:
+    """Return the actors whose answers are still needed, including those that have appeared since the census."""
+    return [
+        index
+        for index in _other_writers(doc)
+        if index not in census.closed and index not in census.answered and is_awaited(doc.actors.names[index])
+    ]
+
+
+def _take_census(doc: DocumentWriter, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Progress]:
+    parts: list[GarbagePart] = []
+    for work in _search(doc._root, (), b"", parts):
         yield work, 0
-    if doc._root.patience:  # another one asked meanwhile
+    if doc._root.backoff:  # another leader has asked during the search
         return
-    census = Census(doc, sorted(found, key=attrgetter("order"))[::-1])
-    if census.found and not census.missing(doc, is_awaited) and is_enough([]):
-        yield from _forget(doc, census, lambda: not census.missing(doc, is_awaited))
-    elif census.found:
+    if not _other_writers(doc):
+        # A document that knows no other writer would discard at once. But some removals must also win against writers
+        # that it has yet to meet.
+        parts = [part for part in parts if not part.store.outlasts]
+    if not parts:
+        return
+    parts.sort(key=attrgetter("order"))
+    parts.reverse()
+    census = Census(doc.actor, doc.upcoming, doc._clock, doc._root.closed, parts)
+    if not _unanswered(doc, census, is_awaited) and is_enough([]):
+        yield from _discard(doc, census, lambda: not _unanswered(doc, census, is_awaited))
+    else:
         doc._census = census
         _ask(doc)
 
 
 def _ask(doc: DocumentWriter) -> None:
-    doc.write(Mark("", True))
-    doc._root.patience = 0
+    doc.write(Mark("", asks=True))
+    doc._root.backoff = 0  # the mark has set it, but a leader does not wait for itself
 
 
-def _forget(doc: DocumentWriter, census: Census, counts: Callable[[], bool]) -> Iterator[Done]:
-    """Write what makes everybody forget all in ``census`` that is still as it was, as long as it ``counts``."""
-    while census.found and counts():
-        _, path, kind, part = census.found[-1]
-        store, gone = doc.find(path, kind), 0
+def _discard(doc: DocumentWriter, census: Census, is_valid: Callable[[], bool]) -> Iterator[Progress]:
+    """Write the operations that discard the census. Changes arrive between steps, so each step asks ``is_valid``."""
+    while census.parts and is_valid():
+        garbage = census.parts[-1]
+        store = doc.find(garbage.path, garbage.store)
+        discarded = 0
         work = BLOCK_WORK if doc.has_paged_maps else OPERATION_WORK
         if store is not None:
             work += store.size()
-            for op, count in store.forgetting(part, census.clock, as_wire(path), doc):
+            for op, count in store.forgetting(garbage.part, census.clock, as_wire(garbage.path), doc):
                 doc.write(op, True)
-                gone += count
-        census.found.pop()
-        yield work + gone, gone
+                discarded += count
+        census.parts.pop()  # only now, since the guard may reject the write
+        yield work + discarded, discarded
 
 
-def _search(place: Store, above: tuple[Step, ...], order: bytes, found: list[Found]) -> Iterator[int]:
-    """Add what could go below ``place`` to ``found``. Yields how much work that was, a little at a time."""
-    slots = place.objects if isinstance(place, ListStore) else place
+def _search(holder: Store, path: tuple[Step, ...], order: bytes, parts: list[GarbagePart]) -> Iterator[int]:
+    """Add the garbage below ``holder`` to ``parts``. Yields the work that it does, in small amounts."""
+    slots = holder.objects if isinstance(holder, ListStore) else holder
     if not isinstance(slots, Slots):
         return
     if isinstance(slots, MapStore) and slots.paged is not None:
         for key in slots.notable_keys():
-            yield from _search_at(slots, key, above, order, found)
+            yield from _search_at(slots, key, path, order, parts)
             yield BLOCK_WORK
         return
-    alone = [STEP_WORK] * (len(slots.children) > STEP_WORK)  # a long copy is a step of its own: 20 ms for 300,000
-    yield from alone
-    steps = tuple(slots.children)
-    yield from alone
-    for at in range(0, len(steps), STEP_WORK):
-        some = steps[at : at + STEP_WORK]
-        for step in [step for step in some if type(slots.children.get(step)) is not RegisterStore]:  # most are
-            yield from _search_at(slots, step, above, order, found)
-        yield len(some)
+    # The keys are copied, since they may change between steps. For 300,000 that takes 20 ms, and is a step of its own.
+    is_large = len(slots.children) > STEP_WORK
+    if is_large:
+        yield STEP_WORK
+    keys = tuple(slots.children)
+    if is_large:
+        yield STEP_WORK
+    for at in range(0, len(keys), STEP_WORK):
+        portion = keys[at : at + STEP_WORK]
+        # Most objects are registers, which leave no garbage.
+        candidates = [key for key in portion if type(slots.children.get(key)) is not RegisterStore]
+        for key in candidates:
+            yield from _search_at(slots, key, path, order, parts)
+        yield len(portion)
 
 
-def _search_at(slots: Slots, step: Step, above: tuple[Step, ...], order: bytes, found: list[Found]) -> Iterator[int]:
+def _search_at(
+    slots: Slots, step: Step, parent_path: tuple[Step, ...], parent_order: bytes, parts: list[GarbagePart]
+) -> Iterator[int]:
     for store in slots.at(step):
-        path, own = below(above, step), order + _order(step, store.kind)
+        path = below(parent_path, step)
+        order = parent_order + _sort_key(step, store.kind)
         for number, part in enumerate(store.garbage()):
             if part:
-                found.append(Found(own, path, type(store), part))
-            yield STEP_WORK if number else OPERATION_WORK
-        yield from _search(store, path, own, found)
+                parts.append(GarbagePart(order, path, type(store), part))
+            yield STEP_WORK if number else OPERATION_WORK  # only a large object yields more than once
+        yield from _search(store, path, order, parts)
 
 
-def _order(step: Step, kind: str) -> bytes:
-    """Bytes that sort as the objects in one place do (``Store.inside``)."""
+def _sort_key(step: Step, kind: str) -> bytes:
+    """Return bytes that sort the children of one object as ``Store.inside`` does."""
     if isinstance(step, str):
         return _encode(step) + kind.encode() + b"\0"
-    return b"%b\0%b%b%b\0" % (step[0].encode(), step[1].to_bytes(8), step[2].to_bytes(8), kind.encode())
+    actor, seq, offset = step
+    return b"%b\0%b%b%b\0" % (actor.encode(), seq.to_bytes(8), offset.to_bytes(8), kind.encode())

@@ -1,4 +1,4 @@
-"""The changes that a document keeps, for replicas that lack some of them."""
+"""Keeps the changes of a document, so that a replica that lacks a few need not be sent a whole snapshot."""
 
 from __future__ import annotations
 
@@ -9,104 +9,116 @@ from crdt.core.errors import HistoryCut
 from crdt.engine.change import Change, name_of
 
 
-class History:
-    """Changes by actor, each with its place in the order they were applied in, which is a causal one.
+class _ActorChanges:
+    """The kept changes of one actor, as parallel lists that are sorted by sequence number."""
 
-    Unbounded by itself: ``cut`` is what bounds it. Cost: append O(1), find O(log n), ``since`` O(what it returns). A
-    change that was read from bytes is kept as these, and read again when somebody asks for it.
-    """
-
-    __slots__ = ("_cut", "_kept", "_next", "fresh")
+    __slots__ = ("changes", "positions", "seqs")
 
     def __init__(self) -> None:
-        self._kept: dict[
-            str, tuple[list[int], list[Change | bytes], list[int]]
-        ] = {}  # first sequences, changes, places
-        self._cut: dict[str, int] = {}
-        self._next = 0
-        self.fresh: list[Change | bytes] = []  # appended, and not yet in ``_kept``
+        self.seqs: list[int] = []
+        self.changes: list[Change | bytes] = []
+        self.positions: list[int] = []  # in the order in which all changes were applied, which is a causal one
+
+    def change_at(self, index: int) -> Change:
+        change = self.changes[index]
+        if isinstance(change, bytes):
+            change = Change.decode(change)
+            self.changes[index] = change
+        return change
+
+    def first_beyond(self, count: int) -> int:
+        """Return the index of the first change that has an operation after ``count``."""
+        index = bisect_left(self.seqs, count + 1)
+        if index and self.change_at(index - 1).last > count:
+            return index - 1
+        return index
+
+
+class History:
+    """The applied changes, by actor. It grows until ``cut`` is called.
+
+    Most changes are never requested. So they are indexed only when the history is read, and one that arrived as bytes
+    is kept as those, which take less memory.
+    """
+
+    __slots__ = ("_cut", "_kept", "_next_position", "fresh")
+
+    def __init__(self) -> None:
+        self.fresh: list[Change | bytes] = []  # appended, and not yet indexed
+        self._kept: dict[str, _ActorChanges] = {}
+        self._cut: dict[str, int] = {}  # by actor, the last operation that is no longer kept
+        self._next_position = 0
 
     def append(self, change: Change) -> None:
         source = change.source
         self.fresh.append(source if type(source) is bytes else change)
 
-    def extend(self, run: Sequence[Change]) -> None:
-        self.fresh += [change.source if type(change.source) is bytes else change for change in run]
+    def extend(self, changes: Sequence[Change]) -> None:
+        self.fresh += [change.source if type(change.source) is bytes else change for change in changes]
 
     def weight(self) -> tuple[int, int]:
-        """How many changes are kept, and their bytes."""
-        every = [
-            len(change) if type(change) is bytes else change.size  # type: ignore[union-attr]
-            for _, changes, _ in self._index().values()
-            for change in changes
+        """Return the number of kept changes, and their size in bytes."""
+        self._index_fresh()
+        sizes = [
+            len(change) if isinstance(change, bytes) else change.size
+            for kept in self._kept.values()
+            for change in kept.changes
         ]
-        return len(every), sum(every)
+        return len(sizes), sum(sizes)
 
     def find(self, actor: str, seq: int) -> Change | None:
-        """The kept change that starts at ``seq``."""
-        firsts, changes, _ = self._index().get(actor, ([], [], []))
-        at = bisect_left(firsts, seq)
-        return _read(changes, at) if at < len(firsts) and firsts[at] == seq else None
+        """Return the kept change that starts at ``seq``."""
+        self._index_fresh()
+        kept = self._kept.get(actor)
+        if kept is None:
+            return None
+        index = bisect_left(kept.seqs, seq)
+        return kept.change_at(index) if index < len(kept.seqs) and kept.seqs[index] == seq else None
 
     def since(self, clock: Mapping[str, int]) -> list[Change]:
-        """What ``clock`` lacks, in causal order. Raises ``HistoryCut``."""
+        """Return the changes that ``clock`` lacks, in causal order. Raises ``HistoryCut``."""
         for actor, count in self._cut.items():
             if clock.get(actor, 0) < count:
                 raise HistoryCut(f"changes of {actor} up to {count} were folded into state: send a snapshot")
-        wanted: list[tuple[int, Change]] = []
-        for actor, (firsts, changes, places) in self._index().items():
-            have = clock.get(actor, 0)
-            at = _first_beyond(
-                firsts, changes, have
-            )  # of one that was seen in part, which no document of ours would say
-            wanted += [(places[each], _read(changes, each)) for each in range(at, len(changes))]
-        wanted.sort(key=lambda each: each[0])
-        return [change for _, change in wanted]
+        self._index_fresh()
+        by_position: dict[int, Change] = {}
+        for actor, kept in self._kept.items():
+            for index in range(kept.first_beyond(clock.get(actor, 0)), len(kept.changes)):
+                by_position[kept.positions[index]] = kept.change_at(index)
+        return [by_position[position] for position in sorted(by_position)]
 
     def cut(self, clock: Mapping[str, int]) -> None:
-        """Forget the changes ``clock`` has seen whole."""
-        every = self._index()
+        """Drop the changes that ``clock`` includes completely."""
+        self._index_fresh()
         for actor, count in clock.items():
-            kept = every.get(actor)
+            kept = self._kept.get(actor)
             if kept is None:
                 continue
-            firsts, changes, places = kept
-            at = _first_beyond(firsts, changes, count)
-            if at:
-                self._cut[actor] = _read(changes, at - 1).last
-                del firsts[:at], changes[:at], places[:at]
+            end = kept.first_beyond(count)
+            if end:
+                self._cut[actor] = kept.change_at(end - 1).last
+                del kept.seqs[:end], kept.changes[:end], kept.positions[:end]
 
     def skip(self, clock: Mapping[str, int]) -> None:
-        """Note that state was joined up to ``clock`` without the changes that led there."""
-        every = self._index()
+        """Record that a snapshot has advanced these actors. Their changes before that gap are of no use any more."""
+        self._index_fresh()
         for actor, count in clock.items():
-            every.pop(actor, None)
+            self._kept.pop(actor, None)
             self._cut[actor] = count
 
-    def _index(self) -> dict[str, tuple[list[int], list[Change | bytes], list[int]]]:
-        """What is kept, with all that is fresh in its place."""
+    def _index_fresh(self) -> None:
         fresh = self.fresh
-        if fresh:
-            self.fresh = []
-            for change in fresh:
-                actor, seq = name_of(change) if type(change) is bytes else (change.actor, change.seq)  # type: ignore[union-attr]
-                firsts, changes, places = self._kept.setdefault(actor, ([], [], []))
-                firsts.append(seq)
-                changes.append(change)
-                places.append(self._next)
-                self._next += 1
-        return self._kept
-
-
-def _read(changes: list[Change | bytes], at: int) -> Change:
-    """One of them, read at need, and then kept as it is."""
-    change = changes[at]
-    if type(change) is bytes:
-        change = changes[at] = Change.decode(change)
-    return change  # type: ignore[return-value]
-
-
-def _first_beyond(firsts: list[int], changes: list[Change | bytes], count: int) -> int:
-    """Which is the first that ends past ``count``."""
-    at = bisect_left(firsts, count + 1)
-    return at - 1 if at and _read(changes, at - 1).last > count else at
+        self.fresh = []
+        for change in fresh:
+            if isinstance(change, bytes):
+                actor, seq = name_of(change)
+            else:
+                actor = change.actor
+                seq = change.seq
+            if actor not in self._kept:
+                self._kept[actor] = _ActorChanges()
+            kept = self._kept[actor]
+            kept.seqs.append(seq)
+            kept.changes.append(change)
+            kept.positions.append(self._next_position)
+            self._next_position += 1

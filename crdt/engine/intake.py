@@ -1,4 +1,10 @@
-"""Applies changes of other replicas, in whatever order they arrive."""
+"""Applies the changes of other replicas: each once, whole, and after all that it depends on.
+
+The value types rely on that causal order, but changes arrive in any order and repeatedly. ``_apply_each`` handles all
+cases, and is the one to read first. Nearly all batches, however, are the next changes of one actor with nothing
+missing. ``_apply_run`` does the bookkeeping for such a batch only once, and ``apply`` handles a single operation
+without a call. ``tests/crdt/test_lanes.py`` checks that the three agree.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +24,7 @@ from crdt.types.map import MapStore
 
 
 class Intake(DocumentWriter):
-    """Others' changes: each is applied once, whole, and after all it depends on. See ``Document``.
+    """The layer of a ``Document`` that applies remote changes.
 
     Internal: ``reconciles_at_once``.
     """
@@ -26,18 +32,21 @@ class Intake(DocumentWriter):
     reconciles_at_once = True  # false where the owner calls ``reconcile`` itself, once it may write
 
     def __init__(
-        self, actor: str, clock_ms: Callable[[], int] | None, on_change: Callable[[Change], None] | None,
+        self,
+        actor: str,
+        clock_ms: Callable[[], int] | None,
+        on_change: Callable[[Change], None] | None,
         keep_history: bool,
-    ) -> None:  # fmt: skip
+    ) -> None:
         super().__init__(actor, clock_ms, on_change, keep_history)
         self._buffer = CausalBuffer()
-        self._sure = NO_NEEDS  # the needs that were last found to be applied: that stays so
+        self._met_needs = NO_NEEDS  # the ``Change.needs`` that were last found to be met. Clocks only grow
 
     def is_ready(self, change: Change) -> bool:
         """Whether ``change`` has not been applied yet, and all changes that it depends on have."""
         index = self.actors.indices.get(change.actor)
-        have = 0 if index is None else self._clock[index]
-        return change.seq == have + 1 and (change.needs is NO_NEEDS or self._missing(change) is None)
+        applied = 0 if index is None else self._clock[index]
+        return change.seq == applied + 1 and (change.needs is NO_NEEDS or self._missing(change) is None)
 
     def apply(self, changes: Iterable[Change], *, events: bool = True, admitted: bool = False) -> list[Event]:
         """Apply ``changes`` in any order, each atomically. Duplicates are ignored, and a change waits for its
@@ -60,71 +69,74 @@ class Intake(DocumentWriter):
         if self.has_paged_maps or self.before_write is not None:
             for change in batch:
                 self._prepare(change.what.ops)
-        # The fast lanes: the next changes of one other author, all of them ready. One such change of one operation is
-        # done right here: every call saved is felt.
         change = batch[0]
         try:
             index = self.actors.indices[change.actor]
         except KeyError:
-            index = self.index  # new here
+            index = self.index  # an unknown actor takes the general path, as this document's own does
         root = self._root
         if index == self.index or (root.closed and index in root.closed):
             return self._apply_each(batch, events, admitted)
-        ops, seq = change.what.ops, change.seq
+        ops = change.what.ops
+        seq = change.seq
         if len(batch) > 1 or len(ops) > 1 or seq - self._clock[index] != 1:
             return self._apply_run(batch, index, events, admitted)
+
+        # One operation. The rest is ``_admit`` and ``_lazy_events``, with their calls written out.
         refs: Sequence[int] = ()
         if change.needs is not NO_NEEDS:
-            if change.needs is not self._sure and self._missing(change) is not None:
+            if change.needs is not self._met_needs and self._missing(change) is not None:
                 return self._apply_each(batch, events, admitted)
             refs = self._refs_of(change.what.names)
         op = ops[0]
-        path, store, stamp = op.path, op.store, change.hlc
+        path = op.path
+        store = op.store
+        stamp = change.hlc
         slot: Any = None
         if type(path) is str:
             slot = root.children.get(path)
         elif len(path) == 2 and type(path[1]) is str:  # an entry of a map
-            above = root.children.get(path[0])
-            if type(above) is MapStore:
-                slot = above.children.get(path[1])
+            parent = root.children.get(path[0])
+            if type(parent) is MapStore:
+                slot = parent.children.get(path[1])
         if type(slot) is not store:
             if type(path) is tuple and is_deep(path):
                 return self._apply_run(batch, index, events, admitted)
-            slot = self._opened(path, store)
+            slot = self._find_or_create(path, store)
         if op.perform(slot, seq * ONE + index, refs, stamp):  # the dot: a sum costs less than a shift and an or
             self.settle(as_keys(path), True)
         self._clock[index] = seq
         self._news[index] = None
         if refs:
-            self._cover((change.needs,))
+            self._drop_implied_deps((change.needs,))
         if self._digest is not None:
             self._digest = self._digest.after(batch)
         if self._census is not None:
-            self._hear(index, batch)
+            self._update_census(index, batch)
         hlc = self.hlc
         if stamp > hlc.now:
-            if stamp <= hlc.sure:
+            if stamp <= hlc.followed_max:
                 hlc.now = stamp
             else:
                 hlc.observe(stamp)
         if self._history is not None:
-            source = change.source  # as ``append`` does
+            source = change.source
             self._history.fresh.append(source if type(source) is bytes else change)
         if self.stale.indexes or DEFAULT_MARKS in root.children:
             self._note_stale(batch)
             self._reconcile_if_allowed()
         if not events:
             return []
-        unread = Events()  # as ``_later`` does
+        unread = Events()
         unread.pending = root, self.actors, self.actor, (change,)
         self._unread = weakref(unread)
         return unread
 
     def _apply_run(self, batch: list[Change], index: int, events: bool, admitted: bool) -> list[Event]:
-        """The lane of frames: changes of one author, number ``index``. Does the same as the general one, once for all
-        what that does for each."""
+        """Apply a batch at once if it is the next changes of actor number ``index``, and all of them are ready."""
         author = batch[0].actor
-        first = upcoming = self._clock[index] + 1
+        first = self._clock[index] + 1
+        upcoming = first
         causes: list[Mapping[str, int]] = []
         for change in batch:
             if change.seq != upcoming or change.actor != author:
@@ -136,59 +148,64 @@ class Intake(DocumentWriter):
             upcoming += len(change.what.ops)
         children = self._root.children
         dot = first << INDEX_BITS | index
-        latest, kind, store = 0, None, None
+        latest = 0
+        # Consecutive operations of one class on one path share a look-up. ``kind = None`` forces a new one.
+        kind = None
         path: Path = ""
         for change in batch:
-            what, stamp = change.what, change.hlc
+            what = change.what
+            stamp = change.hlc
             refs = self._refs_of(what.names) if what.names else ()
             if stamp > latest:
                 latest = stamp
             for op in what.ops:
                 if type(op) is not kind or op.path != path:
-                    path, kind = op.path, type(op)
+                    path = op.path
+                    kind = type(op)
                     store = kind.store
                     slot: Any = children.get(path) if type(path) is str else None
                     if type(slot) is not store:
                         if type(path) is tuple and is_deep(path):
-                            self._perform_below(op, dot, refs, stamp)
+                            self._perform_in_list(op, dot, refs, stamp)
                             dot += ONE
                             kind = None
                             continue
-                        slot = self._opened(path, store)
+                        slot = self._find_or_create(path, store)
                 if op.perform(slot, dot, refs, stamp):
                     self.settle(as_keys(path), True)
-                    kind = None
+                    kind = None  # the object may have been discarded
                 dot += ONE
         self._clock[index] = upcoming - 1
         self._news[index] = None
         if causes:
-            self._cover(causes)
+            self._drop_implied_deps(causes)
         if self._digest is not None:
             self._digest = self._digest.after(batch)
         if self._census is not None:
-            self._hear(index, batch)
-        if latest > self.hlc.now and self.hlc.observe(latest):  # too far ahead to be followed: perhaps not each is
+            self._update_census(index, batch)
+        if latest > self.hlc.now and self.hlc.observe(latest):
+            # The latest timestamp is too far ahead to be followed, but an earlier one may not be.
             for change in batch:
                 self.hlc.observe(change.hlc)
         if self._history is not None:
             self._history.extend(batch)
         self._note_stale(batch)
         self._reconcile_if_allowed()
-        return self._later(batch) if events else []
+        return self._lazy_events(batch) if events else []
 
     def _apply_each(self, batch: list[Change], events: bool, admitted: bool = False) -> list[Event]:
-        """The general lane: any authors, any order, anything missing."""
+        """Apply changes of any actors in any order. Those that are not ready wait in the buffer."""
         if self._transaction is not None:
             self._require_committed()
-        self._buffer.require_room(batch, self._count)
-        out: list[Change] | None = [] if events else None
+        self._buffer.require_capacity(batch, self._count)
+        out: list[Change] | None = [] if events else None  # collects the applied changes
         try:
-            self._take(batch, out, admitted)
+            self._apply_or_defer(batch, out, admitted)
         except ActorReused as reused:
             reused.events = self._events_of(out or [])
             raise
         self._reconcile_if_allowed()
-        return self._later(out) if out else []
+        return self._lazy_events(out) if out else []
 
     def _note_stale(self, changes: Iterable[Change]) -> None:
         if self.stale.indexes or DEFAULT_MARKS in self._root.children:
@@ -199,14 +216,13 @@ class Intake(DocumentWriter):
         if self.stale.defaults and self.reconciles_at_once:
             self.reconcile()
 
-    def _later(self, changes: Sequence[Change]) -> list[Event]:
-        """Events of what was just taken in, made when somebody looks at them."""
+    def _lazy_events(self, changes: Sequence[Change]) -> list[Event]:
         events = Events()
         events.pending = self._root, self.actors, self.actor, (*changes,)
         self._unread = weakref(events)
         return events
 
-    def _take(self, batch: list[Change], out: list[Change] | None, admitted: bool) -> None:
+    def _apply_or_defer(self, batch: list[Change], out: list[Change] | None, admitted: bool) -> None:
         closed = () if admitted else self._root.closed
         refused: list[Change] = []
         for change in batch:
@@ -218,21 +234,23 @@ class Intake(DocumentWriter):
                 if self._buffer.held:
                     self._drain([index], out)
             else:
-                self._set_aside(change, index)
+                self._defer(change, index)
+        # A later change of the batch may depend on a refused one, or move the end of its log.
         while refused:
-            left = self._offered_again(refused, out)
+            left = self._retry_refused(refused, out)
             if len(left) == len(refused):
                 raise self._refusal(left, out)
             refused = left
 
     def _is_beyond(self, change: Change, index: int) -> bool:
-        """Whether it lies beyond the end of its closed log, and nothing that may enter rests on it."""
-        if not self._clock[index] < change.last > self._root.closed[index]:
+        """Whether a change of a retired actor must be refused, since it is new and lies beyond the end of the log."""
+        if change.last <= max(self._clock[index], self._root.closed[index]):
             return False
+        # A writer that had applied it in time now depends on it. Refusing it would block that writer's log for ever.
         return not self._buffer.held or change.last > self._buffer.wanted(self.retired).get(change.actor, 0)
 
-    def _offered_again(self, refused: list[Change], out: list[Change] | None) -> list[Change]:
-        """Take in what is no longer beyond the end, since a later one of the batch rests on it. Returns the others."""
+    def _retry_refused(self, refused: list[Change], out: list[Change] | None) -> list[Change]:
+        """Apply or buffer those that are acceptable by now. Returns the others."""
         left = []
         for change in refused:
             index = self._intern(change.actor)
@@ -242,16 +260,16 @@ class Intake(DocumentWriter):
                 self._admit(change, index, out)
                 self._drain([index], out)
             else:
-                self._set_aside(change, index)
+                self._defer(change, index)
         return left
 
     def _refusal(self, refused: list[Change], out: list[Change] | None) -> LogClosed:
-        names: dict[str, tuple[int, int]] = {}
+        ranges: dict[str, tuple[int, int]] = {}
         for change in refused:
-            first, last = names.get(change.actor, (change.seq, change.last))
-            names[change.actor] = min(first, change.seq), max(last, change.last)
+            first, last = ranges.get(change.actor, (change.seq, change.last))
+            ranges[change.actor] = (min(first, change.seq), max(last, change.last))
         ends = self.retired
-        error = LogClosed({actor: ends[actor] for actor in names}, names)
+        error = LogClosed({actor: ends[actor] for actor in ranges}, ranges)
         error.events = self._events_of(out) if out else []
         return error
 
@@ -262,12 +280,12 @@ class Intake(DocumentWriter):
     def _events_of(self, changes: list[Change]) -> list[Event]:
         return events_at(self._root, touched(self._root, changes), self.actors, self.actor)
 
-    def _set_aside(self, change: Change, index: int) -> None:
-        """A change that is not ready waits; a repeat does nothing."""
-        have = self._clock[index]
-        if change.seq <= have:
-            self._recognise(change, have)
-        elif change.seq > have + 1:
+    def _defer(self, change: Change, index: int) -> None:
+        """Buffer a change that is not ready, unless it is a duplicate."""
+        applied = self._clock[index]
+        if change.seq <= applied:
+            self._require_duplicate(change, applied)
+        elif change.seq > applied + 1:
             self._buffer.wait(change, index, change.seq - 1)
         else:
             missing = self._missing(change)
@@ -275,7 +293,7 @@ class Intake(DocumentWriter):
             self._buffer.wait(change, *missing)
 
     def _drain(self, advanced: list[int], out: list[Change] | None) -> None:
-        """Apply what waited for these actors, and what waited for that."""
+        """Apply the buffered changes that have waited for these actors, and those that become ready in turn."""
         while advanced:
             index = advanced.pop()
             for change in self._buffer.ready(index, self._clock[index]):
@@ -286,7 +304,7 @@ class Intake(DocumentWriter):
                     self._admit(change, author, out)
                     advanced.append(author)
                 else:
-                    self._set_aside(change, author)
+                    self._defer(change, author)
 
     def _admit(self, change: Change, index: int, out: list[Change] | None) -> None:
         """Perform a change that is ready."""
@@ -304,14 +322,15 @@ class Intake(DocumentWriter):
         if self._digest is not None:
             self._digest = self._digest.after((change,))
         if index == self.index:
-            self._stamp = stamp  # the own log, fetched back
+            # This document's own log is replayed. Its timestamps must keep rising, even if the wall clock is behind.
+            self._stamp = stamp
             if stamp > self.hlc.now:
-                self.hlc.now = stamp  # own stamps only rise, also when the machine came up with its clock behind
+                self.hlc.now = stamp
         else:
             self._news[index] = None
-            self._cover([change.needs])
+            self._drop_implied_deps([change.needs])
             if self._census is not None:
-                self._hear(index, (change,))
+                self._update_census(index, (change,))
         if stamp > self.hlc.now:
             self.hlc.observe(stamp)
         if self._history is not None:
@@ -319,45 +338,50 @@ class Intake(DocumentWriter):
         if out is not None:
             out.append(change)
 
-    def _cover(self, causes: Iterable[Mapping[str, int]]) -> None:
-        """What rests on these was applied: the next own change names that, and no longer them, since causes come first.
-        So among many writers it names the few newest changes. But who asked (``Mark``) looks for its own name; and the
-        first change of a log names all it has seen, its own actor's former log too."""
-        news, indices = self._news, self.actors.indices
-        if len(news) < 2 or self._root.is_asked or not self._stamp:
+    def _drop_implied_deps(self, causes: Iterable[Mapping[str, int]]) -> None:
+        """Drop the dependencies of applied changes from those of the next local one, since they are implied.
+
+        Among many writers, a change then lists only the few newest changes.
+        """
+        deps = self._news
+        # A census recognises an answer only by a direct dependency on its leader. And the first change of a log lists
+        # all that it has seen, including the former log of the same node.
+        if len(deps) < 2 or self._root.is_asked or not self._stamp:
             return
+        indices = self.actors.indices
         for needs in causes:
             for actor, count in needs.items():
                 index = indices[actor]
                 if self._clock[index] == count:
-                    news.pop(index, None)
+                    deps.pop(index, None)
 
-    def _hear(self, index: int, changes: Iterable[Change]) -> None:
-        """Somebody may have answered what was asked here, or asked better."""
-        if self._census is not None and not self._census.hear(index, changes):
+    def _update_census(self, index: int, changes: Iterable[Change]) -> None:
+        if self._census is not None and not self._census.on_applied(index, changes):
             self._census = None
 
-    def _recognise(self, change: Change, have: int) -> None:
-        """A repeat does nothing; something else in its place is another history."""
-        held = None if self._history is None else self._history.find(change.actor, change.seq)
-        if change.last > have or (held is not None and held != change):
+    def _require_duplicate(self, change: Change, applied: int) -> None:
+        """Raise ``ActorReused`` if another change is known to have been applied at this sequence number."""
+        kept = None if self._history is None else self._history.find(change.actor, change.seq)
+        if change.last > applied or (kept is not None and kept != change):
             raise ActorReused(change.actor, change.seq)
 
     def _refs_of(self, names: Sequence[str]) -> Sequence[int]:
-        """The numbers of these actors."""
-        indices, refs = self.actors.indices, []
+        """Return the numbers of these actors."""
+        indices = self.actors.indices
+        refs = []
         for name in names:  # mostly one or two, for which a loop is fastest
             refs.append(indices[name] if name in indices else self._intern(name))
         return refs
 
     def _missing(self, change: Change) -> tuple[int, int] | None:
-        """Actor number and count that ``change`` waits for, or ``None``."""
-        if change.needs is self._sure:
+        """Return the first unmet dependency of ``change``, as an actor number and a count."""
+        if change.needs is self._met_needs:
             return None
-        indices, clock = self.actors.indices, self._clock
+        indices = self.actors.indices
+        clock = self._clock
         for actor, count in change.needs.items():
             index = indices[actor] if actor in indices else self._intern(actor)
             if clock[index] < count:
                 return index, count
-        self._sure = change.needs
+        self._met_needs = change.needs
         return None

@@ -1,4 +1,4 @@
-"""Records the values that a join may change, to report afterwards which of them did."""
+"""Finds the keys that a join has changed. A snapshot has no operations, so values are compared before and after."""
 
 from __future__ import annotations
 
@@ -11,18 +11,19 @@ from crdt.types.map import MapStore
 
 
 class ValuesBeforeJoin:
-    """Of the keys of ``root``, which is about to be joined with ``other``."""
+    """The fingerprints of those top-level values in ``root`` that a join with ``other`` may change."""
 
     __slots__ = ("_before", "_names")
 
     def __init__(self, root: MapStore, other: MapStore, names: ActorTable) -> None:
         self._names = names
-        ours, theirs = root.children, other.children
+        ours = root.children
+        theirs = other.children  # decoding has reused our objects where it found equal ones
         keys = {key for key in ours.keys() | theirs.keys() if ours.get(key) is not theirs.get(key)}
         self._before = {key: self._mark(root, key) for key in keys}
 
     def changed(self, root: MapStore) -> list[str]:
-        """The keys of ``root``, now joined, under which something else shows; new ones last."""
+        """Return the keys whose values differ after the join, and then the new ones."""
         before = self._before
         changed = [key for key, mark in before.items() if mark is not None and mark != self._mark(root, key)]
         new = [key for key, mark in before.items() if mark is None and root.shown(key) is not None]
@@ -30,6 +31,5 @@ class ValuesBeforeJoin:
         return list(dict.fromkeys(key.removeprefix(TABLE_MARKS) for key in keys if key != DEFAULT_MARKS))
 
     def _mark(self, root: MapStore, key: str) -> Any:
-        """Something that is equal as long as the same shows there, which later changes do not touch."""
         store = root.shown(key)
         return None if store is None else (store.kind, store.mark(self._names))

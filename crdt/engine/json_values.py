@@ -15,19 +15,22 @@ MARKS = ("$bytes", "$float", "$dict")
 
 
 def to_json(value: Value) -> str:
-    """``value`` as JSON: bytes as ``{"$bytes": base64}``, infinity as ``{"$float": "inf"}``, and a dict that looks like
-    one of these as ``{"$dict": …}``."""
+    """Return ``value`` as JSON text.
+
+    Bytes become ``{"$bytes": base64}``, and infinity ``{"$float": "inf"}``. A dict that looks like one of these is
+    wrapped as ``{"$dict": …}``.
+    """
     return json.dumps(_marked(value), ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
 def from_json(text: str) -> Value:
-    """Back from ``to_json``. Raises ``InvalidValue``."""
+    """Decode the result of ``to_json``. Raises ``InvalidValue``."""
     try:
         read = json.loads(text, parse_constant=_refuse)
     except InvalidValue:
         raise
-    except (ValueError, RecursionError) as wrong:  # of a number with thousands of digits it is no JSONDecodeError
-        raise InvalidValue(f"text that is no JSON: {wrong}") from None
+    except (ValueError, RecursionError) as error:  # a number with thousands of digits raises a plain ValueError
+        raise InvalidValue(f"text that is no JSON: {error}") from None
     return _unmarked(read, 0)
 
 
@@ -37,9 +40,9 @@ def _marked(value: Value) -> Any:
     if isinstance(value, float) and math.isinf(value):
         return {"$float": str(value)}
     if isinstance(value, list):
-        return [_marked(each) for each in value]
+        return [_marked(item) for item in value]
     if isinstance(value, dict):
-        marked = {key: _marked(each) for key, each in value.items()}
+        marked = {key: _marked(item) for key, item in value.items()}
         return {"$dict": marked} if len(marked) == 1 and next(iter(marked)) in MARKS else marked
     return value
 
@@ -48,13 +51,13 @@ def _unmarked(value: Any, depth: int) -> Value:
     if depth > WHOLE_DEPTH_MAX + 1:
         raise InvalidValue("JSON that is nested too deep")
     if isinstance(value, list):
-        return [_below(at, each, depth) for at, each in enumerate(value)]
+        return [_unmarked_item(at, item, depth) for at, item in enumerate(value)]
     if not isinstance(value, dict):
         return value
     if len(value) == 1:
         ((key, inner),) = value.items()
         if key == "$dict" and isinstance(inner, dict):
-            return {name: _below(name, each, depth) for name, each in inner.items()}
+            return {name: _unmarked_item(name, item, depth) for name, item in inner.items()}
         if key == "$float" and inner in ("inf", "-inf"):
             return float(inner)
         if key == "$bytes" and isinstance(inner, str):
@@ -64,14 +67,15 @@ def _unmarked(value: Any, depth: int) -> Value:
                 raise InvalidValue("bytes that are no base64") from None
         if key in MARKS:
             raise InvalidValue(f"{key} of something it cannot mean")
-    return {name: _below(name, each, depth) for name, each in value.items()}
+    return {name: _unmarked_item(name, item, depth) for name, item in value.items()}
 
 
-def _below(at: str | int, value: Any, depth: int) -> Value:
+def _unmarked_item(at: str | int, value: Any, depth: int) -> Value:
+    """Decode the item at the key or index ``at``, which is added to the path of an error."""
     try:
         return _unmarked(value, depth + 1)
-    except InvalidValue as wrong:
-        wrong.below(at)
+    except InvalidValue as error:
+        error.below(at)
         raise
 
 

@@ -1,4 +1,4 @@
-"""Encodes similar operations that follow each other in fewer bytes. Value types see them unpacked."""
+"""Packs consecutive additions to a set, so that a change has their path only once. The set sees them unpacked."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ UNPACKED_MAX = 1 << 17  # operations of one change: as many as fit when none is 
 
 
 class Additions(msgspec.Struct, array_like=True, gc=False, tag=16):
-    """``count`` additions to one set that saw nothing; ``elements`` are their canonical bytes, one after the other."""
+    """``count`` additions to one set that replace no dots. ``elements`` has their canonical bytes, concatenated."""
 
     path: Path
     count: Annotated[int, Meta(ge=2, le=UNPACKED_MAX)]
     elements: bytes
 
     def check(self, needs: Needs) -> None:
-        """Raise ``InvalidBytes``: what it stands for is to be checked."""
+        """Raise ``InvalidBytes``, which sends ``Change.decode`` to its full check. That unpacks them first."""
         raise InvalidBytes("additions that were not unpacked")
 
 
 def packed(ops: Sequence[Op]) -> Sequence[Any]:
-    """``ops`` with runs of additions packed."""
+    """Return ``ops`` with runs of additions packed."""
     if len(ops) > UNPACKED_MAX or Put not in map(type, ops):
         return ops
     out: list[Any] = []
@@ -44,17 +44,17 @@ def packed(ops: Sequence[Op]) -> Sequence[Any]:
 
 
 def unpacked(ops: list[Any]) -> list[Op]:
-    """Back from ``packed``. Raises ``InvalidBytes``."""
+    """Reverse ``packed``. Raises ``InvalidBytes``."""
     if sum(op.count if type(op) is Additions else 1 for op in ops) > UNPACKED_MAX:
         raise InvalidBytes("more operations than a change may have")
     out: list[Op] = []
     for op in ops:
         if type(op) is Additions:
-            try:
+            try:  # with the header of an array before them, msgspec finds their boundaries
                 elements = _split(b"\xdd" + op.count.to_bytes(4, "big") + op.elements)
-            except msgspec.MsgspecError as wrong:
-                raise InvalidBytes(f"packed elements that are none: {wrong}") from None
-            out += [Put(op.path, bytes(each), True, ()) for each in elements]
+            except msgspec.MsgspecError as error:
+                raise InvalidBytes(f"packed elements that are none: {error}") from None
+            out += [Put(op.path, bytes(element), True, ()) for element in elements]
         else:
             out.append(op)
     return out

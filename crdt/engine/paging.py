@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, pairwise
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from crdt.core.actors import ActorTable
 from crdt.core.blocks import (
@@ -34,13 +34,11 @@ from crdt.engine.differences import weight_of
 from crdt.engine.entries import EntryChecker, EntryEncoder
 from crdt.engine.retirement import Root
 from crdt.engine.tree import find
+from crdt.engine.writer import DocumentWriter
 from crdt.types.map import MapStore
 
-if TYPE_CHECKING:
-    from crdt.engine.writer import DocumentWriter
-
-PAGED_MIN = 1024  # entries from which on a map is paged; a smaller one is read whole in about 10 ms
-MARKS_SCALE = 4  # a record takes about as many bytes as so many marks
+PAGED_MIN = 1024  # a map with this many entries is paged; a smaller one is read whole in about 10 ms
+MARKS_SCALE = 4  # a record takes about as many bytes as this many marks
 RELEASED_ENTRIES = 4096  # freed in one step, in a few milliseconds
 
 MapPath: TypeAlias = tuple[str, ...]
@@ -48,7 +46,7 @@ Maps: TypeAlias = Mapping[MapPath, Sequence[Block]]
 
 
 def pageable_maps(root: MapStore) -> Iterator[tuple[MapPath, MapStore]]:
-    """The maps at the places where they are paged if they are large."""
+    """Yield the maps that are paged once they are large, with their paths."""
     for key, slot in root.children.items():
         store = root.child(key, MapStore) if type(slot) is MapStore or type(slot) is dict else None
         if store is None or key == DEFAULT_MARKS:
@@ -57,7 +55,8 @@ def pageable_maps(root: MapStore) -> Iterator[tuple[MapPath, MapStore]]:
             yield (key,), store
             continue
         for section in store.children:
-            if (inner := store.child(section, MapStore)) is not None:
+            inner = store.child(section, MapStore)
+            if inner is not None:
                 yield (key, section), inner
 
 
@@ -111,7 +110,7 @@ def _freeze(doc: DocumentWriter) -> dict[MapPath, Paged]:
 
 
 def trunk_of(root: Root, paths: Sequence[MapPath]) -> Root:
-    """``root`` without the maps at ``paths``. It shares all other objects with that."""
+    """Return ``root`` without the maps at ``paths``. All other objects are shared, and not copied."""
     trunk = Root(root.names, dict(root.children), root.closed, root.forgets)
     for key in {path[0] for path in paths if len(path) > 1}:
         marks = root.child(key, MapStore)
@@ -126,8 +125,10 @@ def _put_map(holder: MapStore, key: str, store: MapStore | None) -> None:
     stores = {other.kind: other for other in holder.at(key) if type(other) is not MapStore}
     if store is not None:
         stores[store.kind] = store
-    if stores:
-        holder.children[key] = stores if len(stores) > 1 else stores.popitem()[1]
+    if len(stores) > 1:
+        holder.children[key] = stores
+    elif stores:
+        holder.children[key] = next(iter(stores.values()))
     else:
         del holder.children[key]
 
@@ -149,7 +150,7 @@ class _Frozen(NamedTuple):
 
 
 class Checkpoint:
-    """The state of a document at one moment. The document may go on while a thread encodes it.
+    """The state of a document at one moment. The document may change while a thread encodes it.
 
     Taking it costs the encoding of the trunk, and nothing for the paged maps. ``trunk`` is None if it has more than
     ``weight_max`` elements: then the caller has to reach the same state in another way.
@@ -165,17 +166,18 @@ class Checkpoint:
             self.trunk = snapshots.write(trunk, doc.actors, doc._clock, doc.hlc.now)
 
     def encode_maps(self, read: Read, write: Write) -> dict[MapPath, Sequence[Block]]:
-        """The blocks of the paged maps. Only those with written entries are read, and passed to ``write`` anew."""
+        """Return the blocks of the paged maps. Only those with changed entries are read and written."""
         encoder = EntryEncoder(self._names)
         maps: dict[MapPath, Sequence[Block]] = {}
         for path, (blocks, entries) in sorted(self._maps.items()):
             changes = (encoder.encode(key, entries[key]) for key in in_steps(list(entries), position_of))
-            if rewritten := rewrite(blocks, changes, read, write, _scale(path)):
+            rewritten = rewrite(blocks, changes, read, write, _scale(path))
+            if rewritten:
                 maps[path] = rewritten
         return maps
 
     def rebase(self, doc: DocumentWriter, maps: Maps) -> None:
-        """Let ``doc`` read from ``maps``, which have the state of this checkpoint, and forget what these include."""
+        """Let ``doc`` read from ``maps``, which have the state of this checkpoint, and drop the entries in them."""
         doc._require_committed()
         for path, frozen in self._maps.items():
             store = find(doc._root, path, MapStore)
@@ -188,7 +190,7 @@ class Checkpoint:
                 store.children = dict(paged)
 
     def release(self, doc: DocumentWriter) -> Iterator[None]:
-        """After ``rebase``: free the objects that ``doc`` has forgotten, a few in each step."""
+        """After ``rebase``: free the objects that ``doc`` has dropped, a few in each step."""
         in_use = [store.paged.frozen for _, store in pageable_maps(doc._root) if store.paged is not None]
         for _, entries in self._maps.values():
             while entries and not any(entries is layer for layer in in_use):
@@ -198,8 +200,10 @@ class Checkpoint:
 
 
 def frozen_copy(doc: DocumentWriter, copy: DocumentWriter) -> None:
-    """Give ``copy``, a new document of the same actor, the state of ``doc``. It shares their blocks, and another thread
-    may read it while ``doc`` goes on."""
+    """Give ``copy``, a new document of the same actor, the state of ``doc``.
+
+    They share their blocks. Another thread may read the copy while ``doc`` changes.
+    """
     _freeze(doc)
     copy.actors.forget(0)
     for name in doc.actors.names:
@@ -226,8 +230,8 @@ def check_maps(trunk: DocumentWriter, maps: Maps) -> None:
         try:
             for key in path:
                 check_key(key)
-        except InvalidValue as wrong:
-            raise InvalidBytes(str(wrong)) from None
+        except InvalidValue as error:
+            raise InvalidBytes(str(error)) from None
         length = 2 if path and path[0].startswith(TABLE_MARKS) else 1
         if len(path) != length or path[0] == DEFAULT_MARKS or find(trunk._root, path, MapStore) is not None:
             raise InvalidBytes("blocks at a place that has none")
@@ -255,7 +259,7 @@ class Side(NamedTuple):
         return dict(zip(self.trunk.actors.names, self.trunk._clock, strict=True))
 
     def take_entries(self, path: MapPath, other: Side, read: Read) -> Iterator[BlockEntry]:
-        """The entries at ``path``, except those in blocks that ``other`` has too. They leave the trunk."""
+        """Return the entries at ``path``, except in blocks that ``other`` has too. A map in the trunk is removed."""
         if path in self.maps:
             return entries_in(unshared(self.maps[path], other.maps.get(path, ())), read)
         store = _take_map(self.trunk._root, path)
@@ -271,10 +275,13 @@ def join_maps(ours: Side, theirs: Side, read: Read, write: Write) -> dict[MapPat
     """
     maps: dict[MapPath, Sequence[Block]] = {}
     for path in sorted({*ours.maps, *theirs.maps}):
-        kept, added = (theirs, ours) if path in theirs.maps else (ours, theirs)
+        # The result is the blocks of one side, with the changes that the other side causes.
+        kept = theirs if path in theirs.maps else ours
+        added = ours if kept is theirs else theirs
         pairs = side_by_side(kept.take_entries(path, added, read), added.take_entries(path, kept, read))
         join = _EntryJoin(kept.clock, added.clock)
-        if blocks := rewrite(kept.maps[path], join.changes(pairs), read, write, _scale(path)):
+        blocks = rewrite(kept.maps[path], join.changes(pairs), read, write, _scale(path))
+        if blocks:
             maps[path] = blocks
     return maps
 
@@ -283,23 +290,25 @@ class _EntryJoin:
     """Joins the entries of two states with these clocks."""
 
     def __init__(self, kept: dict[str, int], added: dict[str, int]) -> None:
-        self._is_known = all(count <= kept.get(actor, 0) for actor, count in added.items())
+        self._adds_nothing = all(count <= kept.get(actor, 0) for actor, count in added.items())
         self._added = added
         names = ActorTable()
         for actor in (*kept, *added):
             names.intern(actor)
-        self._clocks = [[clock.get(actor, 0) for actor in names.names] for clock in (kept, added)]
-        self._pager = Pager(names, self._clocks[0])
+        self._kept_clock = [kept.get(actor, 0) for actor in names.names]
+        self._added_clock = [added.get(actor, 0) for actor in names.names]
+        self._pager = Pager(names, self._kept_clock)
         self._encoder = EntryEncoder(names)
 
     def changes(self, pairs: Iterator[tuple[BlockEntry, BlockEntry]]) -> Iterator[BlockEntry]:
-        """What the join changes on the side that is kept."""
-        if self._is_known:
+        """Yield the entries that the join changes on the side that is kept."""
+        if self._adds_nothing:
             return  # the usual case of a member that returns, for which no block is read
         for kept, added in pairs:
             if kept == added or (not added.body and self._is_unseen(kept)):
                 continue
-            if (joined := self._join(kept, added)) != kept:
+            joined = self._join(kept, added)
+            if joined != kept:
                 yield joined
 
     def _is_unseen(self, entry: BlockEntry) -> bool:
@@ -308,9 +317,10 @@ class _EntryJoin:
         return not any(map(self._added.get, actors))
 
     def _join(self, kept: BlockEntry, added: BlockEntry) -> BlockEntry:
-        ours, theirs = (
-            Slots(self._pager.names, {"": self._pager.decode(entry.body)} if entry.body else {})
-            for entry in (kept, added)
-        )
-        ours.join(theirs, *self._clocks)
-        return self._encoder.encode(kept.key, ours.children.get(""))
+        joined = self._decode(kept)
+        joined.join(self._decode(added), self._kept_clock, self._added_clock)
+        return self._encoder.encode(kept.key, joined.children.get(""))
+
+    def _decode(self, entry: BlockEntry) -> Slots:
+        """Return a container with the entry's objects under the key ""."""
+        return Slots(self._pager.names, {"": self._pager.decode(entry.body)} if entry.body else {})

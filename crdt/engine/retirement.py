@@ -1,13 +1,16 @@
-"""Closed logs: actors that write no more, and who has to confirm it.
+"""Closes the logs of actors that will not return, so that garbage collection need not wait for them.
 
-*Retiring* an actor closes its log at a sequence, by an operation in somebody else's log: joined by maximum, so the
-order in which it arrives does not matter. From then on nobody takes in what the actor wrote beyond that, with two
-exceptions that keep replicas equal. Who had taken in more when the closing arrived says so by closing the log again,
-further up (``overtaken``). And what a change of an open log rests on is taken in: its author had it in time. Both are
-finite: after the closing reached everybody nobody takes in more than somebody had, so all end at the same sequence.
+Another actor *retires* one with an operation that names the last sequence number of its log. Of several such ends the
+highest counts, so their order does not matter. Replicas then refuse what lies beyond the end. But some may have applied
+more before the retirement reached them, so two rules keep all equal:
 
-The owner writes under a new actor from then on. It joins what the others have in a fresh document, and what it wrote
-beyond the closing is refused everywhere with ``LogClosed``: named, and never half there.
+1. Such a replica retires the actor again, at the higher number (``Document.overtaken``).
+2. An operation beyond the end is accepted if a change in an open log depends on it.
+
+Once the retirement has reached all replicas, none accepts more than one of them already has. So the end stops rising.
+
+If the retired writer does return, its later changes are refused with ``LogClosed``. It then loads the state of another
+replica, and continues under a new actor.
 """
 
 from __future__ import annotations
@@ -26,26 +29,29 @@ from crdt.core.slots import Slots
 from crdt.core.value import Value, sorted_keys
 from crdt.types.map import MapStore
 
-PATIENCE = 2  # attempts to lead: enough where all answer at once, and two that lead do not drop each other's for ever
+# After another leader's mark, a replica skips this many chances to lead. Otherwise two leaders could end each other's
+# census for ever. It suffices if all replicas answer at once.
+BACKOFF_ATTEMPTS = 2
 
 
 class Root(MapStore):
-    """The map at the top of a document, and what is known of its logs."""
+    """The top-level map of a document, with the state that ``Retire`` and ``Mark`` change."""
 
-    closed: dict[int, int] = msgspec.field(default_factory=dict)  # sequence at which a retired actor's log ends
-    forgets: bool = False  # whether a ``Mark`` was seen: what is removed may have to be forgotten
-    is_asked: bool = False  # whether somebody waits for a change that saw its ``Mark``
-    patience: int = 0  # how often to wait for that one before asking oneself
+    closed: dict[int, int] = msgspec.field(default_factory=dict)  # the end of each closed log, by actor number
+    forgets: bool = False  # whether any ``Mark`` was seen, after which tombstones may be purged
+    is_asked: bool = False  # whether a leader waits for this replica's next change
+    backoff: int = 0  # the chances to lead that are still to be skipped
 
     def live_keys(self) -> list[str]:
         return [key for key in super().live_keys() if not is_reserved(key)]
 
     def value(self, names: ActorTable) -> Value:
         keys = sorted_keys(key for key in self.children if not is_reserved(key))
-        return {key: store.value(names) for key in keys if (store := self.shown(key)) is not None}
+        stores = zip(keys, map(self.shown, keys), strict=True)
+        return {key: store.value(names) for key, store in stores if store is not None}
 
     def close(self, index: int, seq: int) -> None:
-        """Close a log at ``seq``, or further up than it was."""
+        """Close a log at ``seq``, unless it has a higher end already."""
         if seq > self.closed.get(index, 0):
             self.closed[index] = seq
 
@@ -58,7 +64,7 @@ class Root(MapStore):
 
 
 class Retire(Op, tag=44):
-    """Close logs: reference, seq, reference, seq, …, each at a sequence that its author had taken in."""
+    """Close logs. ``closes`` is a flat list of pairs: a reference to an actor, and the end of its log."""
 
     shows: ClassVar[bool] = False
     closes: list[int]
@@ -71,12 +77,14 @@ class Retire(Op, tag=44):
         _check_top(self)
         if not self.closes:
             raise InvalidBytes("a retirement of nobody")
-        needs.seen(self.closes)
+        needs.seen(self.closes)  # so that each replica has a log up to its end before it closes it
 
 
 class Mark(Op, tag=45):
-    """No more than a place in the causal order. ``asks``: everybody is to write something that comes after it. Whoever
-    has seen one hangs nothing on what does not show (``Fugue.hook``)."""
+    """A point in the causal order that changes no value. With ``asks``, each replica is to write a change after it.
+
+    A replica that has seen one no longer inserts at tombstones (``Fugue.hook``).
+    """
 
     shows: ClassVar[bool] = False
     asks: bool
@@ -84,7 +92,8 @@ class Mark(Op, tag=45):
     def perform(self, store: Root, dot: Dot, refs: Sequence[int], stamp: int) -> None:
         store.forgets = True
         if self.asks:
-            store.is_asked, store.patience = True, PATIENCE
+            store.is_asked = True
+            store.backoff = BACKOFF_ATTEMPTS
 
     def check(self, needs: Needs) -> None:
         _check_top(self)

@@ -1,9 +1,12 @@
-"""Encodes and decodes the state of a document: ``[version, actors, counts, closed, forgets, HLC, tree]``. Equal states
-have equal bytes, except for the HLC.
+"""Encodes the whole state of a document, for the disk and for replicas that lack too many changes.
 
-``actors`` are sorted names, each as how many characters it shares with the one before, if any, and the rest. ``closed``
-are retired actors, each as how many others lie between it and the one before, and how many operations were counted
-past the end of its log, mostly 0. So a past actor costs what its name does not share with its neighbour's, and 4 bytes.
+A snapshot is ``[version, actors, counts, closed, forgets, HLC, tree]``. Equal states have equal bytes, except for the
+HLC. Actors stay in the clock for ever, so they are stored compactly:
+
+    actors  the sorted names: the length of the prefix that each shares with the previous one, if any, and the rest
+    counts  the clock, in that order
+    closed  for each retired actor, the number of actors since the previous retired one, and by how much its count
+            exceeds the end of its log, which is usually 0
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ SORTED_KEYS = 4096  # in one step
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class _Parts(msgspec.Struct, array_like=True):
+class _SnapshotFields(msgspec.Struct, array_like=True):
     version: Annotated[int, Meta(ge=VERSION, le=VERSION)]
     actors: list[int | str]
     counts: list[Annotated[int, Meta(ge=0, le=SEQ_MAX)]]
@@ -46,50 +49,54 @@ class _Parts(msgspec.Struct, array_like=True):
     tree: msgspec.Raw
 
 
-class _PartsOfFew(_Parts, array_like=True):
-    """The same, with the entries of a short tree: what is in there may be long, and is gone through once less."""
+class _ShortSnapshotFields(_SnapshotFields, array_like=True):
+    """For a tree with few top-level keys. Splitting it into entries right away saves one pass over their content."""
 
     tree: Entries  # type: ignore[assignment]
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A document's whole state under its clock. ``closed``: where the logs of retired actors end. ``forgets``: whether
-    a mark was seen (``retirement``)."""
+    """A snapshot whose header was decoded. ``closed`` and ``forgets`` are those of ``Root``."""
 
     actors: list[str]
     counts: list[int]
     closed: dict[str, int]
     forgets: bool
     hlc: int
-    tree: msgspec.Raw | Entries  # not looked into yet
+    tree: msgspec.Raw | Entries  # not decoded or checked yet
 
     def clock(self) -> VectorClock:
-        """The clock it was taken at."""
         return VectorClock(dict(zip(self.actors, self.counts, strict=True)))
 
     def beyond(self, clock: Mapping[str, int], closed: Mapping[str, int]) -> dict[str, tuple[int, int]]:
-        """What it has of closed logs beyond their ends, by actor the first and last operation; but for what a document
-        of this ``clock`` has taken in already."""
-        counts = dict(zip(self.actors, self.counts, strict=True))
-        return {
-            actor: (end + 1, count)
-            for actor, end in closed.items()
-            if (count := counts.get(actor, 0)) > max(end, clock.get(actor, 0), self.closed.get(actor, 0))
-        }
+        """Return the operations for which a document with this ``clock`` and these ``closed`` logs must refuse it.
 
-    def thaw(self, table: ActorTable, here: Root | None = None) -> tuple[Root, list[int]]:
-        """The tree and its clock by actor number, in the numbers of ``table``. What is ``here`` is not checked again.
-        Raises ``InvalidBytes``; then ``table`` is as it was."""
+        For each such actor that is the first and the last operation beyond the end of its log.
+        """
+        counts = dict(zip(self.actors, self.counts, strict=True))
+        refused = {}
+        for actor, end in closed.items():
+            count = counts.get(actor, 0)
+            # It is no violation if the document has those operations too, or the snapshot has a higher end.
+            if count > max(end, clock.get(actor, 0), self.closed.get(actor, 0)):
+                refused[actor] = (end + 1, count)
+        return refused
+
+    def thaw(self, table: ActorTable, existing: Root | None = None) -> tuple[Root, list[int]]:
+        """Return the tree and the clock, with the actor numbers of ``table``.
+
+        What equals a part of ``existing`` is not checked again. On ``InvalidBytes``, ``table`` is unchanged.
+        """
         known = len(table)
         root = Root(table)
         try:
             indices = [table.intern(actor) for actor in self.actors]
-            root.thaw(self.tree, Thaw(indices, self.counts, here), DEPTH_MAX)
-        except BaseException as wrong:
+            root.thaw(self.tree, Thaw(indices, self.counts, existing), DEPTH_MAX)
+        except BaseException as error:
             table.forget(known)
-            if isinstance(wrong, msgspec.MsgspecError | RecursionError | UnicodeError | OverflowError):
-                raise InvalidBytes(f"bytes that are no snapshot: {wrong}") from None
+            if isinstance(error, msgspec.MsgspecError | RecursionError | UnicodeError | OverflowError):
+                raise InvalidBytes(f"bytes that are no snapshot: {error}") from None
             raise
         root.closed = {table.intern(actor): end for actor, end in self.closed.items()}
         root.forgets = self.forgets
@@ -100,38 +107,43 @@ class Snapshot:
 
 
 def read(raw: bytes | memoryview) -> Snapshot:
-    """The outside of a snapshot. Raises ``InvalidBytes``."""
+    """Decode the header of a snapshot. Raises ``InvalidBytes``."""
     try:
         tree = end_of(raw, 1, 6)  # after the header of the array and its six other fields
-        if is_large(raw) or is_long(bytes(raw[tree : tree + 5])):  # then it is not gone through here
+        if is_large(raw) or is_long(bytes(raw[tree : tree + 5])):
+            # Even skipping a large tree would block other threads, so decode the header alone.
             parts = _decode(bytes(raw[:tree]) + _NOTHING)
             parts.tree = msgspec.Raw(memoryview(raw)[tree:])
         else:
             parts = _decode_few(raw)
         actors = _read_names(parts.actors)
-    except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
-        raise InvalidBytes(f"bytes that are no snapshot: {wrong}") from None
-    counts, flat = parts.counts, parts.closed
+    except (msgspec.MsgspecError, RecursionError, ValueError) as error:
+        raise InvalidBytes(f"bytes that are no snapshot: {error}") from None
+    counts = parts.counts
+    flat = parts.closed
     if len(actors) != len(counts) or len(set(actors)) < len(actors) or len(flat) % 2:
         raise InvalidBytes("a snapshot whose clock is in disorder")
     closed: dict[str, int] = {}
-    place = -1
+    rank = -1
     for at in range(0, len(flat), 2):
-        place += flat[at] + 1
-        if place >= len(actors) or flat[at + 1] >= counts[place]:
+        skipped, excess = flat[at : at + 2]
+        rank += skipped + 1
+        if rank >= len(actors) or excess >= counts[rank]:
             raise InvalidBytes("a closed log that is not there")
-        closed[actors[place]] = counts[place] - flat[at + 1]
+        closed[actors[rank]] = counts[rank] - excess
     return Snapshot(actors, counts, closed, parts.forgets, parts.hlc, parts.tree)
 
 
 def _read_names(flat: list[int | str]) -> list[str]:
     names: list[str] = []
-    name, shared = "", 0
-    for each in flat:
-        if type(each) is int:
-            shared = each
+    name = ""
+    shared = 0
+    for field in flat:
+        if isinstance(field, int):
+            shared = field
         elif 0 <= shared <= len(name):
-            name = check_actor(name[:shared] + each)  # type: ignore[operator]  # at once: each may be longer than the last
+            # Check each at once. Forged names that extend each other would otherwise take quadratic memory.
+            name = check_actor(name[:shared] + field)
             names.append(name)
             shared = 0
         else:
@@ -150,20 +162,20 @@ def _write_names(names: list[str]) -> list[int | str]:
 
 
 def write(root: Root, table: ActorTable, clock: Sequence[int], hlc: int) -> bytes:
-    """The snapshot of a document."""
+    """Return the snapshot of a document."""
     return _encode(_fields(root, table, clock, hlc))
 
 
 def write_parts(root: Root, table: ActorTable, clock: Sequence[int], hlc: int) -> Iterator[bytes]:
-    """The same bytes, a few objects at a time."""
-    *outside, tree = _fields(root, table, clock, hlc)
-    yield _encode((*outside, None)).removesuffix(_NOTHING)
+    """Yield the bytes of ``write``, a few objects at a time."""
+    *header, tree = _fields(root, table, clock, hlc)
+    yield _encode((*header, None)).removesuffix(_NOTHING)
     yield from _map_parts(tree)
 
 
 def _map_parts(entries: list[tuple[str, str, Any]]) -> Iterator[bytes]:
     yield array_header(len(entries))
-    for is_map, run in groupby(entries, lambda entry: entry[1] == MapStore.kind):
+    for is_map, run in groupby(entries, _is_map):
         if is_map:
             for key, kind, below in run:
                 yield _encode((key, kind, None)).removesuffix(_NOTHING)
@@ -173,33 +185,45 @@ def _map_parts(entries: list[tuple[str, str, Any]]) -> Iterator[bytes]:
                 yield part
 
 
+def _is_map(entry: tuple[str, str, Any]) -> bool:
+    _, kind, _ = entry
+    return kind == MapStore.kind
+
+
 def write_steps(root: Root, table: ActorTable, clock: Sequence[int], hlc: int, *, live: bool) -> Iterator[bytes]:
-    """The same bytes, with little work between two parts. Only maps are divided: any other object is one step.
+    """Yield the bytes of ``write``, with little work for each part. An object other than a map is never divided.
 
     ``live``: for a hash only. It leaves out the HLC and what removals have left behind.
     """
-    names = _names(root, table, clock)
-    parts = [_encode((*_outside(root, table, names, clock, 0 if live else hlc), None)).removesuffix(_NOTHING)]
+    names = _ranks(root, table, clock)
+    header = _header(root, table, names, clock, 0 if live else hlc)
+    parts = [_encode((*header, None)).removesuffix(_NOTHING)]
     size = 0
     for part in _map_steps(root, names, live):
         parts.append(part or b"")
         size += len(parts[-1])
         if part is None or len(parts) >= STEP_OBJECTS or size >= STEP_BYTES:
             yield b"".join(parts)
-            parts, size = [], 0
+            parts = []
+            size = 0
     yield b"".join(parts)
 
 
 def _map_steps(store: MapStore, names: Ranks, live: bool) -> Iterator[bytes | None]:
-    """One part for each object. ``None`` ends a step."""
+    """Yield one part for each object. None ends a step."""
     keys: Iterable[str]
-    if (paged := store.paged) is not None:
-        keys, count = paged, len(paged)
-        for key in () if live else paged.notable_keys():  # only these can have objects of several types
-            count += len(store.at(key)) - 1
-            yield None
+    paged = store.paged
+    if paged is not None:
+        keys = paged
+        count = len(paged)
+        if not live:
+            for key in paged.notable_keys():  # only these can have objects of several types
+                count += len(store.at(key)) - 1
+                yield None
     else:
-        unsorted, runs, count = list(store.children), [], 0
+        unsorted = list(store.children)
+        runs = []
+        count = 0
         for at in range(0, len(unsorted), SORTED_KEYS):
             runs.append(sorted_keys(unsorted[at : at + SORTED_KEYS]))
             count += sum(len(store.at(key)) for key in runs[-1])
@@ -209,36 +233,36 @@ def _map_steps(store: MapStore, names: Ranks, live: bool) -> Iterator[bytes | No
     if not live:
         yield array_header(count)
     for key in keys:
-        for each in store.at(key):
-            if live and not each.is_live():
+        for child in store.at(key):
+            if live and not child.is_live():
                 yield b""
-            elif isinstance(each, MapStore):
-                yield _encode((key, each.kind, None)).removesuffix(_NOTHING)
-                yield from _map_steps(each, names, live)
+            elif isinstance(child, MapStore):
+                yield _encode((key, child.kind, None)).removesuffix(_NOTHING)
+                yield from _map_steps(child, names, live)
             else:
-                yield _encode((key, each.kind, each.freeze(names, live=live)))
+                yield _encode((key, child.kind, child.freeze(names, live=live)))
     if live:
         yield _NOTHING  # in place of the count, which includes removed objects
 
 
 def _fields(root: Root, table: ActorTable, clock: Sequence[int], hlc: int) -> tuple[Any, ...]:
-    names = _names(root, table, clock)
-    return *_outside(root, table, names, clock, hlc), root.freeze(names, live=False)
+    names = _ranks(root, table, clock)
+    return *_header(root, table, names, clock, hlc), root.freeze(names, live=False)
 
 
-def _outside(root: Root, table: ActorTable, names: Ranks, clock: Sequence[int], hlc: int) -> tuple[Any, ...]:
+def _header(root: Root, table: ActorTable, names: Ranks, clock: Sequence[int], hlc: int) -> tuple[Any, ...]:
     counts = [clock[table.intern(name)] for name in names.names]
     closed: list[int] = []
     last = -1
-    for place, end in sorted((names.ranks[index], end) for index, end in root.closed.items()):
-        closed += (place - last - 1, counts[place] - end)
-        last = place
+    for rank, end in sorted((names.ranks[index], end) for index, end in root.closed.items()):
+        closed += (rank - last - 1, counts[rank] - end)
+        last = rank
     return VERSION, _write_names(names.names), counts, closed, root.forgets, hlc
 
 
 def weights(root: MapStore, trunk: MapStore, table: ActorTable, clock: Sequence[int]) -> dict[str, dict[str, Any]]:
-    """By key: types under it, elements that show, removed ones that are kept, and bytes in a snapshot of ``trunk``."""
-    names = _names(trunk, table, clock)
+    """Return the figures for each key in ``Document.stats``. The bytes are only those in ``trunk``."""
+    names = _ranks(trunk, table, clock)
     found = {}
     for key in sorted_keys(root.children):
         stores = root.at(key)
@@ -251,12 +275,12 @@ def weights(root: MapStore, trunk: MapStore, table: ActorTable, clock: Sequence[
     return found
 
 
-def _names(root: MapStore, table: ActorTable, clock: Sequence[int]) -> Ranks:
+def _ranks(root: MapStore, table: ActorTable, clock: Sequence[int]) -> Ranks:
     counted = {index: None for index, count in enumerate(clock) if count}
     counted.update(dict.fromkeys(root.mentions()))
     return Ranks(table, list(counted))
 
 
-_NOTHING = _encode(None)
-_decode = msgspec.msgpack.Decoder(_Parts).decode
-_decode_few = msgspec.msgpack.Decoder(_PartsOfFew).decode
+_NOTHING = _encode(None)  # stands in for the last item of an array, where that is encoded or decoded separately
+_decode = msgspec.msgpack.Decoder(_SnapshotFields).decode
+_decode_few = msgspec.msgpack.Decoder(_ShortSnapshotFields).decode

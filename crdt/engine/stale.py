@@ -11,27 +11,26 @@ from crdt.core.path import as_keys
 from crdt.types.map import MapStore
 
 
-class Index(Protocol):
+class DerivedIndex(Protocol):
     def invalidate(self, id: str | None) -> None:
         """The record ``id`` may have changed. None stands for all."""
 
 
 class Stale:
-    """``indexes`` has those of tables, by key and model. ``defaults`` has the groups of marks that are to be
-    reconciled, each by the first two keys of its paths."""
+    """The state that is derived from a document, and that its changes make out of date."""
 
     __slots__ = ("defaults", "indexes")
 
     def __init__(self) -> None:
-        self.indexes: dict[str, dict[Any, Index]] = {}
-        self.defaults: dict[tuple[str, str], None] = {}
+        self.indexes: dict[str, dict[Any, DerivedIndex]] = {}  # of tables, by key and model
+        self.defaults: dict[tuple[str, str], None] = {}  # the groups of marks to reconcile, by their first two keys
 
     def __reduce__(self) -> tuple[Any, ...]:
         """A copy of a document builds its own indexes, since their databases cannot be copied."""
         return Stale, (), (None, {"defaults": self.defaults})
 
     def follow(self, former: Stale, doc: Any, former_doc: Any) -> None:
-        """``doc``, whose notes these are, has taken the place of ``former_doc``. It takes over the indexes."""
+        """Take over the indexes of ``former_doc``, which ``doc``, the owner of this object, has replaced."""
         self.indexes = former.indexes
         for index in self.all_indexes():
             index.follow(doc, former_doc)
@@ -40,28 +39,31 @@ class Stale:
         return [index for indexes in self.indexes.values() for index in indexes.values()]
 
     def note(self, ops: Iterable[Op], root: MapStore) -> None:
-        """These operations were committed or applied."""
+        """Invalidate what these committed or applied operations have touched."""
         marks = root.child(DEFAULT_MARKS, MapStore)
         previous: Any = None
         for op in ops:
             if op.path[:2] == previous or not op.shows:  # the fields of a record follow each other
                 continue
-            subject = previous = subject_of(as_keys(op.path))
+            subject = subject_of(as_keys(op.path))
+            previous = subject
             self.invalidate(subject)
             if marks is not None and subject:
                 self._note_defaults(marks, *subject)
 
     def note_all(self, root: MapStore) -> None:
-        """Anything may have changed."""
+        """Invalidate everything, as after a join."""
         for key in self.indexes:
             self.invalidate((key,))
-        if (marks := root.child(DEFAULT_MARKS, MapStore)) is not None:
+        marks = root.child(DEFAULT_MARKS, MapStore)
+        if marks is not None:
             for key in marks.children:
                 self._note_defaults(marks, key)
 
     def invalidate(self, subject: Sequence[Any]) -> None:
         """Invalidate a table, or one record of it."""
-        if subject and (indexes := self.indexes.get(subject[0])):
+        indexes = self.indexes.get(subject[0]) if subject else None
+        if indexes:
             id = subject[1] if len(subject) > 1 and type(subject[1]) is str else None
             for index in indexes.values():
                 index.invalidate(id)
@@ -70,6 +72,7 @@ class Stale:
         groups = marks.child(key, MapStore)
         if groups is None:
             return
-        for group in groups.children if type(second) is not str else ("", second):
+        affected = ("", second) if type(second) is str else groups.children
+        for group in affected:
             if group in groups.children:
                 self.defaults[key, group] = None

@@ -1,4 +1,11 @@
-"""The objects of a document by path, from the top down."""
+"""Finds the objects of a document by path.
+
+No operation creates an object in a map. The first write to a path creates all on its way, and an object is discarded
+when it is empty. So two replicas that write to the same path concurrently write to the same object.
+
+A local write is checked against the types on its path (``target``). A remote one is not: its author could not know of a
+concurrent object of another type, so both are kept.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +26,7 @@ from crdt.types.placeholders import stands_for
 
 
 class Tree:
-    """Typed objects in maps and lists, which are made on the way to what is written. See ``Document``.
+    """The lowest layer of a ``Document``: its objects, nested in maps and lists.
 
     Internal: ``actors``, ``on_access``, ``shown_path``, ``value_at``, ``find``, ``target``, ``expand``,
     ``excess``, ``has_emptied``, ``holders``, ``settle``.
@@ -32,7 +39,7 @@ class Tree:
         self.on_access: Callable[[], None] | None = None
 
     def shown_path(self, path: tuple[Step, ...]) -> tuple[str | int, ...]:
-        """``path`` with indices, as they are now, for elements."""
+        """Return ``path`` with the current index in place of each list element's name."""
         shown: list[str | int] = []
         for at, step in enumerate(path):
             if type(step) is str:
@@ -43,7 +50,7 @@ class Tree:
         return tuple(shown)
 
     def value_at(self, path: tuple[str | int, ...], default: Any) -> Any:
-        """The plain value at a path of keys and indices, or ``default``. Other keys of a map are not read."""
+        """Return the plain value at a path of keys and indices, or ``default``. Other keys of a map are not read."""
         if self.on_access is not None:
             self.on_access()
         store: Store | None = self._root
@@ -62,15 +69,17 @@ class Tree:
         return value
 
     def find(self, path: tuple[Step, ...], store: type[Store]) -> Any:
-        """The object of that type at ``path``, live or not, or ``None``."""
+        """Return the object of this type at ``path``, visible or not, or None."""
         if self.on_access is not None:
             self.on_access()
         return self._root.child(path[0], store) if len(path) == 1 else find(self._root, path, store)
 
     def target(self, path: Path | tuple[Step, ...], store: type[Store], expands: bool = True) -> Any:
-        """``find`` for writing: raises ``TypeClash`` if something of another type is live on the way, ``ObjectRemoved``
-        if an element on the way is not there. A default that stands for the wanted object is no clash: it becomes
-        that object, unless ``expands`` is false."""
+        """Like ``find``, but check that the object may be written.
+
+        Raises ``TypeClash`` if an object of another type is visible on the path, and ``ObjectRemoved`` if a list
+        element on it was removed. A default of a suitable value is no clash. With ``expands`` it becomes the object.
+        """
         if self.on_access is not None:
             self.on_access()
         parent: Any = self._root
@@ -87,7 +96,7 @@ class Tree:
         return self._target(as_keys(path), store, expands)  # type: ignore[arg-type]
 
     def _target(self, path: tuple[Step, ...], store: type[Store], expands: bool) -> Any:
-        """The same where something is absent on the way, or of another type, or an element of a list."""
+        """The general case of ``target``, in which the path is not just existing maps."""
         node: Any = self._root
         for depth, step in enumerate(path, 1):
             wanted = store if depth == len(path) else holder_of(path[depth])
@@ -101,7 +110,7 @@ class Tree:
                 continue
             slot = None if node is None else node.children.get(step)
             if slot is not None and slot.__class__ is not wanted:
-                live = [each.kind for each in node.live(step)]
+                live = [other.kind for other in node.live(step)]
                 if live and wanted.kind not in live and not self.has_emptied(path[:depth], wanted):
                     shown = node.shown(step)
                     if not stands_for(shown, wanted.kind, path[:depth], self.actors):
@@ -119,7 +128,7 @@ class Tree:
         raise NotImplementedError
 
     def excess(self, path: tuple[Step, ...]) -> int:
-        """What the counter at ``path`` has too much, since several replicas have expanded its default."""
+        """Return by how much the counter at ``path`` is too high, since several replicas have expanded its default."""
         raise NotImplementedError
 
     def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:
@@ -127,37 +136,38 @@ class Tree:
         raise NotImplementedError
 
     def holders(self, steps: tuple[Step, ...]) -> list[Any]:
-        """The objects along a path, each of which holds the next step, made at need."""
-        found: list[Any] = [self._root]
+        """Return the container of each step, from the root down. Missing ones are created."""
+        holders: list[Any] = [self._root]
         for step, following in pairwise(steps):
-            found.append(found[-1].open(step, holder_of(following)))
-        return found
+            holders.append(holders[-1].open(step, holder_of(following)))
+        return holders
 
-    def settle(self, steps: tuple[Step, ...], forget: bool) -> None:
-        """What is at a path was changed, or taken back. ``forget`` the objects along it of which nothing is left."""
-        found: list[Any] = [self._root]
+    def settle(self, steps: tuple[Step, ...], prune: bool) -> None:
+        """Update the containers on a path after a write or an undo. With ``prune``, they discard empty objects."""
+        holders: list[Any] = [self._root]
         for step, following in pairwise(steps):
-            holder = found[-1].child(step, holder_of(following))
+            holder = holders[-1].child(step, holder_of(following))
             if holder is None:
                 break
-            found.append(holder)
-        for holder, step in zip(reversed(found), reversed(steps[: len(found)]), strict=True):
-            holder.settle(step, forget)
+            holders.append(holder)
+        # From the bottom up, since a container may become empty by losing its last child.
+        for depth in reversed(range(len(holders))):
+            holders[depth].settle(steps[depth], prune)
 
-    def _opened(self, path: Path, store: type[Store] | None) -> Any:
-        """The object at ``path``, made at need; for no ``store`` the map that holds the last key."""
+    def _find_or_create(self, path: Path, store: type[Store] | None) -> Any:
+        """Return the object at a path of keys, created if necessary. Without a type, return the map that holds it."""
         parent: MapStore = self._root
         key: Any
         if type(path) is str:
             key = path
         else:
             key = path[-1]
-            above = path[0]
-            below = parent.children.get(above)
-            parent = below if below.__class__ is MapStore else parent.open(above, MapStore)
+            top_key = path[0]
+            top = parent.children.get(top_key)
+            parent = top if top.__class__ is MapStore else parent.open(top_key, MapStore)
             if len(path) > 2:
-                for above in path[1:-1]:
-                    parent = parent.open(above, MapStore)
+                for inner_key in path[1:-1]:
+                    parent = parent.open(inner_key, MapStore)
         if store is None:
             return parent
         slot = parent.children.get(key)
@@ -165,7 +175,7 @@ class Tree:
 
 
 def find(node: Any, path: tuple[Step, ...], store: type[Store]) -> Any:
-    """The object of that type at ``path`` below ``node``, live or not, or ``None``."""
+    """Return the object of this type at ``path`` below ``node``, visible or not, or None."""
     for step, following in pairwise(path):
         node = node.child(step, MapStore if following.__class__ is str else ListStore)
         if node is None:
@@ -174,5 +184,5 @@ def find(node: Any, path: tuple[Step, ...], store: type[Store]) -> Any:
 
 
 def holder_of(step: Step) -> type[MapStore | ListStore]:
-    """The type of what holds ``step``."""
+    """Return the type of container in which ``step`` is looked up."""
     return MapStore if step.__class__ is str else ListStore

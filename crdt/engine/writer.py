@@ -1,10 +1,17 @@
-"""Writes local operations to the document, in one log, under one actor."""
+"""Turns local writes into changes: the entries of this document's log, which other replicas apply.
+
+A write is performed at once, by the same ``Op.perform`` that will run on the other replicas. Outside a transaction it
+is then committed as a change of its own. Inside one it goes into an undo log, and all are committed at the end.
+
+A change lists its dependencies as a difference: only the actors that have advanced since this actor's previous change.
+A whole vector clock in each change would grow with the number of writers.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 from weakref import ref as weakref
 
 from crdt.core.actors import check_actor
@@ -14,8 +21,9 @@ from crdt.core.errors import ActorReused, ChangeTooLarge, CrdtError, InvalidValu
 from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, HLC_MAX, Hlc
 from crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS, subject_of
 from crdt.core.paged import Paged, Pager
-from crdt.core.path import Name, Route, Step, WireStep, as_keys, as_steps, as_wire, is_deep, resolved, whose
+from crdt.core.path import Name, Route, Step, WireStep, actors_of, as_keys, as_steps, as_wire, is_deep, resolved
 from crdt.core.slots import Slot, copy_slot
+from crdt.engine.census import Census
 from crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
 from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Events, conflicts_under
@@ -26,15 +34,12 @@ from crdt.engine.tree import Tree
 from crdt.types.map import Delete, MapStore
 from crdt.types.register import RegisterStore, Write, Written, assign, is_weak
 
-if TYPE_CHECKING:
-    from crdt.engine.garbage import Census
-
-CAUSES_FEW = 32  # a change that names so many actors of a mesh has 2 KB
-NAMES_UNCHECKED = 512  # a change that names fewer actors than this surely fits, if it writes one value
+CAUSES_FEW = 32  # dependencies that a change may have before they are bundled; in a mesh they take 2 KB
+NAMES_UNCHECKED = 512  # a change with one value that refers to no more actors than this cannot be too large
 
 
 class DocumentWriter(Tree):
-    """Typed objects under one clock, and the way of a local write into them. See ``Document``.
+    """The layer of a ``Document`` that writes. It implements ``Owner``, the interface that handles use.
 
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
     ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
@@ -43,60 +48,73 @@ class DocumentWriter(Tree):
     """
 
     def __init__(
-        self, actor: str, clock_ms: Callable[[], int] | None, on_change: Callable[[Change], None] | None,
+        self,
+        actor: str,
+        clock_ms: Callable[[], int] | None,
+        on_change: Callable[[Change], None] | None,
         keep_history: bool,
-    ) -> None:  # fmt: skip
+    ) -> None:
         super().__init__()
         self.hlc: Final = Hlc(clock_ms)
         self.on_change = on_change
-        self.guard: Callable[[], None] | None = None
+        self.guard: Callable[[], None] | None = None  # rejects a local change by raising
         self.is_deleting = False  # for the guard: the change that begins only deletes
         self.check_op: Callable[[Op], None] | None = None  # rejects a local operation by raising
         self.actor_of: Callable[[str], str] = check_actor
-        self._clock: list[int] = []  # operations seen, by actor number
+        self._clock: list[int] = []  # the count of applied operations, by actor number
         self._history: History | None = History() if keep_history else None
-        self._transaction: Transaction | None = None
-        self._digest: Digest | None = None
-        self._census: Census | None = None
+        self._transaction: Transaction | None = None  # the outermost open one
+        self._digest: Digest | None = None  # a cache, from the first call of ``digest`` on
+        self._census: Census | None = None  # while this replica leads a round of garbage collection
         self.stale = Stale()
         self.pager = Pager(self.actors, self._clock)
         self.has_paged_maps = False
         # Receives the table and the record, or the first two keys, that an operation is about to change.
         self.before_write: Callable[[tuple[Any, ...]], None] | None = None
-        self._become(actor)
-        self._unread: weakref[Events] | None = None  # the events that were returned last
+        self._begin_log(actor)
+        # The events that ``apply`` has returned last. The reference is weak, so discarded ones are never computed.
+        self._unread: weakref[Events] | None = None
 
-    def _become(self, actor: str) -> None:
+    def _begin_log(self, actor: str) -> None:
         try:
             self.actor = check_actor(actor)
-        except ValueError as wrong:
-            raise InvalidValue(str(wrong)) from None
-        self._census = None  # its answers were to another name
-        self.index = self._intern(actor)  # this document's own number
-        self._news: dict[int, None] = {}  # clock entries that the next own change has to name
-        self._note_news([index for index, count in enumerate(self._clock) if count])  # at first, all there are
-        self._stamp = 0  # HLC of the own previous change
-        self._names: dict[str, int] = {}  # actors the change being made refers to, and their references
-        self._refs: list[int] = []  # their numbers, by reference
+        except ValueError as error:
+            raise InvalidValue(str(error)) from None
+        self._census = None  # the answers would name the former actor
+        self.index = self._intern(actor)  # the number of ``actor``
+        self._news: dict[int, None] = {}  # the actors that the next local change must list as dependencies
+        self._add_deps([index for index, count in enumerate(self._clock) if count])
+        self._stamp = 0  # of the previous local change
+        self._names: dict[str, int] = {}  # the reference of each actor that the change in progress refers to
+        self._refs: list[int] = []  # the numbers of those actors, by reference
+
+    def _clear_refs(self) -> None:
+        self._names = {}
+        self._refs = []
 
     def _fill_events(self) -> None:
-        """Before anything changes: let events that somebody holds, and has not looked at, be of what shows now."""
+        """Compute the events that a caller still holds. They read the document, so call this before it changes."""
         if self._unread is not None:
-            events, self._unread = self._unread(), None
+            events = self._unread()
+            self._unread = None
             if events is not None:
                 events.fill()
 
-    def _note_news(self, indices: Iterable[int]) -> None:
-        """The next change comes after all that was seen of these actors. Of closed logs it need not say so: who closed
-        one had seen it, and is among the others. So a first change names those who write, not all who ever did."""
-        clock, closed = self._clock, self._root.closed
+    def _add_deps(self, indices: Iterable[int]) -> None:
+        """Let the next local change depend on all that was applied of these actors."""
+        # A closed log is implied by the change that has closed it. Leaving it out keeps the first change of a new actor
+        # from listing all actors that have ever written.
+        closed = self._root.closed
         for index in indices:
-            if index != self.index and clock[index] > closed.get(index, 0):
+            if index != self.index and self._clock[index] > closed.get(index, 0):
                 self._news[index] = None
 
     def bundle_causes(self) -> None:
-        """If many actors wrote at once, the next change of each would name them all. So the one with the first name
-        writes a change that does nothing, and the others name only that. Call it a moment after a write."""
+        """Write an empty change that others can depend on instead of many. Call it a moment after a write.
+
+        If many actors have written concurrently, the next change of each would list them all. Only the one with the
+        lowest name writes this change.
+        """
         if len(self._news) > CAUSES_FEW and self.actor < min(map(self.actors.names.__getitem__, self._news)):
             self.write(Mark("", False))
 
@@ -111,15 +129,13 @@ class DocumentWriter(Tree):
         return Transaction(self)
 
     def write(self, op: Op, checked: bool = False, found: Any = None) -> None:
-        """For handles: perform one local operation. Raises before anything changes. ``checked``: the handle has just
-        asked ``target`` for its place, and ``found`` that, if it is there."""
         if self.on_access is not None:
             self.on_access()
         transaction = self._transaction
         if self._unread is not None:
             self._fill_events()
         try:
-            if self.guard is not None and transaction is None:
+            if self.guard is not None and transaction is None:  # a transaction asks once, when it begins
                 self.guard()
             if self.check_op is not None:
                 self.check_op(op)
@@ -129,19 +145,20 @@ class DocumentWriter(Tree):
                 found = self.target(op.path, op.store)
             if self.has_paged_maps or self.before_write is not None:
                 self._prepare((op,))
-                found = None
+                found = None  # it may be a temporary copy from a paged map
             if type(op.path) is Route:
                 op.path = self.spelled(op.path)
-                found = None
+                found = None  # the lists on its path must be settled too
             if transaction is not None:
                 transaction.write(op, found)
                 return
             seq = self._clock[self.index] + 1
             if op.store is None or len(self._names) > NAMES_UNCHECKED:
+                # There is no undo outside a transaction, so check the size first, with the longest timestamp.
                 self._require_fit(self._change((op,), seq, HLC_MAX))
         except BaseException:
             if transaction is None:
-                self._names, self._refs = {}, []
+                self._clear_refs()
             raise
         stamp = self.hlc.tick()
         if found is None:
@@ -151,19 +168,17 @@ class DocumentWriter(Tree):
         self._commit(self._change((op,), seq, stamp))
 
     def seen(self, dots: Iterable[Dot]) -> tuple[int, ...]:
-        """For handles: others' dots as reference, seq, …, for the operation about to be written."""
         if self._transaction is None and self._names:
-            self._names, self._refs = {}, []
+            self._clear_refs()  # left by an operation that was never written
         own = self.index
         flat: list[int] = []
         for dot in dots:
             index = dot & INDEX_MASK
             if index != own:
                 flat += (self.refer(self.actors.names[index]), dot >> INDEX_BITS)
-        return (*flat,)  # mostly empty: then it is no new object
+        return (*flat,)
 
     def refer(self, actor: str) -> int:
-        """For handles: a reference to ``actor`` for the operation about to be written."""
         names = self._names
         ref = names.get(actor)
         if ref is None:
@@ -173,37 +188,33 @@ class DocumentWriter(Tree):
 
     @property
     def upcoming(self) -> int:
-        """For handles: the sequence of the operation about to be written."""
         transaction = self._transaction
         return self._clock[self.index] + 1 if transaction is None else transaction.upcoming
 
     def together(self) -> AbstractContextManager[None]:
-        """For handles: what is written inside is kept whole or not at all, also as a part of an open transaction."""
         return Transaction(self)
 
     def weakly(self, stamp: int) -> AbstractContextManager[None]:
-        """Like ``together``. The registers that are written inside get ``stamp``, and lose to concurrent writes."""
         return Transaction(self, stamp)
 
     def write_weakly(self, path: tuple[Step, ...], value: Any) -> None:
-        """For ``setdefault``."""
-        # Without a clock, the write would else be taken for a default, which may have been deleted.
+        # Without a wall clock, the write would otherwise be taken for a default, which may have been deleted.
         lowest = EXPANDED_STAMP if DEFAULT_MARKS in self._root.children else DEFAULT_STAMP
         with self.weakly(max(self.hlc.weak(), lowest)):
             assign(self, as_wire(path), value)
 
     def conflicts_below(self, path: tuple[Step, ...]) -> list[Conflict]:
-        """For handles: those of the map or list at ``path``."""
-        place = self.shown_path(path)
-        return [found for found in conflicts_under(self._root, self.actors) if found.path[: len(place)] == place]
+        prefix = self.shown_path(path)
+        conflicts = conflicts_under(self._root, self.actors)
+        return [conflict for conflict in conflicts if conflict.path[: len(prefix)] == prefix]
 
     def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:
         if self._transaction is None or self.find(path, store) is None or not is_weak(self.find(path, RegisterStore)):
             return False
-        return any(place[: len(path)] == path for place in reversed(self._transaction._places))
+        return any(place[: len(path)] == path for place in reversed(self._transaction._paths))
 
     def version(self) -> object:
-        """A value that stays equal until the document changes. None inside a transaction."""
+        """Return a value that stays equal until the document changes. None inside a transaction."""
         return (self._root, sum(self._clock)) if self._transaction is None else None
 
     @contextmanager
@@ -220,36 +231,35 @@ class DocumentWriter(Tree):
 
     @contextmanager
     def deleting(self) -> Iterator[None]:
-        """For handles: the changes in the block only delete, which a guard may allow on a full disk."""
-        before, self.is_deleting = self.is_deleting, True
+        before = self.is_deleting
+        self.is_deleting = True
         try:
             yield
         finally:
             self.is_deleting = before
 
     def reconcile(self, *, is_local: bool = False) -> None:
-        """Write what keeps the defaults right after the latest changes. ``is_local``: this document made them."""
+        """Repair the defaults that the latest changes have touched. ``is_local``: this document made them."""
         raise NotImplementedError
 
     def spelled(self, path: Iterable[Step]) -> tuple[WireStep, ...]:
-        """For handles: steps in the shape they travel in, for the operation about to be written."""
         steps: list[WireStep] = []
         for step in path:
             if type(step) is str:
                 steps.append(step)
             else:
                 actor, seq, offset = cast(Name, step)
-                steps.append((0 if actor == self.actor else self.refer(actor) + 1, seq, offset))
+                who = 0 if actor == self.actor else self.refer(actor) + 1
+                steps.append((who, seq, offset))
         return tuple(steps)
 
     def require_open(self) -> None:
-        """Raise ``LogClosed`` if this document's own log is."""
+        """Raise ``LogClosed`` if this document's own actor was retired."""
         if self.index in self._root.closed:
             raise LogClosed({self.actor: self._root.closed[self.index]}, {}, ": this actor was retired; renew it")
 
     @property
     def forgets(self) -> bool:
-        """Whether it was asked to help forget what is removed (``garbage``): then nothing new hangs on such."""
         return self._root.forgets
 
     @property
@@ -296,10 +306,11 @@ class DocumentWriter(Tree):
             if self._clock[index] > self._root.closed.get(index, 0):
                 ends[index] = self._clock[index]
         if ends:
-            self.seen(())
-            self.write(
-                Retire("", [each for i, seq in ends.items() for each in (self.refer(self.actors.names[i]), seq)])
-            )
+            self._clear_refs()
+            closes: list[int] = []
+            for index, seq in ends.items():
+                closes += (self.refer(self.actors.names[index]), seq)
+            self.write(Retire("", closes))
 
     def renew(self, actor: str) -> None:
         """Write under the new name ``actor`` from now on, starting at sequence number 1.
@@ -319,7 +330,7 @@ class DocumentWriter(Tree):
         known = self.actors.find(actor)
         if known is not None and (self._clock[known] or known == self.index):
             raise ActorReused(actor, self._clock[known])
-        self._become(actor)
+        self._begin_log(actor)
 
     def _prepare(self, ops: Iterable[Op]) -> None:
         """Load and pin the entries that these will change. If a block cannot be read, nothing has changed yet."""
@@ -331,39 +342,45 @@ class DocumentWriter(Tree):
                 self.before_write(subject_of(as_keys(path)))
             if path.__class__ is str or len(path) < 2 or path[:2] == previous:
                 continue
-            store, key = root.child(path[0], MapStore), path[1]
+            store = root.child(path[0], MapStore)
+            key = path[1]
             if store is not None and len(path) > 2 and path[0].startswith(TABLE_MARKS) and type(key) is str:
-                store, key = store.child(key, MapStore), path[2]
+                store = store.child(key, MapStore)  # the marks of a table are paged by section
+                key = path[2]
             else:
                 previous = path[:2]  # the fields of a record follow each other
             if store is not None and store.children.__class__ is Paged and type(key) is str:
                 store.children.pin(key)
 
     def _perform(self, op: Op, dot: Dot, refs: Sequence[int], stamp: int) -> None:
-        path, store = op.path, op.store
+        """Perform a local or remote operation outside a transaction. Missing objects on its path are created."""
+        path = op.path
         if path.__class__ is tuple and is_deep(path):
-            self._perform_below(op, dot, refs, stamp)
+            self._perform_in_list(op, dot, refs, stamp)
             return
-        slot = self._opened(path, store)
-        if op.perform(slot, dot, refs, stamp):
+        store = self._find_or_create(path, op.store)
+        if op.perform(store, dot, refs, stamp):
             self.settle(as_keys(path), True)
 
-    def _perform_below(self, op: Op, dot: Dot, refs: Sequence[int], stamp: int) -> None:
-        """The same below an element of a list: it may have to show after that, or not, or it is not there at all."""
-        steps = resolved(as_keys(op.path), whose(dot, refs, self.actors))
+    def _perform_in_list(self, op: Op, dot: Dot, refs: Sequence[int], stamp: int) -> None:
+        """Like ``_perform``, for a path through an element of a list."""
+        steps = resolved(as_keys(op.path), actors_of(dot, refs, self.actors))
         holder = self.holders(steps)[-1]
-        op.perform(holder if op.store is None else holder.open(steps[-1], op.store), dot, refs, stamp)
-        # Whatever it did: if there is no such element (it was forgotten), what was opened on the way goes again.
+        store = holder if op.store is None else holder.open(steps[-1], op.store)
+        op.perform(store, dot, refs, stamp)
+        # Any write may revive a removed element. If the element was purged, this drops the objects that were created.
         self.settle(steps, True)
 
     def _commit(self, change: Change) -> None:
+        """Append a change, whose operations were performed, to the log."""
         ops = change.what.ops
         if self._news or self._names:
             self._news = {}
-            self._names, self._refs = {}, []
+            self._names = {}
+            self._refs = []
         self._clock[self.index] = change.seq + len(ops) - 1
         if self._root.is_asked:
-            self._root.is_asked = False
+            self._root.is_asked = False  # any change answers a census, by depending on its mark
         self._stamp = change.hlc
         if self._digest is not None:
             self._digest = self._digest.after((change,))
@@ -378,14 +395,17 @@ class DocumentWriter(Tree):
             self.reconcile(is_local=True)
 
     def _change(self, ops: Sequence[Op], seq: int, stamp: int) -> Change:
-        """The change of these operations, as it would be now."""
-        is_absolute = stamp < self._stamp
+        """Build the change for these operations, without committing it."""
+        is_absolute = stamp < self._stamp  # a weak write has an old timestamp, and a step cannot be negative
         step = stamp if is_absolute else stamp - self._stamp
         if not self._news and not self._names:
             return Change(self.actor, seq, stamp, Item(0, step, ops, (), is_absolute))
-        names, deps, needs = dict(self._names), list[int](), dict[str, int]()
+        names = dict(self._names)
+        deps: list[int] = []
+        needs: dict[str, int] = {}
         for index in self._news:
-            actor, count = self.actors.names[index], self._clock[index]
+            actor = self.actors.names[index]
+            count = self._clock[index]
             deps += (names.setdefault(actor, len(names)), count)
             needs[actor] = count
         return Change(self.actor, seq, stamp, Item(deps or 0, step, ops, tuple(names), is_absolute), needs)
@@ -421,7 +441,7 @@ class _Savepoint(NamedTuple):
     ops_count: int
     undo_count: int
     names_count: int
-    places_count: int
+    paths_count: int
     weak_stamp: int | None
 
 
@@ -437,21 +457,22 @@ class Transaction:
     """
 
     __slots__ = (
-        "_doc", "_grown", "_must_prune", "_ops", "_places", "_savepoint", "_stamp", "_undo", "_weak", "_weak_stamp",
+        "_doc", "_grown", "_must_prune", "_ops", "_paths", "_savepoint", "_stamp", "_undo", "_weak", "_weak_stamp",
         "upcoming",
     )  # fmt: skip
 
     def __init__(self, doc: DocumentWriter, weak_stamp: int | None = None) -> None:
         self._doc = doc
         self._weak_stamp = weak_stamp  # for the writes of the innermost block
-        self._weak: list[_WeakWrite] = []  # those whose timestamp is not that of the change
+        self._weak: list[_WeakWrite] = []  # the writes whose timestamp is not that of the change
         self._ops: list[Op] = []
-        self._undo: list[Any] = []  # what to restore, and how it was, in turns: no function for each, nor a tuple
-        self._grown: Store | None = None  # what the latest operation only added to
-        self._places: list[tuple[Step, ...]] = []  # what was written at
-        self._must_prune = False  # whether an object at one of those places may be empty now
-        self.upcoming = self._stamp = 0
-        self._savepoint: _Savepoint | None = None  # while it is open inside another one
+        self._undo: list[Any] = []  # objects and their mementos, alternating, which saves a tuple for each write
+        self._grown: Store | None = None  # the object of the latest operation, if that only added (``Op.adds``)
+        self._paths: list[tuple[Step, ...]] = []  # of all writes, including those that were undone
+        self._must_prune = False  # whether an object on one of those paths may be empty now
+        self.upcoming = 0  # the sequence number of the next operation
+        self._stamp = 0  # of the change
+        self._savepoint: _Savepoint | None = None  # if it is nested. Its writes then go to the outermost one
 
     def __enter__(self) -> None:
         doc = self._doc
@@ -473,14 +494,14 @@ class Transaction:
         self.upcoming = doc._clock[doc.index] + 1
         self._stamp = doc.hlc.tick() if self._weak_stamp is None else self._weak_stamp
         if doc._names:
-            doc._names, doc._refs = {}, []
+            doc._clear_refs()
         doc._transaction = self
 
     def write(self, op: Op, store: Any = None) -> None:
         """Perform a checked operation, and note how to undo it. ``store`` is its object, if the caller has it."""
         doc = self._doc
         steps = (op.path,) if type(op.path) is str else as_steps(op.path, [doc.actor, *doc._names])
-        self._places.append(steps)
+        self._paths.append(steps)
         dot = self.upcoming * ONE + doc.index
         if store is None and type(op) is Delete:
             store = doc.holders(steps)[-1]
@@ -510,7 +531,7 @@ class Transaction:
     def _save(self) -> _Savepoint:
         self._grown = None  # the next write needs an undo entry of its own
         return _Savepoint(
-            self, len(self._ops), len(self._undo), len(self._doc._refs), len(self._places), self._weak_stamp
+            self, len(self._ops), len(self._undo), len(self._doc._refs), len(self._paths), self._weak_stamp
         )
 
     def _roll_back_to(self, savepoint: _Savepoint) -> None:
@@ -518,31 +539,34 @@ class Transaction:
         doc = self._doc
         if doc._transaction is not self:
             return  # it was aborted as a whole, and the document may be in another transaction by now
-        self._take_back(savepoint.undo_count)
+        self._undo_to(savepoint.undo_count)
         self._must_prune = True
         self.upcoming -= len(self._ops) - savepoint.ops_count
         del self._ops[savepoint.ops_count :]
         del doc._refs[savepoint.names_count :]
         doc._names = dict(list(doc._names.items())[: savepoint.names_count])
-        for steps in dict.fromkeys(self._places[savepoint.places_count :]):
+        for steps in dict.fromkeys(self._paths[savepoint.paths_count :]):
             doc.settle(steps, False)
             doc.stale.invalidate(subject_of(steps))
 
-    def _take_back(self, kept: int) -> None:
-        """Undo all operations but the first ones."""
-        while len(self._undo) > kept:
+    def _undo_to(self, length: int) -> None:
+        """Undo the latest operations, until the undo log has this length."""
+        while len(self._undo) > length:
             memento = self._undo.pop()
-            self._undo.pop().restore(memento)
+            store = self._undo.pop()
+            store.restore(memento)
         self._grown = None
 
     def __exit__(self, kind: type[BaseException] | None, error: object = None, traceback: object = None) -> None:
-        if (savepoint := self._savepoint) is not None:
+        savepoint = self._savepoint
+        if savepoint is not None:
             self._savepoint = None
             savepoint.outer._weak_stamp = savepoint.weak_stamp
             if kind is not None:
                 savepoint.outer._roll_back_to(savepoint)
             return
-        doc, ops = self._doc, self._ops
+        doc = self._doc
+        ops = self._ops
         if kind is not None or not ops:
             self._roll_back()
             return
@@ -577,35 +601,34 @@ class Transaction:
             doc.guard = guard
 
     def _roll_back(self) -> None:
-        self._take_back(0)
+        self._undo_to(0)
         self._doc._transaction = None
-        self._doc._names, self._doc._refs = {}, []
+        self._doc._clear_refs()
         self._prune()
-        for steps in self._places:
+        for steps in self._paths:
             self._doc.stale.invalidate(subject_of(steps))
 
     def _prune(self) -> None:
-        """While it was open nothing was forgotten, so that it could be taken back. Elements of lists show by what is in
-        them now."""
-        for steps in dict.fromkeys(self._places):
+        """Discard the objects that have become empty. Until the end they had to stay, since mementos refer to them."""
+        for steps in dict.fromkeys(self._paths):
             self._doc.settle(steps, True)
 
     def _remember_deleted(self, children: dict[Any, Slot], key: Step) -> None:
         self._grown = None
-        # The copy is reset and goes on living; the original waits, untouched, for the undo of what came before.
+        # The deletion works on a copy. Earlier mementos refer to the original, so that is what an undo puts back.
         slot = children[key]
         children[key] = copy_slot(slot)
-        self._undo += (_Place(children, key), slot)
+        self._undo += (_DeletedKey(children, key), slot)
 
 
-class _Place:
-    """Where something was deleted."""
+class _DeletedKey:
+    """Takes the place of an object in the undo log. Its memento is the deleted slot."""
 
     __slots__ = ("_children", "_key")
 
     def __init__(self, children: dict[Any, Slot], key: Step) -> None:
-        self._children, self._key = children, key
+        self._children = children
+        self._key = key
 
     def restore(self, slot: Slot) -> None:
-        """Put back what was there."""
         self._children[self._key] = slot

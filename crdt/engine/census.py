@@ -1,0 +1,48 @@
+"""One round of garbage collection as its leader sees it. ``garbage`` runs it, and explains why it is safe."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
+
+from crdt.core.causal import Store
+from crdt.core.path import Step
+from crdt.engine.change import Change
+from crdt.engine.retirement import Mark
+
+
+class GarbagePart(NamedTuple):
+    """One result of ``Store.garbage``, and the object that it is from."""
+
+    order: bytes  # a sort key that is the same in every run, which the order of a dict is not
+    path: tuple[Step, ...]
+    store: type[Store]
+    part: Any
+
+
+class Census:
+    """The garbage that the leader has found, and the actors that have answered its mark."""
+
+    __slots__ = ("answered", "attempts", "clock", "closed", "leader", "mark_seq", "parts")
+
+    def __init__(
+        self, leader: str, mark_seq: int, clock: Sequence[int], closed: Iterable[int], parts: list[GarbagePart]
+    ) -> None:
+        self.leader = leader
+        self.mark_seq = mark_seq
+        self.clock = list(clock)  # when the census was taken
+        self.closed = frozenset(closed)  # the actors that were retired by then, and need not answer
+        self.parts = parts  # discarded from the end
+        self.answered: dict[int, None] = {}  # by actor number
+        self.attempts = 0  # calls of ``collect_garbage`` since it was taken
+
+    def on_applied(self, index: int, changes: Iterable[Change]) -> bool:
+        """Look for an answer in the changes of actor number ``index``. Returns False if the census must end."""
+        for change in changes:
+            if change.deps.get(self.leader, 0) >= self.mark_seq:
+                self.answered[index] = None
+            # Another leader wins if it has asked after seeing our mark, or concurrently and with a lower name.
+            would_win = index in self.answered or change.actor.encode() < self.leader.encode()
+            if would_win and any(type(op) is Mark and op.asks for op in change.ops):
+                return False
+        return True
