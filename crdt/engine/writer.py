@@ -491,6 +491,12 @@ class Transaction:
             doc.require_open()
         if doc._unread is not None:
             doc._fill_events()
+        if self._paths:  # the object is used again, and must not commit or undo the writes of its earlier block
+            self._weak = []
+            self._ops = []
+            self._undo = []
+            self._grown = None
+            self._paths = []
         self.upcoming = doc._clock[doc.index] + 1
         self._stamp = doc.hlc.tick() if self._weak_stamp is None else self._weak_stamp
         if doc._names:

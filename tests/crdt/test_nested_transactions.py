@@ -74,3 +74,18 @@ def test_one_transaction_cannot_be_entered_twice() -> None:
     with transaction, pytest.raises(TransactionOpen, match="already open"), transaction:
         pass
     assert not doc.is_in_transaction
+
+
+def test_a_transaction_that_is_used_again_has_only_the_writes_of_each_block() -> None:
+    doc = Document("a")
+    transaction = doc.transaction()
+    with transaction:
+        doc.list("l").append(1)
+    with suppress(Failure), transaction:
+        doc.list("l").append(2)
+        raise Failure
+    with transaction:
+        doc.list("l").append(3)
+    other = Document("b")
+    other.apply(doc.changes_since({}))
+    assert doc.value == other.value == {"l": [1, 3]}
