@@ -248,7 +248,7 @@ def check_blocks(maps: Maps, clock: Mapping[str, int], read: Read) -> None:
                 checker.check(entry, DEPTH_MAX - len(path))
 
 
-class Side(NamedTuple):
+class PagedState(NamedTuple):
     """One of two states that are joined: a document that was loaded from its trunk, and its paged maps."""
 
     trunk: DocumentWriter
@@ -258,7 +258,7 @@ class Side(NamedTuple):
     def clock(self) -> dict[str, int]:
         return dict(zip(self.trunk.actors.names, self.trunk._clock, strict=True))
 
-    def take_entries(self, path: MapPath, other: Side, read: Read) -> Iterator[BlockEntry]:
+    def take_entries(self, path: MapPath, other: PagedState, read: Read) -> Iterator[BlockEntry]:
         """Return the entries at ``path``, except in blocks that ``other`` has too. A map in the trunk is removed."""
         if path in self.maps:
             return entries_in(unshared(self.maps[path], other.maps.get(path, ())), read)
@@ -268,7 +268,7 @@ class Side(NamedTuple):
         return (encoder.encode(key, children[key]) for key in in_steps(list(children), position_of))
 
 
-def join_maps(ours: Side, theirs: Side, read: Read, write: Write) -> dict[MapPath, Sequence[Block]]:
+def join_maps(ours: PagedState, theirs: PagedState, read: Read, write: Write) -> dict[MapPath, Sequence[Block]]:
     """Join the maps that are paged on either side. The caller joins what is left in the trunks.
 
     An entry that both sides have is its own join, so the blocks that they share are not read.

@@ -176,7 +176,7 @@ class Snapshot:
         if self.maps or other.maps:
             theirs = load(other.state, "join")
             written = BundleWriter(spool())
-            sides = paging.Side(document, self.maps), paging.Side(theirs, other.maps)
+            sides = paging.PagedState(document, self.maps), paging.PagedState(theirs, other.maps)
             maps = paging.join_maps(*sides, other.reading(read), written.write)
             joined = replace(joined, maps=maps, blocks=ChainMap(written.finish(), other.blocks))  # type: ignore[arg-type]
             their_state = spool().finish(theirs.snapshot_parts())
