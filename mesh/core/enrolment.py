@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from mesh.base.errors import DataOfAnotherMesh, NotAdmitted
-from mesh.state.replica.secret_change import KEY, META, Record
+from mesh.state.replica.secret_change import KEY, META, MeshRecord
 from mesh.transport.base import MILLISECOND, Env, Storage
 from mesh.transport.identity import KEY_BYTES, Identity, Mesh
 from mesh.trust.invite import Invite
@@ -49,7 +49,7 @@ def enrol(
     if mesh.proof_key is None:
         # No secret was given, so the id has to come from the disk, from a member, or from the charter.
         record = storage.get(META, KEY)
-        former = b"" if record is None else Record.unpack(record).ids[-1]
+        former = b"" if record is None else MeshRecord.unpack(record).ids[-1]
         had_secret = former != mesh.id and (stored is None or former != Trust(stored, env.suite).id)
         id_of_secret = former if had_secret else b""
         mesh = replace(mesh, id=settled or learned_id or id_of_secret or trust.id)

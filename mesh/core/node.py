@@ -43,8 +43,9 @@ from mesh.core.search import Search
 from mesh.messaging.content.received import Message, at_work, handling
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.joining import DISCOVERY_S, JoinState
-from mesh.state.disk.memory import UncheckedDamage, open_storage
+from mesh.state.disk.memory import open_storage
 from mesh.state.disk.restore_mark import open_mark
+from mesh.state.disk.volume import UncheckedDamage
 from mesh.state.replica.secret_change import META, NODE_NAME, belong, name_of
 from mesh.transport.address import (
     ALL_INTERFACES,

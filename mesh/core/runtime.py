@@ -259,7 +259,7 @@ class Runtime:
             mesh=self.mesh,
             storage=self.storage,
             config=config.state,
-            tell=self.emit,
+            emit=self.emit,
             feed=self._on_space_event,
             send=self._send_for_space,
             reach=self._send_or_relay,

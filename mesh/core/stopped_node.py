@@ -20,7 +20,7 @@ from mesh.state.disk.sqlite import CHECK_BYTES, FILE, SUSPECT, SqliteStorage, wh
 from mesh.state.replica.bundle import BundleWriter
 from mesh.state.replica.fork_proof import unpack
 from mesh.state.replica.replay import Replay
-from mesh.state.replica.secret_change import KEY, META, NODE_NAME, Record
+from mesh.state.replica.secret_change import KEY, META, NODE_NAME, MeshRecord
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.base import Storage, StorageFault
@@ -71,7 +71,7 @@ def predates_format(directory: Path, number: int) -> bool:
 def stored_mesh(directory: Path) -> str | None:
     """The name of the mesh that ``directory`` belongs to, or None if that cannot be read. SQLite may index its log."""
     with suppress(ValueError, IndexError):
-        return Record.unpack(_read_meta(directory, KEY)).name
+        return MeshRecord.unpack(_read_meta(directory, KEY)).name
     return None
 
 

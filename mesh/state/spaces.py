@@ -151,7 +151,7 @@ class Spaces:
         services.has_ended = self.writers.has_ended
         services.before_seal = self.batch.commit
         self.journal.on_recovered = self._on_recovered
-        self.journal.on_room = self._on_backlog_drained
+        self.journal.on_capacity = self._on_backlog_drained
         self.journal.on_volume_full = self._on_volume_full
 
     def early_fill(self) -> tuple[int, int]:
@@ -194,7 +194,7 @@ class Spaces:
         if self._services.trust is not None:
             self._services.trust.on_change.add(self._on_statements)
         if damaged := len(storage.damaged()):
-            self._services.tell(StateDamaged(damaged))
+            self._services.emit(StateDamaged(damaged))
         for replica in self._replicas.values():
             for log in replica.logs.values():
                 if log.head.seq:
@@ -369,7 +369,7 @@ class Spaces:
             for stream in [stream for stream in self._replicas if self.is_dropped(stream)]:
                 self._end(stream, SpaceDropped(name))
                 if is_noticed and name not in self.dangers.own_spaces:
-                    self._services.tell(SpaceRemoved(name))
+                    self._services.emit(SpaceRemoved(name))
             self.holders.audience.partial -= {*filter(self.is_dropped, self.holders.audience.partial)}
 
     def _end(self, stream: str, over: SpaceDropped | Closed, on_saved: Callable[[], None] = nothing) -> None:

@@ -80,7 +80,7 @@ class Store:
         if size > UPDATE_BYTES_MAX:
             raise ValueRefused(f"a commit of a store may have at most {UPDATE_BYTES_MAX} bytes, this one has {size}")
         try:
-            while not self._journal.has_room:
+            while not self._journal.has_capacity:
                 await self._journal.write([])
                 self._check()
             await self._journal.write(puts, cuts)

@@ -261,9 +261,9 @@ class Topics:
         else:
             pending = Pending(frame, peer, done)
             if log is not None and self._is_proven_by_link(log, frame, peer):
-                pending.is_told = True
+                pending.is_delivered = True
                 self._readers.deliver(frame, is_own=False)
-            self._verifier.put(pending, now=not pending.is_told)
+            self._verifier.put(pending, now=not pending.is_delivered)
 
     def _on_repeated(self, peer: NodeId, slot: Slot, frame: SignedFrame) -> None:
         if not frame.hlc & DIRECT:
@@ -319,7 +319,7 @@ class Topics:
         elif frame.first <= log.head.seq + 1 and not self._succession.admits(log):
             self._logs.set_aside(log, pending)
         elif frame.first <= log.head.seq + 1:
-            self._grow(log, frame, peer, is_told=pending.is_told)
+            self._grow(log, frame, peer, is_delivered=pending.is_delivered)
             self._take_aside(log)
         elif not (frame.hlc & DIRECT and self._receiver.is_only_copy(log, frame)):
             self._logs.set_aside(log, pending)
@@ -362,8 +362,8 @@ class Topics:
         self._take_aside(log)
         self._lose(log, lost, is_shared=False)
 
-    def _grow(self, log: TopicLog, frame: SignedFrame, source: NodeId | None, *, is_told: bool = False) -> None:
-        """``frame`` is next: relay it, and deliver it if that ``is_told`` not yet."""
+    def _grow(self, log: TopicLog, frame: SignedFrame, source: NodeId | None, *, is_delivered: bool = False) -> None:
+        """``frame`` is next: relay it, and deliver it unless it ``is_delivered``."""
         missed = log.head.seq > 0 and log.head.hash == GENESIS  # then where its frames begin is hearsay, too
         if not missed and (frame.first, frame.previous) != (log.head.seq + 1, log.head.hash):
             self._drop(DropReason.LOG_FORKED, frame.count)
@@ -376,7 +376,7 @@ class Topics:
             self._feed(Held(log.slot, frame.first, log.head, source, len(frame.raw)))
         elif source is not None:
             self._receiver.on_frame(log)
-        if not is_told:
+        if not is_delivered:
             self._readers.deliver(frame, is_own=source is None)
 
     # -- logs with two histories -------------------------------------------------------------------------------------

@@ -53,7 +53,7 @@ class Services:
     mesh: Mesh
     storage: Storage
     config: StateConfig
-    tell: Callable[[Fact], None]  # to observers
+    emit: Callable[[Fact], None]  # to observers
     feed: Callable[[Event], None]  # to the protocol stack, such as ``Held`` and ``Gap``
     send: Callable[[NodeId, LinkMessage], bool]  # to a linked peer; returns whether the message was queued
     reach: Callable[[NodeId, LinkMessage], bool]  # to any member, over its link or relayed by others
@@ -120,4 +120,4 @@ class Services:
         mono = self.env.mono()
         if mono >= self._next_drop_report:
             self._next_drop_report = mono + DROP_REPORT_EVERY_NS
-            self.tell(Dropped(reason, 1))
+            self.emit(Dropped(reason, 1))

@@ -6,7 +6,7 @@ import bisect
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
-from mesh.transport.base import Cut, Put, Storage, StorageFault
+from mesh.transport.base import Cut, Put, Storage
 
 
 class MemoryStorage:
@@ -66,10 +66,6 @@ class MemoryStorage:
 
     def close(self) -> None:
         """Do nothing, since the records are freed with this object."""
-
-
-class UncheckedDamage(StorageFault):
-    """A large file has broken pages. It is checked and salvaged when it is opened again."""
 
 
 def open_storage(data: str | None) -> Storage:

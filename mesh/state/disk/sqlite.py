@@ -16,9 +16,8 @@ from pathlib import Path
 from typing import IO, TypeVar
 
 from mesh.state.disk.data_format import FORMAT, read_format, write_format
-from mesh.state.disk.memory import UncheckedDamage
 from mesh.state.disk.space_budget import SpaceBudget, pragma
-from mesh.state.disk.volume import CACHE, DiskSpace, VolumeFull
+from mesh.state.disk.volume import CACHE, DiskSpace, UncheckedDamage, VolumeFull
 from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
 from mesh.transport.process_forks import hold, keep
 from mesh.transport.system import files

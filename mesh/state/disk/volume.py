@@ -1,4 +1,4 @@
-"""The free space of a data directory's volume, and the reserve that a node holds on it."""
+"""The volume of a data directory: its faults, its free space, and the reserve that a node holds on it."""
 
 from __future__ import annotations
 
@@ -25,6 +25,10 @@ CACHE: Cut = ("store", _CACHE_PREFIX, _CACHE_PREFIX + b"\xff")
 
 class VolumeFull(StorageFault):
     """A commit does not fit. One that deletes may still succeed."""
+
+
+class UncheckedDamage(StorageFault):
+    """A large file has broken pages. It is checked and salvaged when it is opened again."""
 
 
 class DiskSpace(NamedTuple):

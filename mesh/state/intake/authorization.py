@@ -117,7 +117,7 @@ class Authorization:
         if key in self._rights.trust.standings and now >= self._reported.get(key, now):
             self._reported[key] = now + REPORTED_EVERY_NS
             title, _ = read_stream(frame.stream)
-            self._services.tell(WritesRefused(title, frame.origin, frame.first, frame.last))
+            self._services.emit(WritesRefused(title, frame.origin, frame.first, frame.last))
 
 
 def _has_own_entries(frame: SignedFrame) -> bool:

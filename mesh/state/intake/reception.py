@@ -13,7 +13,7 @@ from mesh.protocol.facts import ClockAhead, ClockUnset, Dropped
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
-from mesh.state.disk.journal import COMPANY_MANY_NS, COMPANY_NS
+from mesh.state.disk.journal import GROUP_COMMIT_DELAY_LARGE_NS, GROUP_COMMIT_DELAY_NS
 from mesh.state.intake.authorization import Authorization
 from mesh.state.intake.verifier import Done, Pending, Verifier
 from mesh.state.replica import backup, forks, own_log, revocation
@@ -71,7 +71,7 @@ class Reception:
         """Adapt to the number of present members. In a large mesh, frames wait longer so that they share commits."""
         is_large = present > MEMBERS_FEW
         self.verifier.gather_ns = int(self._services.config.gather_ms * MILLISECOND) if is_large else 0
-        self._services.journal.company_ns = COMPANY_MANY_NS if is_large else COMPANY_NS
+        self._services.journal.commit_delay_ns = GROUP_COMMIT_DELAY_LARGE_NS if is_large else GROUP_COMMIT_DELAY_NS
 
     # -- frames ------------------------------------------------------------------------------------------------------
 
@@ -110,7 +110,7 @@ class Reception:
         replica = self._replicas.get(frame.stream)
         if replica is not None and replica.writer.open_transaction is not None:
             return False
-        return self._services.journal.has_spare_room
+        return self._services.journal.has_spare_capacity
 
     def _accept(self, pending: Pending) -> None:
         frame = pending.frame
@@ -145,7 +145,7 @@ class Reception:
             if len(self._reported) >= CLOCK_REPORTS_MAX:
                 del self._reported[next(iter(self._reported))]
             self._reported[suspect] = mono
-            self._services.tell(ClockUnset(ahead) if suspect is None else ClockAhead(suspect, ahead))
+            self._services.emit(ClockUnset(ahead) if suspect is None else ClockAhead(suspect, ahead))
 
     # -- reports and proofs ------------------------------------------------------------------------------------------
 
@@ -195,7 +195,7 @@ class Reception:
             return
         is_new = proof.slot.origin not in replica.logs
         if is_new and len(replica.logs) >= self._services.config.origins_max:
-            self._services.tell(Dropped(DropReason.ORIGINS_MAX, 1))  # nothing of that log is taken anyway
+            self._services.emit(Dropped(DropReason.ORIGINS_MAX, 1))  # nothing of that log is taken anyway
             return
         log = replica.log(proof.slot.origin)  # created first, so that ``origins_max`` also bounds the deferred proofs
         if replica.writer.open_transaction is not None:

@@ -92,7 +92,7 @@ class SnapshotTransfers:
                 if len(self._paused) >= PAUSED_MAX:
                     del self._paused[next(iter(self._paused))]
                 self._paused[peer] = now + PAUSE_NS
-                self._services.tell(Dropped(DropReason.SNAPSHOT_TOO_SLOW, 1))
+                self._services.emit(Dropped(DropReason.SNAPSHOT_TOO_SLOW, 1))
         for fetch in self._fetches.all():
             if fetch.peer in self._transfers or fetch.peer in self._checking:
                 fetch.progress_ns = now
@@ -168,7 +168,7 @@ class SnapshotTransfers:
             return False
         others = sum(transfer.parts for transfer in self._transfers.values()) * CHUNK_BYTES_MAX
         if others and others + part.parts * CHUNK_BYTES_MAX > TOGETHER_BYTES_MAX:
-            self._services.tell(Dropped(DropReason.SNAPSHOTS_BUSY, 1))
+            self._services.emit(Dropped(DropReason.SNAPSHOTS_BUSY, 1))
             return False
         self._paused.pop(peer, None)
         self._transfers[peer] = _Transfer(part, now, self._services.env.spool())

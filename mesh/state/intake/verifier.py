@@ -1,4 +1,8 @@
-"""Verifies the signatures of received frames in groups, outside of the event loop, and keeps their order."""
+"""Verifies the signatures of received frames, and passes the frames on in the order of their arrival.
+
+A signature takes about 40 us. A few frames are verified on the event loop. Larger groups go to a thread, which runs in
+parallel because the check releases the GIL. A small frame on an idle node skips the queue, to save a turn of the loop.
+"""
 
 from __future__ import annotations
 
@@ -14,28 +18,21 @@ from mesh.transport.identity import Mesh, NodeId, Suite
 from mesh.transport.link import QUIET_NS
 
 Done = Callable[[], None]
-LONE_OPERATIONS = 16  # a frame of so few that comes after a quiet moment is not made to wait for the next turn: 0.1 ms
+LONE_OPERATIONS = 16  # the most in a frame that skips the queue, which then takes 0.1 ms
 
 
 class Pending(Struct, eq=False):
-    """A frame that waits for its turn; ``done`` gives its link the credit back. ``is_told``: the application has it."""
+    """A received frame that waits to be verified and accepted."""
 
     frame: SignedFrame
     peer: NodeId
-    done: Done
-    is_genuine: bool = False
-    is_told: bool = False
+    done: Done  # returns the flow-control credit to its link
+    is_genuine: bool = False  # its signature is valid
+    is_delivered: bool = False  # the application has received it
 
 
 class Verifier:
-    """A queue of frames in the order they came. Its bound is the links' credit, which ``done`` gives back.
-
-    Verifying costs about 40 us a frame: one or two are checked on the loop at once, more go off it as one piece of
-    work (the signature check leaves the interpreter, so the loop really runs meanwhile). ``accept`` then gets them one
-    by one, as many operations a loop turn as ``config`` says; while ``is_ready`` says no, they wait, and after a full
-    turn for ``give_way_ns``. A small frame that comes after a quiet moment goes all the way within ``put``; what comes
-    right behind it is gathered until the turn ends, or with ``gather_ns`` until so long after the last was accepted.
-    """
+    """A queue of received frames. The flow-control credit of the links bounds its size."""
 
     __slots__ = (
         "_accept", "_accepted_ns", "_checked", "_config", "_env", "_give_way_ns", "_is_armed", "_is_closed",
@@ -52,16 +49,20 @@ class Verifier:
         is_ready: Callable[[SignedFrame], bool],
         give_way_ns: Callable[[int], int] = lambda began_ns: 0,
     ) -> None:
-        self._env, self._mesh, self._config = env, mesh, config
-        self._accept, self._is_ready, self._give_way_ns = accept, is_ready, give_way_ns
-        self._queue: deque[Pending] = deque()
-        self._checked: deque[Pending] = deque()
-        self.senders: dict[NodeId, int] = {}  # whose frames wait, and how many
-        self._waiting: dict[bytes, None] = {}  # digests of what is in either, so that nothing is verified twice
-        self._is_verifying = False
-        self._is_armed = False
-        self._accepted_ns = -QUIET_NS  # when a frame last went all the way at once, or gathered ones did
-        self.gather_ns = 0
+        self._env = env
+        self._mesh = mesh
+        self._config = config
+        self._accept = accept  # receives every frame, including one with a wrong signature
+        self._is_ready = is_ready  # while it returns False, this frame and all later ones wait
+        self._give_way_ns = give_way_ns  # returns the pause after a full turn of work
+        self._queue: deque[Pending] = deque()  # not verified yet
+        self._checked: deque[Pending] = deque()  # verified, and not accepted yet
+        self.senders: dict[NodeId, int] = {}  # the number of waiting frames from each peer
+        self._waiting: dict[bytes, None] = {}  # the digests of all waiting frames, so that none is verified twice
+        self._is_verifying = False  # a group is on a thread; one at a time keeps the order
+        self._is_armed = False  # a turn is scheduled
+        self._accepted_ns = -QUIET_NS  # when a frame last skipped the queue, or a gathered group was accepted
+        self.gather_ns = 0  # for how long after that further frames are gathered into one group
         self._is_closed = False
 
     def __contains__(self, frame: SignedFrame) -> bool:
@@ -73,19 +74,21 @@ class Verifier:
         return bool(self._checked)
 
     def is_quiet(self, frame: SignedFrame) -> bool:
-        """Whether ``frame`` comes alone: small, with nothing before it here."""
+        """Whether ``frame`` may skip the queue: it is small, no frame waits, and none was accepted just now."""
         return (
-            not self._is_armed and not self._waiting and frame.count <= LONE_OPERATIONS
+            not self._is_armed
+            and not self._waiting
+            and frame.count <= LONE_OPERATIONS
             and self._env.mono() - self._accepted_ns >= (self.gather_ns or QUIET_NS)
-        )  # fmt: skip
+        )
 
     def put(self, pending: Pending, *, now: bool = True) -> None:
-        """Take a frame; ``accept`` gets it, within this call if it comes alone and ``now`` is true, or later."""
+        """Queue a frame. If ``now`` is true and the frame may skip the queue, it is accepted within this call."""
         if self._is_closed:
             return
         frame = pending.frame
         if now and not self._waiting and self.is_quiet(frame) and self._is_ready(frame):
-            self._is_armed = True  # one within the other would overtake it
+            self._is_armed = True  # a frame that arrives during ``accept`` must not overtake this one
             try:
                 pending.is_genuine = frame.is_authentic(self._mesh, self._env.suite)
                 self._accept(pending)
@@ -102,13 +105,13 @@ class Verifier:
             self.wake()
 
     def wake(self, pause_ns: int = 0) -> None:
-        """Go on at the next turn of the loop or after a pause, with all that came until then."""
+        """Process the waiting frames in the next turn of the event loop, or after a pause."""
         if not self._is_armed:
             self._is_armed = True
             self._env.call_at(self._due_ns() + pause_ns, self._turn)
 
     def _due_ns(self) -> int:
-        """When to go on: now, unless a group is still being gathered."""
+        """Return the time for the next turn: now, unless a group is still being gathered."""
         if self._checked or len(self._queue) >= self._config.verify_group_max:
             return self._env.mono()
         return max(self._env.mono(), self._accepted_ns + self.gather_ns)
@@ -124,7 +127,8 @@ class Verifier:
     def _verify(self) -> None:
         config = self._config
         group = [self._queue.popleft() for _ in range(min(len(self._queue), config.verify_group_max))]
-        mesh, suite = self._mesh, self._env.suite
+        mesh = self._mesh
+        suite = self._env.suite
         if len(group) <= config.verify_inline_max:
             _check(group, mesh, suite)
             self._checked.extend(group)
@@ -141,18 +145,23 @@ class Verifier:
         self._env.offload(lambda: _check(group, mesh, suite), on_checked)
 
     def _hand_on(self) -> None:
-        checked, senders, left = self._checked, self.senders, self._config.apply_ops_per_turn
+        """Pass verified frames to ``accept``, until the operations or the time for this turn are used up."""
+        checked = self._checked
+        senders = self.senders
+        left = self._config.apply_ops_per_turn
         began = self._env.mono()
         if checked and self.gather_ns:
             self._accepted_ns = began
         while checked and left > 0:
             pending = checked[0]
-            frame, peer = pending.frame, pending.peer
+            frame = pending.frame
+            peer = pending.peer
             if not self._is_ready(frame):
-                return  # whoever was not ready calls ``wake``
+                return  # the receiver calls ``wake`` when it is ready
             checked.popleft()
             del self._waiting[frame.digest]
-            if (count := senders[peer]) > 1:
+            count = senders[peer]
+            if count > 1:
                 senders[peer] = count - 1
             else:
                 del senders[peer]
@@ -164,7 +173,7 @@ class Verifier:
             self.wake(self._give_way_ns(began) if left <= 0 else 0)
 
     def close(self) -> None:
-        """Take and hand on nothing more."""
+        """Discard the waiting frames, and accept no more."""
         self._is_closed = True
         self._queue.clear()
         self._checked.clear()

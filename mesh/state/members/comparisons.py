@@ -198,7 +198,7 @@ class Comparisons:
     def _report(self, replica: Replica, peer: NodeId) -> None:
         if replica.name not in self._reported:
             self._reported.add(replica.name)
-            self._services.tell(StateDiverged(replica.title, peer))
+            self._services.emit(StateDiverged(replica.title, peer))
 
     def _on_ask(self, peer: NodeId, message: StateAsk) -> None:
         if found := self._find_comparable(peer, message):

@@ -18,7 +18,7 @@ from mesh.base.state_config import TURN_NS_MAX
 from mesh.state.base.services import Services
 from mesh.state.disk.volume import directory_of
 from mesh.state.replica.state import SpaceState
-from mesh.state.replica.writer import Writer
+from mesh.state.replica.writer import LogWriter
 from mesh.transport.base import MILLISECOND, SECOND, StorageFault, Thread, Timer
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ CACHE_SHARE = 8  # SQLite's cache for one index is `cache_bytes_max` divided by 
 class Indexes:
     """Maintains the indexes of the tables that the program or a client has opened in one space."""
 
-    def __init__(self, services: Services, state: SpaceState, writer: Writer) -> None:
+    def __init__(self, services: Services, state: SpaceState, writer: LogWriter) -> None:
         self._services = services
         self._state = state
         self._writer = writer

@@ -52,7 +52,7 @@ def follow(state: SpaceState, *, is_forced: bool = False) -> Actions:
     if is_new or is_forced:
         yield from rebuild(state)
     else:
-        yield from go_on(state)
+        yield from rebuild_if_stale(state)
 
 
 def rebuild(state: SpaceState) -> Actions:
@@ -64,10 +64,10 @@ def rebuild(state: SpaceState) -> Actions:
     state.rebuilds += 1
     if state.is_large and any(origin.node == state.node for origin in state.ahead):
         state.fault = state.fault or SpaceRestoring(state.title)
-    yield from go_on(state)
+    yield from rebuild_if_stale(state)
 
 
-def go_on(state: SpaceState) -> Actions:
+def rebuild_if_stale(state: SpaceState) -> Actions:
     """Rebuild a stale document, unless a rebuild is running."""
     if state.is_rebuilding or not state.is_stale:
         return

@@ -55,7 +55,7 @@ from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.state.replica.stored_blocks import BlockDamaged
 from mesh.state.replica.watch import Watch
-from mesh.state.replica.writer import Writer
+from mesh.state.replica.writer import LogWriter
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Put, Storage, StorageFault, Thread
 from mesh.transport.frame import SignedFrame, is_marked, parse, span_of
 from mesh.transport.identity import LOG_BYTES, NodeId, Origin
@@ -94,7 +94,7 @@ class Replica:
         self.title = self.state.title
         self.logs = self.state.logs
         self.early = self.state.early
-        self.writer = Writer(self)
+        self.writer = LogWriter(services, self.state, self.perform)
         self.indexes = Indexes(services, self.state, self.writer)
         self.fold_after = 0  # monotonic ns of the next attempt to fold
         self._resumed_ns = 0  # when a generator of actions was last resumed after a wait
@@ -153,7 +153,7 @@ class Replica:
 
     def _on_read(self, frame: SignedFrame) -> None:
         log = self.logs[frame.origin]
-        log.saved = self.grow(log, frame)
+        log.saved = self.state.grow(log, frame)
         log.unsaved.clear()
 
     def activate(self) -> None:
@@ -192,18 +192,12 @@ class Replica:
 
     @property
     def was_stored(self) -> bool:
-        """Whether an undamaged disk knew this space, even if it is empty: see ``Writer.keep_name``."""
+        """Whether an undamaged disk knew this space, even if it is empty: see ``LogWriter.keep_name``."""
         return not self._is_new and not self.services.storage.damaged()
 
     def log(self, origin: Origin) -> Log:
         """Return the log of ``origin``, and create it if needed."""
         return self.state.log(origin)
-
-    def grow(self, log: Log, frame: SignedFrame) -> Head:
-        """Append an applied frame to its log, and return the new head."""
-        self.state.frames += 1
-        self.state.bytes += len(frame.raw)
-        return log.grow(frame)
 
     def read_denial(self) -> AccessDenied | None:
         """Return an error if this node has lost the right to read this space, and so receives no changes."""
@@ -267,7 +261,7 @@ class Replica:
         self._to_retry.extend(origins)
         operations = 0
         began = self.services.env.mono()
-        while self._to_retry and not self._is_retry_due and self.services.journal.has_spare_room:
+        while self._to_retry and not self._is_retry_due and self.services.journal.has_spare_capacity:
             is_long = operations and self.services.env.mono() - began >= TURN_NS_MAX
             if is_long or operations >= self.services.config.apply_ops_per_turn:
                 self.retry_soon(self.services.journal.give_way_ns(began))
@@ -306,7 +300,7 @@ class Replica:
             if frame.first <= state.pruned_end(origin):
                 return
             if len(self.logs) >= services.config.origins_max:
-                services.tell(Dropped(DropReason.ORIGINS_MAX, 1))
+                services.emit(Dropped(DropReason.ORIGINS_MAX, 1))
                 return
             log = self.log(origin)
 
@@ -358,7 +352,7 @@ class Replica:
             # A newer version wrote it. Skipping it would make the replicas diverge, so the log stops here.
             if log.slot.origin not in self._stalled:
                 self._stalled.add(log.slot.origin)
-                services.tell(SpaceStalled(self.title, log.slot.origin, frame.first, str(newer)))
+                services.emit(SpaceStalled(self.title, log.slot.origin, frame.first, str(newer)))
             return
         except CrdtError as error:
             if peer is not None:
@@ -374,8 +368,8 @@ class Replica:
         if log.actor in self.doc.actors.skipped and log.actor not in self._skipped:
             self._skipped.add(log.actor)
             rule = f"a purge rests only on earlier operations (one in the space {self.title!r} was skipped)"
-            services.tell(PeerMisbehaved(log.slot.origin.node, rule))
-        head = self.grow(log, frame)
+            services.emit(PeerMisbehaved(log.slot.origin.node, rule))
+        head = state.grow(log, frame)
         if log.unchecked and peer is not None:
             self.perform(own_log.mark_checked(state, log))  # the peer's history continues this disk's, so they agree
         state.seqs[log.actor] = head.seq
@@ -469,7 +463,7 @@ class Replica:
             case do.Feed(event):
                 services.feed(event)
             case do.EmitFact(fact):
-                services.tell(fact)
+                services.emit(fact)
             case do.EmitDropped(reason):
                 services.emit_dropped(reason)
             case do.Notify(events):

@@ -131,7 +131,8 @@ def _record(state: SpaceState, log: Log, end: int) -> Actions:
 def _choose_own_log(state: SpaceState) -> Actions:
     """Write under a right that this node has now. A new log is the last resort: bounded counters give it no units."""
     assert state.rights is not None
-    rights, origin = state.rights, state.own.slot.origin
+    rights = state.rights
+    origin = state.own.slot.origin
     if rights.log_prefixes(state.node, state.title) and not rights.is_current(state.name, origin):
         if state.own.head.seq:
             yield from own_log.renew(state, "this node writes under another right now")

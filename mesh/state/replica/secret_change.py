@@ -30,12 +30,12 @@ from mesh.transport.mesh_keys import admission
 from mesh.transport.spool import Bytes
 
 META = "node"  # the table in which a node stores facts about itself
-KEY = b"mesh"  # in ``META``: a ``Record``
+KEY = b"mesh"  # in ``META``: a ``MeshRecord``
 NODE_NAME = b"name"  # in ``META``: the name at its latest start, for backups
 COMMIT_BYTES = 8 << 20  # of frames that are marked in one commit, which bounds the memory for it
 
 
-class Record(NamedTuple):
+class MeshRecord(NamedTuple):
     """Names the mesh to which a data directory belongs."""
 
     # The ids under which the unmarked frames may be signed. There are several while the marking is unfinished.
@@ -47,7 +47,7 @@ class Record(NamedTuple):
         return bytes((len(self.ids),)) + b"".join(self.ids) + self.name.encode()
 
     @classmethod
-    def unpack(cls, raw: bytes) -> Record:
+    def unpack(cls, raw: bytes) -> MeshRecord:
         end = 1 + raw[0] * MESH_ID_BYTES
         return cls(tuple(raw[at : at + MESH_ID_BYTES] for at in range(1, end, MESH_ID_BYTES)), str(raw[end:], "utf-8"))
 
@@ -55,7 +55,7 @@ class Record(NamedTuple):
 def name_of(storage: Storage) -> str | None:
     """Return the name of the mesh that ``storage`` belongs to, if it records one."""
     kept = storage.get(META, KEY)
-    return None if kept is None else Record.unpack(kept).name
+    return None if kept is None else MeshRecord.unpack(kept).name
 
 
 def belong(storage: Storage, identity: Identity, mesh: Mesh, data: str, entropy: Callable[[int], bytes]) -> None:
@@ -65,12 +65,12 @@ def belong(storage: Storage, identity: Identity, mesh: Mesh, data: str, entropy:
     yet another secret. It reads all frames if the id has changed, so run it on a thread.
     """
     kept = storage.get(META, KEY)
-    now = Record((mesh.id,), mesh.name)
+    now = MeshRecord((mesh.id,), mesh.name)
     if kept is None:
         _check_tags(storage, mesh, data)
         _SecretChange(storage, identity, mesh, entropy, (NO_LONGER_KNOWN,)).run(now)
         return
-    before = Record.unpack(kept)
+    before = MeshRecord.unpack(kept)
     if before.name != mesh.name:
         raise DataOfAnotherMesh(data, before.name, mesh.name)
     if before != now:
@@ -118,9 +118,9 @@ class _SecretChange:
         self._entropy = entropy
         self._ids = ids
 
-    def run(self, now: Record) -> None:
+    def run(self, now: MeshRecord) -> None:
         """Mark all that was signed under another id, and store ``now`` in the last commit."""
-        under_way = Record(tuple(dict.fromkeys((*self._ids, self._mesh.id))), self._mesh.name)
+        under_way = MeshRecord(tuple(dict.fromkeys((*self._ids, self._mesh.id))), self._mesh.name)
         puts: list[Put] = []
         size = 0
         for key, raw in self._storage.scan(records.FRAMES, b""):

@@ -309,6 +309,12 @@ class SpaceState:
             self.visitor_logs[origin] = log
         return log
 
+    def grow(self, log: Log, frame: SignedFrame) -> Head:
+        """Append an applied frame to its log, and return the new head."""
+        self.frames += 1
+        self.bytes += len(frame.raw)
+        return log.grow(frame)
+
     def is_finished(self, actor: str) -> bool:
         """Whether this is the log of a visitor, and is closed exactly where it ends (``pruning.py``)."""
         return self.doc.is_finished(actor) and is_visitor(actor)

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from mesh.base.errors import MeshError, WritesUndone
 
 
-class Undone:
+class UndoneWrites:
     """Fails every ``confirm`` of one space that waits when writes are undone, or else the next one."""
 
     __slots__ = ("_is_unseen", "_title", "_waiting")

@@ -1,4 +1,9 @@
-"""Writes local changes to the log of this node: signs them, stores them, and takes them back if that fails."""
+"""Takes local changes to the log of this node: signs them, stores them, and undoes them if that fails.
+
+    document -> signer -> frame -> journal -> (durable) -> ``Held``, so that it is pushed
+
+If a commit fails, or peers have more of the log than this disk, a new log begins (``own_log.py``).
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,6 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING
 
 from crdt import Change, LogClosed
 from crdt.engine.writer import CAUSES_FEW
@@ -24,56 +28,52 @@ from mesh.base.errors import (
 from mesh.base.own_loop import check_home, running_task
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
+from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
+from mesh.state.replica.actions import Actions
 from mesh.state.replica.log import Log
 from mesh.state.replica.own_log import take_back
-from mesh.state.replica.rebuilding import go_on
+from mesh.state.replica.rebuilding import rebuild_if_stale
 from mesh.state.replica.signer import Sealer
-from mesh.state.replica.undone import Undone
+from mesh.state.replica.state import SpaceState
+from mesh.state.replica.undone import UndoneWrites
 from mesh.transport.base import MILLISECOND, Put, StorageFault, Timer
 from mesh.transport.frame import SignedFrame, seal
 from mesh.trust.statements import is_own_space
-
-if TYPE_CHECKING:
-    from mesh.state.replica.replica import Replica
 
 DELETE_S = 8.0  # guess: a flush waits this long for deletes to free a full volume
 BUNDLE_AFTER_NS = 100 * MILLISECOND  # guess: by then all that was written at the same time has crossed a LAN
 
 
 def closed(name: str) -> Closed:
-    """The error for the use of a space after its ``close``."""
+    """Return the error for the use of a space after its ``close``."""
     return Closed(f"space {name!r}", f"it was closed on this node; `node.space({name!r})` opens it again")
 
 
-class Writer:
-    """The way of a local write: document -> sealer -> frame -> journal -> (durable) -> ``Held``, so that it is pushed.
+class LogWriter:
+    """Decides whether a space accepts local writes, and lets callers wait until they are on disk."""
 
-    When its log cannot go on, since the disk refused a commit or peers know more of it than this disk, another one
-    begins (``own_log.py``).
-    """
-
-    __slots__ = (  # and a dict, where injected faults take the place of methods
-        "__dict__", "_bundling", "_deferred", "_flushes", "_kept", "_key", "_over", "_replica", "_sealer", "_services",
+    __slots__ = (  # the dict lets the simulator replace methods to inject faults
+        "__dict__", "_bundling", "_deferred", "_flushes", "_kept", "_over", "_perform", "_sealer", "_services",
         "_state", "_unflushed_bytes", "aborted", "is_closed", "is_stopping", "is_suspended", "on_transaction_end",
         "open_transaction", "undone",
     )  # fmt: skip
 
-    def __init__(self, replica: Replica) -> None:
-        services = replica.services
-        self._replica, self._services, self._state = replica, services, replica.state
-        self._key = records.stream_key(replica.name)
+    def __init__(self, services: Services, state: SpaceState, perform: Callable[[Actions], None]) -> None:
+        self._services = services
+        self._state = state
+        self._perform = perform
         self._sealer = Sealer(services.env, services.journal, services.config, self.seal)
-        self._flushes: deque[tuple[int, asyncio.Future[None]]] = deque()
-        self._deferred: dict[object, Callable[[], None]] = {}  # what had to wait for the end of a transaction
-        self._kept: Log | None = None  # the log whose name is written down, or about to be
+        self._flushes: deque[tuple[int, asyncio.Future[None]]] = deque()  # with the sequence number that each awaits
+        self._deferred: dict[object, Callable[[], None]] = {}  # calls that wait for the end of the open transaction
+        self._kept: Log | None = None  # the log whose id ``keep_name`` has stored or queued
         self._bundling: Timer | None = None
         self._unflushed_bytes = 0
-        self.undone = Undone(replica.title)
+        self.undone = UndoneWrites(state.title)
         self.is_closed = False
         self.is_stopping = False  # the node hands the space over
         self.is_suspended = False  # the program has closed the space, which this node still holds
-        self._over: SpaceDropped | Closed | None = None
+        self._over: SpaceDropped | Closed | None = None  # the error for any use after ``end``
         self.open_transaction: object | None = None
         self.aborted: set[object] = set()  # tasks that are still inside the block of an aborted transaction
         self.on_transaction_end: Callable[[], None] = nothing
@@ -85,11 +85,11 @@ class Writer:
 
     @property
     def has_written(self) -> bool:
-        """Whether that log has a write, signed or not."""
-        return bool(self._replica.doc.clock.get(self.own.actor, 0))
+        """Whether the own log has a write, signed or not."""
+        return bool(self._state.doc.clock.get(self.own.actor, 0))
 
     def add(self, change: Change) -> None:
-        """A local change was committed to the document."""
+        """Queue a local change for signing. The document has applied it already."""
         if change.what.is_absolute:
             # Protocol version 2 reads an absolute timestamp only from the header of a frame. Such a node is refused
             # here, but may get the frame from a member that admits it, and would store a different state.
@@ -97,47 +97,48 @@ class Writer:
         self._sealer.add(change.item(), change.seq, change.count, change.hlc)
 
     def keep_name(self) -> None:
-        """Write down which log is ours, also before its first frame: somebody is told of it, and may hand rights of a
-        bounded counter over to it. (Found by ``tickets``, seed 2: a restart took another name, and the rights were
-        nobody's.)"""
+        """Store the id of the own log even before its first frame, so that a restart keeps it.
+
+        A member that learns the id may transfer rights of a bounded counter to it. These would be lost if the node
+        chose another id (``tickets``, seed 2).
+        """
         log = self.own
         if log.head.seq or self._kept is log or self.is_closed:
             return
         self.check_home()
         self._kept = log
-        self._services.journal.append([self._name_record(log)], saved=nothing, lost=self._unkept)
+        self._services.journal.append([self._name_record(log)], saved=nothing, lost=self._on_name_lost)
 
     def _name_record(self, log: Log) -> Put:
-        return records.OWN, self._key, log.slot.origin.log + self._services.restore_id
+        return records.OWN, self._state.key, log.slot.origin.log + self._services.restore_id
 
-    def _unkept(self, fault: StorageFault) -> None:
-        self._kept = None  # the next one who asks has it written again
+    def _on_name_lost(self, fault: StorageFault) -> None:
+        self._kept = None  # the next call of ``keep_name`` tries again
 
     def check_writable(self) -> None:
-        """Raise unless a local write may begin: what ``check_home`` raises, ``SpaceReadOnly``, ``BacklogFull``. Nothing
-        has changed then."""
+        """Raise unless a local write may begin: ``SpaceReadOnly``, ``BacklogFull``, or what ``check_home`` raises."""
         journal = self._services.journal
         if self._services.env.elsewhere():
             self.check_home()
         if self.aborted and running_task() in self.aborted:
-            raise TransactionSpansAwait(self._replica.title)
+            raise TransactionSpansAwait(self._state.title)
         if self.is_suspended and not self._state.is_tended:
-            raise closed(self._replica.title)
+            raise closed(self._state.title)
         if self.is_stopping and not self._state.is_tended:
-            raise Closed(f"space {self._replica.title!r}", "its node is stopping, and hands it over")
-        if self._services.is_clone() and not is_own_space(self._replica.title):
-            raise read_only_clone(self._replica.title)
+            raise Closed(f"space {self._state.title!r}", "its node is stopping, and hands it over")
+        if self._services.is_clone() and not is_own_space(self._state.title):
+            raise read_only_clone(self._state.title)
         if (journal.is_full or self._state.keeps_writes or self._state.awaits_shrink) and self._admit_delete():
             return
-        if journal.fault is None and self._state.fault is None and journal.has_room and not self.is_closed:
+        if journal.fault is None and self._state.fault is None and journal.has_capacity and not self.is_closed:
             return
         self.check_open()
         if journal.fault is None and self._state.is_stale:
-            self._services.later(self.on_recovered)  # not here: a write has already begun
+            self._services.later(self.on_recovered)  # the document must not be replaced inside a write
         if self._state.fault is not None or journal.fault is not None:
-            raise self._state.fault or SpaceReadOnly(self._replica.title, str(journal.fault))
-        if not journal.has_room:
-            raise BacklogFull(self._replica.title, journal.backlog, self._services.config.backlog_bytes_max)
+            raise self._state.fault or SpaceReadOnly(self._state.title, str(journal.fault))
+        if not journal.has_capacity:
+            raise BacklogFull(self._state.title, journal.backlog, self._services.config.backlog_bytes_max)
 
     def _admit_delete(self) -> bool:
         """On a full volume: return whether the write is a delete that may wait for the disk (``shrinking.py``).
@@ -154,13 +155,14 @@ class Writer:
             state.keeps_writes = True
             return True
         if is_blocked:
-            raise SpaceReadOnly(self._replica.title, "the disk is full")
+            raise SpaceReadOnly(self._state.title, "the disk is full")
         return False
 
     @contextlib.contextmanager
     def resumed(self) -> Iterator[None]:
-        """For the node's own writes to a space that the program may have closed."""
-        before, self.is_suspended = self.is_suspended, False
+        """Allow the node's own writes to a space that the program may have closed."""
+        before = self.is_suspended
+        self.is_suspended = False
         try:
             yield
         finally:
@@ -169,42 +171,52 @@ class Writer:
     def check_open(self) -> None:
         """Raise ``SpaceDropped``, or ``Closed``, if nothing is written here any more."""
         if self.is_closed:
-            raise self._over or Closed(f"space {self._replica.title!r}")
+            raise self._over or Closed(f"space {self._state.title!r}")
 
     def check_home(self) -> None:
-        """Raise unless this space may be used, and from here: what ``check_open`` and ``home.check_home`` raise."""
+        """Raise unless the space is open, and the caller runs on the node's event loop."""
         self.check_open()
-        check_home(self._services.env, f"space {self._replica.title!r}")
+        check_home(self._services.env, f"space {self._state.title!r}")
 
     def end_transaction(self, has_turned: bool) -> None:
-        """It is closed. If the loop had a turn meanwhile, others may have had to wait for it."""
+        """Run what has waited for the transaction. If the loop ``has_turned`` meanwhile, frames may wait too."""
         self.open_transaction = None
         if has_turned:
             self.on_transaction_end()
-        deferred, self._deferred = self._deferred, {}
-        for each in deferred.values():
-            each()
+        deferred = self._deferred
+        self._deferred = {}
+        for call in deferred.values():
+            call()
 
     def seal(self) -> None:
-        """Sign what waits, and give it to the journal. It is pushed once it is durable, never before."""
+        """Sign the pending changes as one frame, and queue it for the disk. It is pushed only once it is durable."""
         if not self._sealer.items:
             return
         self._services.before_seal()
         items, first, count, hlc = self._sealer.take()
         if not items:
-            return  # signed meanwhile, in one commit with what rode along
-        services, log = self._services, self.own
+            return  # ``before_seal`` has signed them, in one commit with other records
+        services = self._services
+        log = self.own
         frame = seal(
-            services.identity, services.mesh, stream=self._replica.name, log=log.slot.origin.log, first=first,
-            count=count, hlc=hlc, previous=log.head.hash, items=items,
-        )  # fmt: skip
+            services.identity,
+            services.mesh,
+            stream=self._state.name,
+            log=log.slot.origin.log,
+            first=first,
+            count=count,
+            hlc=hlc,
+            previous=log.head.hash,
+            items=items,
+        )
         self._unflushed_bytes += len(frame.raw)
-        puts = [(records.FRAMES, log.place_of(frame)[1], frame.raw)]
+        _, key = log.place_of(frame)
+        puts = [(records.FRAMES, key, frame.raw)]
         if log.head.seq == 0:
             puts.append(self._name_record(log))
         if log.unchecked:
             puts += log.unchecked.on_write()
-        self._state.seqs[log.actor] = self._replica.grow(log, frame).seq
+        self._state.seqs[log.actor] = self._state.grow(log, frame).seq
         lost = None if self._state.keeps_writes else self._on_own_lost
         services.journal.append(puts, saved=partial(self._on_own_saved, log, frame), lost=lost)
         if lost is None:
@@ -214,19 +226,20 @@ class Writer:
             self._bundling = services.env.call_at(services.env.mono() + BUNDLE_AFTER_NS, self._bundle)
 
     def take_unflushed_bytes(self) -> int:
-        """The size of the frames that were signed since the last call."""
-        size, self._unflushed_bytes = self._unflushed_bytes, 0
+        """Return the size of the frames that were signed since the last call."""
+        size = self._unflushed_bytes
+        self._unflushed_bytes = 0
         return size
 
     def _bundle(self) -> None:
         self._bundling = None
         if self.open_transaction is None:
             with contextlib.suppress(AccessDenied, BacklogFull, Closed, LogClosed, SpaceDropped, SpaceReadOnly):
-                self._state.doc.bundle_causes()  # without it the next changes are larger, no more
+                self._state.doc.bundle_causes()  # only an optimization, which makes the next changes smaller
 
     def _on_own_saved(self, log: Log, frame: SignedFrame) -> None:
         if log.unsaved.get(frame.first) is not frame:
-            return  # taken back meanwhile; a cut is on its way
+            return  # it was undone meanwhile, and its deletion is queued
         log.saved = Head(frame.last, frame.digest)
         self._services.feed(Held(log.slot, frame.first, log.saved, None, len(frame.raw)))
         log.unsaved.pop(frame.first, None)
@@ -235,26 +248,29 @@ class Writer:
             self.end_flushes()
 
     def end_flushes(self) -> None:
-        """Whoever waits for what is on disk waits no more."""
-        while self._flushes and self._flushes[0][0] <= self.own.saved.seq:
-            _, flush = self._flushes.popleft()
+        """Complete the flushes whose writes are on disk."""
+        while self._flushes:
+            seq, flush = self._flushes[0]
+            if seq > self.own.saved.seq:
+                return
+            self._flushes.popleft()
             if not flush.done():
                 flush.set_result(None)
 
     def _on_own_lost(self, fault: StorageFault) -> None:
         if self.own.unsaved or self._sealer.items:
-            self._replica.perform(take_back(self._state, str(fault), "the disk refused a commit"))
+            self._perform(take_back(self._state, str(fault), "the disk refused a commit"))
 
     def discard(self) -> None:
-        """Drop what waits for its signature."""
+        """Discard the changes that are not signed yet."""
         self._sealer.take()
 
     def defer(self, key: object, act: Callable[[], None]) -> None:
-        """Do ``act`` at the end of the open transaction; of several with one ``key`` only the last."""
+        """Call ``act`` at the end of the open transaction. It replaces an earlier call with the same ``key``."""
         self._deferred[key] = act
 
     def fail(self, lost: SpaceReadOnly) -> None:
-        """Writes were taken back: say so to all who wait for them."""
+        """Fail all flushes, because their writes were undone."""
         if self._services.journal.fault is not None:
             self._state.fault = lost
         self.fail_flushes(lost)
@@ -266,15 +282,14 @@ class Writer:
                 flush.set_exception(lost)
 
     def on_recovered(self) -> None:
-        """The disk takes commits again. As long as it cannot be read the space stays read-only, and tries again at
-        each write."""
+        """Accept writes again after a disk fault. A stale document is rebuilt first; each write retries that."""
         if self.open_transaction is None:
-            self._replica.perform(go_on(self._state))
+            self._perform(rebuild_if_stale(self._state))
         if not self._state.is_stale:
             self._state.fault = None
 
     def close(self) -> None:
-        """Sign what waits; no write is taken after it."""
+        """Sign the pending changes, and accept no more writes."""
         self.seal()
         self._stop()
         self.end_flushes()
@@ -285,29 +300,29 @@ class Writer:
             self._bundling.cancel()
 
     def end(self, over: SpaceDropped | Closed) -> None:
-        """The space was dropped or closed: what waits is not written either."""
+        """Discard the pending changes of a space that was dropped or closed, and accept no more writes."""
         self._sealer.take()
         self._over = over
         self._stop()
         self.fail_flushes(over)
 
     async def flush(self) -> None:
-        """Return when all local writes so far are on disk. Raises ``SpaceReadOnly`` when they were taken back."""
+        """Wait until all local writes so far are on disk. Raises ``SpaceReadOnly`` if they were undone."""
         self.check_home()
         self.seal()
         if self._state.keeps_writes and self.own.unsaved:
             await self._wait_for_deletes()
             return
         if self._services.journal.fault is not None:
-            raise self._state.fault or SpaceReadOnly(self._replica.title, str(self._services.journal.fault))
+            raise self._state.fault or SpaceReadOnly(self._state.title, str(self._services.journal.fault))
         is_restoring = self._state.fault is not None and self._state.is_rebuilding
         if self.own.saved.seq < self.own.head.seq or is_restoring:
             await self._saved()
             return
         try:
-            await self._services.journal.write([])  # is the disk still there, with all that it took before?
+            await self._services.journal.write([])  # waits for other records, and checks that the disk still works
         except StorageFault as fault:
-            raise SpaceReadOnly(self._replica.name, str(fault)) from fault
+            raise SpaceReadOnly(self._state.name, str(fault)) from fault
 
     def _saved(self) -> asyncio.Future[None]:
         flush: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -320,4 +335,4 @@ class Writer:
                 await self._saved()
         except TimeoutError:
             reason = "the disk is still full. The delete is stored once more is deleted, unless the node stops first"
-            raise SpaceReadOnly(self._replica.title, reason) from None
+            raise SpaceReadOnly(self._state.title, reason) from None

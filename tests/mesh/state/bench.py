@@ -106,7 +106,7 @@ class Peer:
         self.spaces = Spaces(
             services := Services(
                 env=self.env, identity=self.identity, mesh=self.mesh, storage=self.disk, config=StateConfig(**config),
-                tell=self.facts.append, feed=self._feed, send=self._send, reach=self._reach, on_fault=self._on_fault,
+                emit=self.facts.append, feed=self._feed, send=self._send, reach=self._reach, on_fault=self._on_fault,
             )
         )  # fmt: skip
         member = SimpleNamespace(record=SimpleNamespace(version=PROTOCOL_VERSION, status="", name="", keeping="yes"))

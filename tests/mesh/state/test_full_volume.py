@@ -33,7 +33,7 @@ from mesh.extensions.records import retention
 from mesh.extensions.records.extension import RecordsExtension
 from mesh.state import disk_status
 from mesh.state.disk import space_budget
-from mesh.state.disk.journal import Entry, merged, nothing
+from mesh.state.disk.journal import JournalEntry, merged, nothing
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.sqlite import SqliteStorage
 from mesh.state.replica import writer
@@ -286,7 +286,7 @@ def test_merged_entries_have_the_effect_of_their_sequence(commits) -> None:
         storage.commit([("t", b"a", b"old"), ("u", b"b", b"old")])
     for puts, cuts in commits:
         in_order.commit(puts, cuts)
-    at_once.commit(*merged([Entry(puts, cuts, nothing, None, 0) for puts, cuts in commits]))
+    at_once.commit(*merged([JournalEntry(puts, cuts, nothing, None, 0) for puts, cuts in commits]))
     for table in "tu":
         assert [*at_once.scan(table, b"")] == [*in_order.scan(table, b"")]
 

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.base.state_config import StateConfig
-from mesh.state.disk.journal import BREATH_NS, GIVE_WAY_NS_MAX, LONG_TURN_NS, UNASKED_BYTES_MAX, Journal
+from mesh.state.disk.journal import DEFERRED_BYTES_MAX, GIVE_WAY_NS_MAX, LONG_TURN_NS, YIELD_NS, Journal
 from mesh.state.disk.memory import MemoryStorage
 from mesh.transport.base import Cut, Put, StorageFault
 from tests.fake_env import FakeEnv
@@ -117,7 +117,7 @@ def test_a_commit_takes_so_many_bytes_and_leaves_the_rest_to_the_next() -> None:
     bench = Bench()
     for key in (b"a", b"b", b"c", b"d"):
         bench.put(key, value=bytes(5 << 20))
-    assert bench.journal.has_room
+    assert bench.journal.has_capacity
     assert bench.journal.backlog > 20 << 20
     bench.env.run_for(1.0)
     assert bench.disk.commits == [[b"a"], [b"b"], [b"c"], [b"d"]]
@@ -211,13 +211,13 @@ def test_who_waits_is_told_also_if_another_raises() -> None:
 def test_room_is_called_out_once_it_is_there_again() -> None:
     bench = Bench()
     calls: list[int] = []
-    bench.journal.on_room = lambda: calls.append(bench.journal.backlog)
+    bench.journal.on_capacity = lambda: calls.append(bench.journal.backlog)
     for number in range(70):
         bench.put(bytes((number,)), value=bytes(1 << 20))
-    assert not bench.journal.has_room
+    assert not bench.journal.has_capacity
     bench.env.run_for(1.0)
     assert len(calls) == 1
-    assert bench.journal.has_room
+    assert bench.journal.has_capacity
 
 
 def test_a_closed_journal_stops_trying() -> None:
@@ -296,7 +296,7 @@ def test_received_frames_give_way_while_a_caller_waits_for_the_disk_and_after_a_
         assert journal.give_way_ns(0) == GIVE_WAY_NS_MAX
         bench.env.run_for(0.0001)
     now = bench.env.mono()
-    assert [journal.give_way_ns(now - took) for took in (LONG_TURN_NS - 1, LONG_TURN_NS)] == [0, BREATH_NS]
+    assert [journal.give_way_ns(now - took) for took in (LONG_TURN_NS - 1, LONG_TURN_NS)] == [0, YIELD_NS]
 
 
 def test_pauses_that_overlap_add_up() -> None:
@@ -309,10 +309,10 @@ def test_pauses_that_overlap_add_up() -> None:
 def test_frames_that_wait_for_room_are_let_in_when_the_disk_refuses() -> None:
     """Otherwise a full node never read the drop of the space that had filled it."""
     bench = Bench()
-    rooms = []
-    bench.journal.on_room = lambda: rooms.append(bench.journal.has_spare_room)
+    capacities = []
+    bench.journal.on_capacity = lambda: capacities.append(bench.journal.has_spare_capacity)
     bench.disk.full = True
-    bench.journal.add(("frames", b"a", bytes(UNASKED_BYTES_MAX)), bench.saved.extend, b"a")
-    assert not bench.journal.has_spare_room
+    bench.journal.add(("frames", b"a", bytes(DEFERRED_BYTES_MAX)), bench.saved.extend, b"a")
+    assert not bench.journal.has_spare_capacity
     bench.env.run_for(1.0)
-    assert rooms == [True]
+    assert capacities == [True]

@@ -13,7 +13,7 @@ from mesh.protocol.effects import Forked
 from mesh.protocol.facts import LogForked, LogRenewed, StateLost, WritesLost
 from mesh.state.base import records
 from mesh.state.replica import secret_change
-from mesh.state.replica.secret_change import KEY, META, Record, belong
+from mesh.state.replica.secret_change import KEY, META, MeshRecord, belong
 from mesh.state.replica.snapshot import Snapshot
 from mesh.transport import identity
 from mesh.transport.frame import NO_LONGER_KNOWN, is_signed_frame, marked, parse, parse_stub
@@ -350,5 +350,5 @@ def test_data_without_a_name_is_refused_only_for_what_it_shows() -> None:
     ((_, raw),) = disk.scan(records.FRAMES, b"")
     disk.commit([(records.FRAMES, b"\4more" + bytes(48), raw[:2] + OTHER.tag + raw[10:])])
     belong(disk, a, OTHER, "data", bytes)
-    assert Record.unpack(disk.get(META, KEY) or b"") == Record((OTHER.id,), "other")
+    assert MeshRecord.unpack(disk.get(META, KEY) or b"") == MeshRecord((OTHER.id,), "other")
     assert {parse(raw).former for _, raw in disk.scan(records.FRAMES, b"")} == {NO_LONGER_KNOWN}

@@ -19,7 +19,7 @@ from mesh.protocol.facts import (
     Dropped,
     SpaceStalled,
 )
-from mesh.state.disk.journal import UNASKED_BYTES_MAX, Journal
+from mesh.state.disk.journal import DEFERRED_BYTES_MAX, Journal
 from mesh.transport.base import SECOND
 from mesh.transport.frame import GENESIS, parse
 from tests import inside
@@ -174,7 +174,7 @@ def test_frames_that_waited_go_to_the_disk_no_faster_than_others() -> None:
     table.env.run_for(0.1)
     b.receive(a.id, first)
     while len(b.space().value) < count:
-        assert b.spaces.journal.backlog < UNASKED_BYTES_MAX + 2 * size
+        assert b.spaces.journal.backlog < DEFERRED_BYTES_MAX + 2 * size
         table.env.turn()
 
 

@@ -15,7 +15,7 @@ from mesh.state.replica import own_log, replay, replica
 from mesh.state.replica import snapshot as snapshot_module
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.state import SpaceState
-from mesh.state.replica.writer import Writer
+from mesh.state.replica.writer import LogWriter
 from tests.sim.mutants.mutant import mutant
 
 
@@ -53,14 +53,14 @@ def acknowledge_before_persist() -> Iterator[None]:
     async def flush(self: Any) -> None:
         self.seal()
 
-    with patch.object(Writer, "flush", flush):
+    with patch.object(LogWriter, "flush", flush):
         yield
 
 
 @mutant("chaos-folding", 20, by="came back without")  # one seed in four or five
 def gossip_before_journal() -> Iterator[None]:
     """A node's own frames leave it before they are on its disk."""
-    seal = Writer.seal
+    seal = LogWriter.seal
 
     def at_once(self: Any) -> None:
         before = self.own.head
@@ -71,7 +71,7 @@ def gossip_before_journal() -> Iterator[None]:
             self._services.feed(do.Held(log.slot, frame.first, log.head, None, len(frame.raw)))
 
     with (
-        patch.object(Writer, "seal", at_once),
+        patch.object(LogWriter, "seal", at_once),
         patch.object(Replica, "servable", lambda self, log: log.head.seq),
         patch.object(own_log, "on_peer_head", lambda state, origin, seq: (each for each in ())),
     ):
@@ -101,7 +101,7 @@ def sequence_used_again() -> Iterator[None]:
 @mutant("full-disk", 3)
 def lost_writes_stay_shown() -> Iterator[None]:
     """What the disk refused is not taken back."""
-    with patch.object(Writer, "_on_own_lost", lambda self, fault: None):
+    with patch.object(LogWriter, "_on_own_lost", lambda self, fault: None):
         yield
 
 
@@ -155,7 +155,7 @@ def _loads(join: Any) -> Any:
 @mutant("tickets", 5, by="belong to nobody", first=2)
 def name_not_kept() -> Iterator[None]:
     """A log's name is on disk with its first frame only (the bug that ``tickets`` found)."""
-    with patch.object(Writer, "keep_name", lambda self: None):
+    with patch.object(LogWriter, "keep_name", lambda self: None):
         yield
 
 
