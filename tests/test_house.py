@@ -436,22 +436,34 @@ def test_every_package_says_what_it_is_for() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-PLAIN_ENGLISH = (
-    *(f"mesh/extensions/{name}/*" for name in ("a2a", "archive", "brokers", "connections", "gateway", "mcp", "yjs")),
-    *(f"mesh/extensions/{name}/*" for name in ("agents", "audit", "backup", "demo", "namespaces", "quotas", "tasks")),
-    "mesh/extensions/registries/*",
-    "mesh/extensions/*/cli/*",
-    "mesh/extensions/observe/web/*",
-    "mesh/cli/*",
-    "mesh/control/*",
-    "mesh/extensions/http/*",
-    "mesh/base/urls/*",
-    "crdt/typed/*",
-    "mesh/extensions/blobs/*",
-    "mesh/extensions/observe/tracing/*",
-    "mesh/extensions/records/*",
-    "mesh/extensions/consensus/raft/*",
-)  # add a folder once it passes
+ALL_SOURCE = tuple(f"{folder}/*" for folder in (*PACKAGES, "gossamer", "bench"))
+ATTRIBUTES_MAX = 35
+STORED_FORMATS = {("mesh/extensions/tasks/journal/head.py", "Head")}  # its fields are the keys of one map on disk
+
+
+def attributes_of(definition: ast.ClassDef) -> set[str]:
+    """The fields that a class declares, and the attributes that its own methods set or cache."""
+    found = {ast.unparse(node.target) for node in definition.body if isinstance(node, ast.AnnAssign)}
+    for node in ast.walk(definition):
+        match node:
+            case (
+                ast.Attribute(value=ast.Name(id="self"), attr=name, ctx=ast.Store())
+                | ast.FunctionDef(name=name, decorator_list=[ast.Name(id="cached_property")])
+            ):
+                found.add(name)
+    return found
+
+
+def test_no_class_has_more_attributes_than_a_reader_can_follow() -> None:
+    too_large = {
+        (path.relative_to(ROOT).as_posix(), node.name)
+        for path in sources(*ALL_SOURCE)
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        if isinstance(node, ast.ClassDef) and len(attributes_of(node)) > ATTRIBUTES_MAX
+    }
+    assert too_large == STORED_FORMATS
+
+
 UNUSUAL_WORDS = {  # and what to write instead
     r"told|tells?|telling|says|said": "reports, returns, notifies, receives",
     r"whoever|somebody|nobody|anybody|everybody": "the caller, a node, no node, all nodes",
@@ -468,7 +480,16 @@ UNUSUAL_WORDS = {  # and what to write instead
     r"calls? off|called off": "cancel",
     r"disk refuse[sd]": "writing to disk failed",
 }
-RELEASED_NAMES = {"mesh/extensions/tasks/journal/status.py": "wishes"}  # programs may use them
+RELEASED_NAMES = {  # programs may use them
+    "mesh/extensions/tasks/journal/status.py": "wishes",
+    "mesh/protocol/reasons.py": "DISK_REFUSED",
+    "sim/convergence.py": "everybody_sees_everybody",
+    "sim/scenario.py": "story",
+    "sim/scenarios/meeting.py": "nobody_meets",
+    "transport/base.py": "has_room",
+    "transport/errors.py": "told",
+    "transport/link.py": "has_room",
+}
 YJS_TERM = "room"  # its word for a shared document
 
 
@@ -496,18 +517,21 @@ def prose(path: Path) -> Iterator[tuple[int, str]]:
 
 def unusual_words(path: Path) -> Iterator[str]:
     """Each use of a word in ``UNUSUAL_WORDS``, with its replacement."""
-    released = [name for file, name in RELEASED_NAMES.items() if path == ROOT / file]
+    released = RELEASED_NAMES.get(path.relative_to(ROOT).as_posix(), "")
     for line, text in prose(path):
+        if text == released.replace("_", " "):
+            continue
+        text = text.replace(f"``{released}``", "")
         for pattern, instead in UNUSUAL_WORDS.items():
             found = re.search(rf"\b({pattern})\b", text, re.IGNORECASE)
             is_yjs_term = pattern == YJS_TERM and "yjs" in str(path.relative_to(ROOT))
-            if found and found[0] not in released and not is_yjs_term:
+            if found and not is_yjs_term:
                 yield located(path, line, f"{found[0]!r}: write {instead}")
 
 
 def test_names_and_comments_use_the_words_of_the_field() -> None:
     """A reader who knows the field should not have to learn a private vocabulary."""
-    wrong = [each for path in sources(*PLAIN_ENGLISH) for each in unusual_words(path)]
+    wrong = [each for path in sources(*ALL_SOURCE) for each in unusual_words(path)]
     assert not wrong, "\n".join(wrong)
 
 
