@@ -54,7 +54,7 @@ def pieces(kept: list[set[int]]) -> list[Piece]:
         each = [[offset for _, offset in run] for _, run in groupby(runs, lambda run: run[1] - run[0])]
         alone = len(each) == 1 and found and (len(found) < 2 or found[-2][1] < found[-1][0])
         if alone and found[-1][1:] == (seq - 1, each[0][0], each[0][-1]):
-            found[-1] = found[-1]._replace(last_seq=seq)
+            found[-1] = Piece(found[-1][0], seq, each[0][0], each[0][-1])
             continue
         found += [Piece(seq, seq, run[0], run[-1]) for run in each]
     return found
