@@ -32,9 +32,13 @@ def hour(world: World) -> None:
         while not is_over:
             number += 1
             try:
-                outcomes["answered"] += await client.node.call("double", number, timeout=30.0) == 2 * number
+                answer = await client.node.call("double", number, timeout=30.0)
             except MeshError as failed:
                 outcomes[type(failed).__name__] += 1
+            else:
+                if answer != 2 * number:
+                    raise Violated(f"double({number}) returned {answer!r}")
+                outcomes["answered"] += 1
             await asyncio.sleep(CALL_EVERY_S)
 
     def inject_fault(victim: SimNode, others: list[SimNode]) -> None:
@@ -58,15 +62,16 @@ def hour(world: World) -> None:
                 with world.latency(0.2):
                     world.run_for(length)
 
-    for caller in range(CALLERS):
-        world.start_in(client, call(caller * 1_000_000))
+    callers = [world.start_in(client, call(index * 1_000_000)) for index in range(CALLERS)]
     until = world.now + HOUR_S
     while world.now < until:
         world.run_for(10.0 * rng.random())
         victim, *others = rng.sample(workers, len(workers))
         inject_fault(victim, others)
     is_over = True
-    world.run_for(35.0)
+    world.run_until(lambda: all(caller.done() for caller in callers), within=35.0)
+    for caller in callers:
+        caller.result()
     calls = outcomes.total()
     failed = calls - outcomes["answered"]
     if failed > FAILED_MAX * calls:
