@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from mesh import MeshError, ProvidersBusy
+from mesh import MeshError
 from sim.base.verdict import Violated
 from sim.extensions.agents.checkers import AtMostOnce, is_directory_right
 from sim.extensions.agents.scenarios.crowd import ONCE, clerk
@@ -14,7 +14,7 @@ from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 
-CALLERS = 3  # per node
+CALLERS = 3  # per node; too few to fill the agents, so even ProvidersBusy is a failure
 LISTED_WITHIN_S = 5.0
 
 
@@ -44,10 +44,6 @@ def rollout(world: World) -> None:
                     await node.node.call("book", slot)
                     once.answered(slot)
                     answered["book"] += 1
-            except ProvidersBusy as busy:
-                answered["busy"] += 1
-                if "as many calls" not in str(busy):
-                    raise Violated(f"nobody took a call: {busy}") from busy
             except MeshError as error:
                 raise Violated(f"a call failed: {type(error).__name__}: {error}") from error
             await asyncio.sleep(rng.random() * 0.1)
