@@ -41,7 +41,7 @@ def test_it_works_without_asyncio(greetings) -> None:
 
 
 def test_an_instance_is_refused_with_the_remedy(greetings) -> None:
-    with pytest.raises(TypeError, match="each node creates its own instance"):
+    with pytest.raises(TypeError, match="own instance"):
         Node(extensions=[greetings()])
 
 

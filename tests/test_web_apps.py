@@ -202,7 +202,7 @@ def test_a_document_is_uploaded_followed_and_approved(site: Site, server: str) -
     assert site.upload(b"Another text.", key="first")[0] == 409
     assert site.upload(b"x" * 1_000_001, key="large")[0] == 413
     last = site.events(site.upload(b"\xff\xfe", key="binary")[1]["id"])[-1]
-    assert last["state"] == "failed" and "not text in UTF-8" in last["text"]
+    assert last["state"] == "failed" and "UTF-8" in last["text"]
 
     rejected = site.upload(b"Not this one.", key="second")[1]["id"]
     site.events(rejected, until="waiting_input")

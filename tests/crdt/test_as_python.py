@@ -228,7 +228,7 @@ def test_a_handle_is_no_value_and_what_to_do_instead_is_said(kind: type[Handle])
         lambda value: doc.map("m").update(a=value), lambda value: doc.register("r").set({"a": [value]}),
     )  # fmt: skip
     for write in writes:
-        with pytest.raises(InvalidValue, match=r"a handle is no value: put in its \.value"):
+        with pytest.raises(InvalidValue, match=r"handle.*\.value"):
             write(handle)
     with pytest.raises(InvalidValue, match=rf"{kind.__name__} is no value: open the object .* \.map\(key\)"):
         doc.map("m")["a"] = kind

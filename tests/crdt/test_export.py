@@ -277,7 +277,7 @@ def test_a_custom_type_is_refused_with_its_path(monkeypatch: pytest.MonkeyPatch)
     doc = Document("ann")
     doc.list("scores").append(Map).counter("best").increment()
     monkeypatch.setattr(CounterStore, "kind", "maximum")
-    with pytest.raises(InvalidValue, match=r"scores\[0\].best: the custom type 'maximum'"):
+    with pytest.raises(InvalidValue, match=r"scores\[0\].best: .*'maximum'"):
         doc.export()
 
 

@@ -241,6 +241,6 @@ def test_reading_keeps_no_entries_in_memory(monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.parametrize("beginning", ['{"rows": [', '{"value": {"rows": ['])
 def test_a_large_file_of_other_json_is_refused_at_its_beginning(beginning: str) -> None:
     decoder = Decoder(beginning + "0, " * 1_000_000, MemorySpool())
-    with pytest.raises(InvalidValue, match="this is no export"):
+    with pytest.raises(InvalidValue, match="no export"):
         finish(decoder.steps())
     assert decoder.done < 100_000

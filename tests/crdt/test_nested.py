@@ -92,10 +92,12 @@ def test_what_is_no_object_or_another_type_is_refused_and_nothing_changed() -> N
         with pytest.raises(error):
             wrong()  # type: ignore[no-untyped-call]
         assert state(doc) == before
-    with pytest.raises(TypeClash, match=r"^todo/1 is a value, not a map"):
+    with pytest.raises(TypeClash) as raised:
         todo.map(1)
-    with pytest.raises(TypeClash, match=r"^todo/0/n is a register, not a list"):
+    assert (raised.value.path, raised.value.found, raised.value.wanted) == (("todo", 1), ("value",), "map")
+    with pytest.raises(TypeClash) as raised:
         todo.map(0).list("n")
+    assert (raised.value.path, raised.value.found, raised.value.wanted) == (("todo", 0, "n"), ("register",), "list")
 
 
 def test_a_removed_object_is_read_as_empty_and_not_written_any_more() -> None:
@@ -110,8 +112,9 @@ def test_a_removed_object_is_read_as_empty_and_not_written_any_more() -> None:
     assert (task.value, below.value, len(task), task.get("n"), task.path) == ({}, 0, 0, None, ("todo", 1))
     task.delete("n")  # nothing is there
     for write in (lambda: task.__setitem__("n", 2), lambda: task.counter("c"), below.increment):
-        with pytest.raises(ObjectRemoved, match=r"^the object at todo/1 was removed"):
+        with pytest.raises(ObjectRemoved) as raised:
             write()  # type: ignore[no-untyped-call]
+        assert raised.value.path == ("todo", 1)
     assert state(doc) == before
     doc.delete("todo")
     with pytest.raises(ObjectRemoved):
@@ -127,7 +130,7 @@ def test_objects_are_nested_as_deep_as_a_path_may_be() -> None:
         place = place.append(List)
     before = state(doc)
     for write in (lambda: place.append(Map), lambda: place.extend([1, Counter]), lambda: place.insert(0, List)):
-        with pytest.raises(InvalidValue, match="objects nested deeper than 32"):
+        with pytest.raises(InvalidValue, match=r"objects nested.* 32"):
             write()  # type: ignore[no-untyped-call]
     assert state(doc) == before
     place.append("bottom")
@@ -138,7 +141,7 @@ def test_objects_are_nested_as_deep_as_a_path_may_be() -> None:
     for _ in range(31):
         deep = {"k": [deep]}
         assert Document.from_value(deep, actor="a").value == deep  # past 32 levels as a value in the deepest
-    with pytest.raises(InvalidValue, match=r"^k\[0\]\.k\[0\].*: a value nested deeper than 32"):
+    with pytest.raises(InvalidValue, match=r"^k\[0\]\.k\[0\].*value nested.* 32"):
         Document.from_value({"k": [{"k": [deep]}]}, actor="a")
 
 

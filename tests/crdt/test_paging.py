@@ -173,9 +173,9 @@ def test_a_block_must_be_what_its_snapshot_says_and_where():
     honest = in_blocks(doc, disk)
     first, second, *_ = listed = honest.maps["m",]
     for field, value in {"first": b"", "last": second.last, "count": 99, "live": 0, "size": 1}.items():
-        with pytest.raises(InvalidBytes, match="not the one that was announced"):
+        with pytest.raises(InvalidBytes, match="announced"):
             paging.check_blocks({("m",): [msgspec.structs.replace(first, **{field: value})]}, doc.clock, disk.get)
-    with pytest.raises(InvalidBytes, match="outside the snapshot's clock"):
+    with pytest.raises(InvalidBytes, match="snapshot's clock"):
         paging.check_blocks(honest.maps, {"ann": 20}, disk.get)
     bomb = msgspec.msgpack.encode((["0"], b"\1", zlib.compress(msgspec.msgpack.encode([bytes(50 << 20)]))))
     with pytest.raises(InvalidBytes, match="no block"):

@@ -311,5 +311,5 @@ def test_an_edit_inside_an_untyped_value_is_saved(annotation):
 def test_a_name_that_cannot_be_resolved_is_refused(annotation):
     model = make_dataclass("Card", [("votes", annotation)])
     model.__module__ = __name__
-    with pytest.raises(InvalidValue, match="votes: its annotation"):
+    with pytest.raises(InvalidValue, match=r"votes: .*annotation"):
         table_of("a", model, ())

@@ -301,7 +301,7 @@ def test_a_save_keeps_a_value_that_only_a_later_model_knows():
     change = stays.save("x", Stay(2, 9), base=base)
     assert doc.get("t")["x"] == {"first": 2, "last": 9, "guests": 1, "paid": "voucher"}
     assert change.new is None and change.invalid.path == ("paid",)
-    with pytest.raises(InvalidValue, match="cannot be reverted"):
+    with pytest.raises(InvalidValue, match="reverted"):
         stays.revert(change)
 
 

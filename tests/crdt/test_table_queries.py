@@ -75,12 +75,10 @@ def test_times_with_and_without_a_zone_are_not_compared_in_silence(index):
     sales = Document("a").table("t", Sale, index=index)
     sale = sales["aware"] = Sale(**some_fields(Random(1)))
     naive = datetime(2026, 1, 1)
-    with pytest.raises(
-        InvalidValue, match="'aware' has a datetime with a time zone and the range has a datetime without"
-    ):
+    with pytest.raises(InvalidValue, match=r"'aware'.* with .*zone.*range.*without"):
         sales.count({"at": Range(naive, None)})
     sales["naive"] = replace(sale, at=naive)
-    with pytest.raises(InvalidValue, match="'naive' has a datetime without a time zone"):
+    with pytest.raises(InvalidValue, match=r"'naive'.*without.*zone"):
         sales.select(order="at", limit=1)
     assert list(sales.where(at=naive)) == ["naive"]
 

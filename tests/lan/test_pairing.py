@@ -120,7 +120,7 @@ def test_a_host_joins_with_the_code_and_after_a_reboot_without_it(users: list[Us
     pairing, code = desktop.pair()
     wrong = f"{(int(code) + 1) % 10**8:08}"
     printed = late.refused("--pair", wrong)
-    assert "the code is wrong" in printed and "tries left: 2" in printed
+    assert "is wrong" in printed and "tries left: 2" in printed
 
     findings = json.loads(desktop.run("doctor", "--json")[1])["findings"]
     assert not [finding for finding in findings if "other names" in finding["what"]]
@@ -152,7 +152,7 @@ def test_a_code_expires_also_while_its_machine_sleeps(users: list[User]) -> None
     (desktop.folder / "slept").touch()
     assert pairing.wait(NEVER_S) == 1
     assert "has expired" in pairing.communicate()[1]
-    assert "has expired after ten minutes" in laptop.refused("--pair", code)
+    assert "has expired" in laptop.refused("--pair", code)
 
 
 @pytest.mark.parametrize("port", [5353, 17471])

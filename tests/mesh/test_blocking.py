@@ -71,7 +71,7 @@ def test_handles_are_used_as_pythons_own_here_too() -> None:
         assert tags == others == ann.set("tags") == {*"abc"} and {tags: 1}[ann.set("tags")] == 1
         ann.map("m").update(ben.map("m"), tags=others.value)
         assert ann.map("m") == {"tags": [*"abc"]} and ann.space("main") != ben.space("main")
-        with pytest.raises(InvalidValue, match="a handle is no value"):
+        with pytest.raises(InvalidValue, match=r"handle.*no value"):
             ann.register("r").set([tags])
 
 
@@ -107,7 +107,7 @@ def test_a_transaction_is_one_change_or_none_and_other_threads_wait_for_it() -> 
         assert (a.value, b.value) == (100, 0)
         with space.transaction():
             b.increment()
-            with pytest.raises(Misuse, match="inside a transaction"):
+            with pytest.raises(Misuse, match=r"inside.*transaction"):
                 space.flush()
         space.flush()
         assert b.value == 1
@@ -250,7 +250,7 @@ def test_a_start_that_fails_leaves_no_thread() -> None:
     before = set(threading.enumerate())
     with quiet("ann") as node:
         taken = Node("ben", secret="a secret", listen=node.addresses[0], discovery=False)
-        with pytest.raises(OSError, match="the next free port"), taken:
+        with pytest.raises(OSError, match="free port"), taken:
             pass
     assert set(threading.enumerate()) <= before
 

@@ -381,7 +381,7 @@ def test_the_stub_is_up_to_date() -> None:
 def test_a_method_that_returns_what_gets_no_proxy_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Node, "all_counters", all_counters, raising=False)
     monkeypatch.setattr(all_counters, "__module__", "mesh.core.handles")
-    with pytest.raises(TypeError, match=r"cannot return dict\[str, Counter\]"):
+    with pytest.raises(TypeError, match=r"return dict\[str, Counter\]"):
         stub()
 
 

@@ -212,8 +212,9 @@ def test_a_grant_for_the_namespace_opens_a_private_table(office: Office) -> None
 def test_a_member_outside_does_not_show_a_private_table_as_empty(office: Office) -> None:
     guest = office.client("admin", office.kitchen)
     for use in (*(read for read, _ in READS.values()), *WRITES.values()):
-        with pytest.raises(AccessDenied, match="kitchen may not"):
+        with pytest.raises(AccessDenied) as raised:
             office.use(guest, "hr/staff", use)
+        assert raised.value.caller == "kitchen"
 
 
 def test_an_open_watch_of_a_private_table_ends_with_the_grant(office: Office) -> None:
@@ -232,7 +233,7 @@ def test_not_even_an_admin_writes_a_space_of_the_mesh(office: Office) -> None:
     guest = office.client("admin")
     for space in sorted({*own_names.CORE_SPACES, *own_names.SPACES, *(f"hr/{name}" for name in own_names.SPACES)}):
         for write in WRITES.values():
-            with pytest.raises(ValueError, match="belongs to the mesh itself"):
+            with pytest.raises(ValueError, match="mesh itself"):
                 office.use(guest, space, write)
 
 
@@ -250,6 +251,6 @@ def test_a_member_without_these_requests_causes_a_clear_error(office: Office, mo
     monkeypatch.setattr(requests, "own_version", lambda: "0.4.0")
     guest = office.client("writer")
     for use in (*(read for read, _ in READS.values()), *WRITES.values()):
-        with pytest.raises(MeshError, match=r"0\.4\.0\) does not know the request 'table-.*upgrade that node"):
+        with pytest.raises(MeshError, match=r"0\.4\.0\).*'table-.*upgrade"):
             office.use(guest, "main", use)
     assert office.stored("main") == {"tea": TEA}

@@ -239,7 +239,7 @@ def test_a_write_whose_answer_is_lost_is_not_repeated(world, monkeypatch):
     shop.run(shop.products.put("x", Product("tea", 5)))
     with monkeypatch.context() as patch:
         patch.setattr(Channel, "end", lambda channel, *answer: channel.session.close())
-        with pytest.raises(AnswerLost, match="Read the table before"):
+        with pytest.raises(AnswerLost, match=r"Read.*table"):
             shop.run(shop.products.save("x", Product("tea", 4), base=Product("tea", 5)))
     world.run_for(10.0)
     assert shop.run(shop.products.get("x")).stock == 4

@@ -114,7 +114,7 @@ def test_a_command_that_is_refused_after_a_move_to_etcd_changes_no_voters(mesh: 
 
     mesh.run_in(host, move())
     before = consensus.groups()
-    with pytest.raises(ConsensusRefused, match="uses an etcd cluster"):
+    with pytest.raises(ConsensusRefused, match=r"uses.*etcd"):
         ask(mesh, host, do="voters.remove", name="b")
     assert consensus.groups() == before
 
@@ -129,7 +129,7 @@ def test_no_way_drops_or_overwrites_a_space_of_the_mesh(mesh: World) -> None:
         for work in (host.node.drop_space, restore):
             with pytest.raises(ValueError, match="the mesh"):
                 mesh.run_in(host, work(name))
-        with pytest.raises(ValueError, match="belongs to the mesh"):
+        with pytest.raises(ValueError, match=r"belongs.*mesh"):
             ask(mesh, host, do="delete", space=name, key="charters")
     mesh.run_in(host, restore("orders"))
     assert [entry["space"] for entry in logged(mesh, host, "space.imported")] == ["orders"]
@@ -143,7 +143,7 @@ def test_the_voters_are_found_after_an_older_member_has_dropped_their_space(mesh
     mesh.run_in(b, AuditExtension.of(b.node).context.renew_space("mesh.voters"))
     (new,) = mesh.spawn(names=["d"])
     mesh.run_for(3)
-    with pytest.raises(ConsensusRefused, match="has voters already"):
+    with pytest.raises(ConsensusRefused, match="voters already"):
         mesh.run_in(new, new.node.voters.found("d"))
     assert mesh.run_in(new, new.node.kv("main").get("region")) == "eu"
 

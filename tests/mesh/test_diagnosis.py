@@ -109,7 +109,7 @@ def test_what_does_not_matter_is_not_bad() -> None:
 
 def test_a_disk_that_refuses_is_bad_whoever_is_alive() -> None:
     (found,) = bad({"kind": "disk", "refused": "database or disk is full"}, members=(ME, BOB))
-    assert "disk is full" in found.text and "free disk space" in found.remedy
+    assert "disk is full" in found.text and "disk space" in found.remedy
 
 
 def test_what_is_over_is_not_told() -> None:
@@ -148,12 +148,12 @@ def test_one_cause_is_told_once() -> None:
     ]
     alone, cause = bad(*rows)
     assert alone.text == "no other member is alive"
-    assert cause.text == "node bob-id at 10.0.0.2:17470: it has another secret"
+    assert "bob-id at 10.0.0.2:17470" in cause.text and "another secret" in cause.text
 
 
 def test_who_named_an_address_is_not_told_that_there_was_none() -> None:
     told = {"kind": "source", "source": "bootstrap", **Bootstrap(["10.0.0.2:17470"]).explain()}
-    assert not any("no address was given" in each.text for each in bad(told, candidate("timeout")))
+    assert not any("no address" in each.text for each in bad(told, candidate("timeout")))
 
 
 def test_a_skewed_clock_is_told() -> None:

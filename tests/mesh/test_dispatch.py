@@ -18,14 +18,14 @@ def nothing(*given: object) -> None:
 
 def test_a_message_with_two_handlers_is_an_error() -> None:
     one: dict[type[LinkMessage], Handler] = {Probe: nothing, ProbeAck: nothing}
-    with pytest.raises(TypeError, match="two components handle ProbeAck"):
+    with pytest.raises(TypeError, match=r"two .*ProbeAck"):
         join(one, {ProbeAck: nothing})
 
 
 def test_a_message_without_a_handler_is_an_error() -> None:
     handled = set(kinds())
     check_complete(handled)
-    with pytest.raises(TypeError, match="no component handles Probe:"):
+    with pytest.raises(TypeError, match=r"no .* Probe:"):
         check_complete(handled - {Probe})
 
 

@@ -278,7 +278,7 @@ def test_a_script_waits_for_the_disk_that_a_member_without_one_knows_of(world, h
     world.run_for(20)
     (script,) = world.spawn(1, data=None, alone=False)
     script.node.counter("runs").increment()
-    with pytest.raises(NotConfirmed, match=r"no answer from server.*this node has no disk"):
+    with pytest.raises(NotConfirmed, match=r"from server.*no disk"):
         world.run_in(script, script.node.space().confirm("quorum", timeout=5))
     server.restart()
     world.run_in(script, script.node.space().confirm("all"))

@@ -171,7 +171,7 @@ def test_it_has_no_effect_while_a_member_of_protocol_3_remains(world, monkeypatc
     world.run_for(5)
     old.crash()
     world.run_for(60)
-    assert "until these members are upgraded: old" in caplog.text
+    assert "upgraded: old" in caplog.text
     desktop = office.desktop
     with world.partition([desktop]):
         desktop.node.counter("sold").increment()

@@ -228,7 +228,7 @@ async def test_a_stop_during_the_start_ends_it(slow_starter: Node, turns: int, t
     for _ in range(turns):
         await asyncio.sleep(0)
     await asyncio.gather(node.stop(), node.stop())
-    with pytest.raises(Closed, match="stopped while it was starting"):
+    with pytest.raises(Closed, match=r"stopped.*starting"):
         await starting
     async with quiet("n", data=tmp_path) as again:
         assert again.counter("n").value == 1

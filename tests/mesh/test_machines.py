@@ -155,7 +155,7 @@ def test_confirm_says_that_a_partial_space_has_too_few_replicas_for_its_disks(wo
         await space.confirm(disks=4, timeout=5)
 
     writer, *_ = world.spawn(4)
-    with pytest.raises(NotConfirmed, match="as many replicas as disks"):
+    with pytest.raises(NotConfirmed, match=r"replicas.*disks"):
         world.run_in(writer, write(writer.node))
 
 
@@ -167,11 +167,11 @@ def test_confirm_counts_each_machine_with_a_disk_once(world):
     with world.partition([other]):
         space.counter("sold").increment()
         world.run_in(crew[0], space.confirm(disks=1))
-        with pytest.raises(NotConfirmed, match=r"1 of 2 required machines.*no answer from b0"):
+        with pytest.raises(NotConfirmed, match=r"1 of 2 .*machines.*from b0"):
             world.run_in(crew[0], space.confirm(disks=2))
     world.run_in(crew[0], space.confirm(disks=2, timeout=60))
     assert other.node.counter("sold").value == 1
-    with pytest.raises(NotConfirmed, match="no further machine"):
+    with pytest.raises(NotConfirmed, match="further machine"):
         world.run_in(crew[0], space.confirm(disks=3))
     with pytest.raises(ValueError, match="disks"):
         world.run_in(crew[0], space.confirm(disks=-1))

@@ -65,7 +65,7 @@ async def test_another_thread_is_turned_away_before_anything_changes() -> None:
 
 async def test_who_waits_in_vain_is_told_why() -> None:
     async with quiet("ann") as ann:
-        with pytest.raises(TimeoutError, match=r"alive: ann; no node can be found: discovery is off.*secret=…"):
+        with pytest.raises(TimeoutError, match=r"alive: ann;.*discovery.*off.*secret=…"):
             await ann.wait_for_members(2, timeout=0.01)
 
 

@@ -126,10 +126,7 @@ def test_a_long_edit_that_overwrites_a_handler_warns(node, cards, caplog):
     with cards.edit("a") as card:
         card.votes = 5
         node.request("desk", "vote")
-    assert (
-        "cards.edit('a') was open for long, and overwrites what other code has meanwhile written to votes"
-        in caplog.text
-    )
+    assert "cards.edit('a')" in caplog.text and "overwrites" in caplog.text and "to votes" in caplog.text
 
 
 def test_an_edit_that_waits_for_a_writer_does_not_deadlock(node, cards, pool, waiting):

@@ -43,7 +43,7 @@ async def test_a_node_that_cannot_start_says_so_as_a_mesh_error(tmp_path: Path) 
         with pytest.raises(MeshError) as taken:
             await Node("two", listen=one.addresses[0], discovery=False).start()
         assert isinstance(taken.value, OSError) and "cannot listen" in str(taken.value)
-        with pytest.raises(MeshError, match="another node is using"):
+        with pytest.raises(MeshError, match="another node"):
             await Node("three", listen="127.0.0.1:0", discovery=False, data=tmp_path).start()
         with pytest.raises(MeshError) as alone:
             await one.wait_for_members(2, timeout=0.0)

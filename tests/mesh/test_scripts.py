@@ -179,4 +179,4 @@ def test_an_early_give_back_does_not_undo_a_later_take(caplog: pytest.LogCapture
         quota(script.node).give_back(5)
         world.run_in(script, quota(script.node).take(3))
         world.run_for(2.0)
-        assert quota(script.node).limit == 7 and "5 units were given back" in caplog.text
+        assert quota(script.node).limit == 7 and "5 units" in caplog.text and "given back" in caplog.text

@@ -65,8 +65,9 @@ async def test_from_no_secret_to_a_first_one_to_open_and_back_nothing_is_lost(tm
 async def test_another_name_is_another_mesh(tmp_path: Path) -> None:
     async with members(tmp_path, "ann", secret="x") as (ann,):
         ann.counter("n").increment()
-    with pytest.raises(mesh.DataOfAnotherMesh, match=r"ann belongs to the mesh 'default', not to 'office'") as told:
+    with pytest.raises(mesh.DataOfAnotherMesh) as told:
         await Node("ann", mesh="office", secret="x", data=tmp_path / "ann", discovery=False).start()
+    assert (told.value.data, told.value.owner, told.value.mesh) == (str(tmp_path / "ann"), "default", "office")
     assert isinstance(told.value, MeshError)
     async with members(tmp_path, "ann", secret="y") as (ann,):
         assert ann.space().value == {"n": 1}

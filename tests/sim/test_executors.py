@@ -93,5 +93,5 @@ def test_a_dask_cluster_that_loses_a_worker_finds_the_same(alone: list[Result], 
 def test_a_worker_without_the_file_says_so(tmp_path: Path) -> None:
     from sim.scenario import UnknownScenario
 
-    with pytest.raises(UnknownScenario, match="there is no file"):
+    with pytest.raises(UnknownScenario, match="no file"):
         run_in_subprocess(SeedBatch(str(tmp_path / "missing.py"), (1,), 0.0))

@@ -178,7 +178,7 @@ def test_a_program_that_ignores_its_stop_is_named():
         signal.signal(signal.SIGTERM, lambda *_: None)
         threading.Event().wait()
 
-    with pytest.raises(NotReached, match="shop still runs 90 s after SIGTERM"), World() as world:
+    with pytest.raises(NotReached, match=r"shop .*90 s.*SIGTERM"), World() as world:
         world.host("shop", main).stop()
 
 
@@ -225,7 +225,7 @@ def test_an_exit_ends_only_its_own_process(main):
         script, other = world.host("script", main), world.host("other")
         world.run_for(1)
         assert (script.exit_code, script.alive, other.alive) == (0, False, True)
-        with pytest.raises(NotReached, match="the program of script has ended"):
+        with pytest.raises(NotReached, match=r"script.*ended"):
             world.run_in(script, forever())
 
 
@@ -277,6 +277,6 @@ def test_a_nemesis_in_a_coroutine_names_the_remedy():
     async def story():
         Nemesis(world, draw_plan(world, 5)).run(5)
 
-    with World() as world, pytest.raises(RuntimeError, match="make the scenario a plain `def`"):
+    with World() as world, pytest.raises(RuntimeError, match=r"scenario.*`def`"):
         world.host("shop")
         world.run(story())

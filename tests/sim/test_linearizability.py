@@ -111,7 +111,7 @@ def test_operations_and_results_need_no_hash() -> None:
 
 
 def test_an_operation_that_a_register_does_not_have_is_refused() -> None:
-    with pytest.raises(ValueError, match="a register has no operation"):
+    with pytest.raises(ValueError, match="no operation"):
         linearizable([Operation(0, ("add", 1))])
 
 

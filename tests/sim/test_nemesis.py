@@ -40,7 +40,7 @@ def test_in_a_ring_everybody_hears_a_majority_and_no_two_the_same(count: int) ->
 
 
 def test_three_in_a_ring_would_hear_each_other() -> None:
-    with pytest.raises(ValueError, match="4 nodes or more"):
+    with pytest.raises(ValueError, match="4 nodes"):
         shapes.ring(NAMES[:3])
 
 

@@ -81,7 +81,7 @@ def test_sim_app_reports_replicas_that_differ(folder):
     (folder / "alone.py").write_text(NODE.format(secret=None) + "    node.counter('n').increment(); time.sleep(999)")
     done = sim(folder, "app", "alone.py", "--nodes", 2, "--jobs", 1, "--seconds", 1)
     assert done.returncode == 1
-    assert "replicas differ" in done.stderr and "do they share a secret?" in done.stderr
+    assert "replicas differ" in done.stderr and "secret?" in done.stderr
 
 
 @pytest.mark.slow

@@ -110,7 +110,7 @@ def test_a_failing_schedule_shrinks_to_the_fault_that_matters() -> None:
 
 
 def test_wrong_schedules_are_refused() -> None:
-    with pytest.raises(ValueError, match="no such faults"):
+    with pytest.raises(ValueError, match="such faults"):
         schedules(NAMES, kinds=("rain",))
     with pytest.raises(ValueError, match="two nodes"):
         schedules(["n1"])

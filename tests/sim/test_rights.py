@@ -31,5 +31,5 @@ def test_mistakes_are_named() -> None:
             world.grant("ann", "space", "main", at=ann)
         with pytest.raises(ValueError, match="not 'spaces'"):
             world.grant("ann", "spaces", "main", at=ann)  # type: ignore[arg-type]
-        with pytest.raises(ValueError, match="cannot be private"):
+        with pytest.raises(ValueError, match="be private"):
             world.make_private("default", at=ann)

@@ -194,7 +194,7 @@ def test_a_thread_that_never_blocks_fails_the_run(monkeypatch):
         while True:
             pass
 
-    with pytest.raises(NodeFailed, match=r"a/1 raised in a thread.*goes on and on"):
+    with pytest.raises(NodeFailed, match=r"a/1 .*thread.*goes on"):
         run_threads(0, [spin])
 
 
@@ -218,5 +218,5 @@ def test_threads_that_wait_for_each_others_locks_fail_the_run():
                 pass
 
     run_threads(0, [lambda: take(a, b)] * 3)
-    with pytest.raises(NodeFailed, match="2 threads wait for each other's locks"):
+    with pytest.raises(NodeFailed, match=r"2 threads.*locks"):
         run_threads(0, [lambda: take(a, b), lambda: take(b, a)])

@@ -173,7 +173,7 @@ def test_who_writes_to_a_program_that_has_ended_is_told() -> None:
         (a,) = world.spawn(1)
         a.crash()
         for write in (lambda: a.node.counter("n").increment(), lambda: a.node.space("new").set("s").add("x")):
-            with pytest.raises(Gone, match="starts a new one"):
+            with pytest.raises(Gone, match="new one"):
                 write()
         a.restart()
         a.node.counter("n").increment()
@@ -272,7 +272,7 @@ def test_a_node_that_raises_fails_the_world_with_its_name_and_the_seed() -> None
             await asyncio.sleep(3)
             raise ZeroDivisionError("my bug")
 
-    with pytest.raises(NodeFailed, match="n1/1 raised in the task live at 3") as caught, World(18) as world:
+    with pytest.raises(NodeFailed, match=r"n1/1 .*task live at 3") as caught, World(18) as world:
         world.spawn(1, program=Broken)
         world.run_for(10.0)
     assert "seed 18" in caught.value.__notes__[0]

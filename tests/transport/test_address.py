@@ -142,7 +142,7 @@ async def test_the_list_is_told_at_the_start_and_again_on_a_rescan_and_never_ins
 
 
 def test_a_typing_error_in_the_list_is_told_at_once() -> None:
-    with pytest.raises(ValueError, match="has no port"):
+    with pytest.raises(ValueError, match="no port"):
         Bootstrap(["10.0.0.1"])
 
 

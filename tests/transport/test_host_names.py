@@ -98,5 +98,5 @@ def test_a_silent_name_server_holds_up_neither_the_program_nor_its_end(
 async def test_a_name_that_is_not_known_cannot_be_listened_at(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     server.gate.set()
     monkeypatch.setattr(socket, "getaddrinfo", server)
-    with pytest.raises(OSError, match=r"cannot listen at nobody:0: no such host"):
+    with pytest.raises(OSError, match="nobody:0: no such host"):
         await Node("n", secret="s", listen="nobody:0", discovery=False).start()

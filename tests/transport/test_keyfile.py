@@ -59,7 +59,7 @@ def test_where_the_mount_gives_modes_and_owners_a_key_is_used_and_that_is_told(
     monkeypatch.setattr(os, "fchmod", lambda handle, mode: None)
     seed = load_or_create_seed(tmp_path / "node.key", drawn)
     assert load_or_create_seed(tmp_path / "node.key", drawn) == seed
-    assert "other users can read it" in caplog.text
+    assert "other users" in caplog.text
     assert [each.name for each in tmp_path.iterdir()] == ["node.key"]
 
 

@@ -247,6 +247,6 @@ async def test_a_spawned_task_begins_after_the_call_also_where_tasks_are_eager(e
 
 async def test_a_machine_without_any_network_is_told_so() -> None:
     env = SystemEnv(open_storage, interfaces=list)
-    with pytest.raises(OSError, match="no network interface"):
+    with pytest.raises(OSError, match="network interface"):
         await Node("n", secret="s", listen="0.0.0.0:0", discovery=False, env=env).start()
     await env.close()

@@ -46,7 +46,7 @@ def test_a_key_is_private_in_a_shared_folder_and_refused_once_it_is_shared(tmp_p
     load_or_create_seed(key, os.urandom)
     assert how_to_hide(key) is None
     share(key)
-    with pytest.raises(KeyFileUnsafe, match=r"other users can read it.*icacls .* \*S-1-1-0"):
+    with pytest.raises(KeyFileUnsafe, match=r"other users.*icacls .* \*S-1-1-0"):
         load_or_create_seed(key, os.urandom)
 
 

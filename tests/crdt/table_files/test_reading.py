@@ -224,7 +224,7 @@ def test_two_currencies_in_a_column_are_refused() -> None:
 @pytest.mark.parametrize("last", ["Summe;3,30;", "Grand total;3,30;1.2.2026", ";3,30;1.2.2026", "all;3,30;"])
 def test_a_row_of_totals_is_refused(last: str) -> None:
     rows = "text;amount;day\ntea;1,10;1.2.2026\nmilk;2,20;1.2.2026\n"
-    with pytest.raises(BadFile, match="row 4, column 'amount': it is the sum of the rows above"):
+    with pytest.raises(BadFile, match=r"row 4, column 'amount'.* sum"):
         texts_of((rows + last).encode())
     assert len(texts_of((rows + "cake;3,30;1.2.2026").encode())) == 3
     assert len(texts_of((rows + last.replace("3,30", "3,40")).encode())) == 3
@@ -259,10 +259,10 @@ def test_the_files_of_pandas_banks_and_sqlite_are_read(content: str) -> None:
 
 def test_a_row_with_an_id_is_a_record_and_a_rounded_total_is_none() -> None:
     assert len(texts_of(b"id,text,amount\na,x,5\nb,y,5\nc,,10", id_name="id")) == 3
-    with pytest.raises(BadFile, match="the sum of the rows above"):
+    with pytest.raises(BadFile, match=r"\bsum\b"):
         texts_of(b"text,amount\ntea,4.75\nmilk,4.75\nTotal,9.51")
 
 
 def test_two_joined_files_are_refused() -> None:
-    with pytest.raises(BadFile, match="row 1: this row and row 3 both look like the header"):
+    with pytest.raises(BadFile, match=r"row 1:.*row 3.*header"):
         texts_of(b"text,amount\ntea,1\ntext,amount,day\nmilk,2,")

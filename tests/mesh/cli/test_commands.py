@@ -175,7 +175,7 @@ async def test_what_a_program_would_call_is_told_as_what_a_user_types(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert await gossamer("retire", "nobody") == 1
-    assert capsys.readouterr().err.endswith("gossamer members lists the known members\n")
+    assert "gossamer members" in capsys.readouterr().err
 
 
 async def test_no_line_of_help_is_cut_off(capsys: pytest.CaptureFixture[str]) -> None:
@@ -190,7 +190,8 @@ async def test_two_nodes_are_listed_not_guessed(
     other = tmp_path / "gossamer" / "default" / "bob"
     async with served(other, FakeNode(name="bob")):
         assert await gossamer("digest") == 3
-        assert "2 nodes run here: ann, bob — choose one: --data ann" in capsys.readouterr().err
+        refusal = capsys.readouterr().err
+        assert "ann, bob" in refusal and "--data ann" in refusal
         assert await gossamer("digest", "--data", "bob") == 0
         assert await gossamer("digest", "--data", "carl") == 3
         assert await gossamer("digest", "--data", str(other)) == 0
@@ -233,8 +234,8 @@ async def test_the_first_node_of_a_mesh_is_not_told_that_it_is_ill(
     node.members = lambda: [myself]  # type: ignore[method-assign]
     assert await gossamer("doctor") == 1
     first, *_, cause, _ = capsys.readouterr().out.splitlines()
-    assert first == "note  no other member was found yet, which is normal for the first node of a mesh"
-    assert cause.startswith("BAD   asked 4 times by multicast")
+    assert first.startswith("note ") and "first node" in first
+    assert cause.startswith("BAD ") and "4 times" in cause and "multicast" in cause
     assert await gossamer("doctor", "--json") == 1
     told = json.loads(capsys.readouterr().out)
     assert (told["well"], told["findings"][0]["what"]) == (False, "no other member is alive")

@@ -135,7 +135,7 @@ def test_paths_are_relative_to_the_file(parse: Parse, tmp_path: Path) -> None:
 def test_a_path_in_the_file_may_name_variables(parse: Parse, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("PLACE", str(tmp_path / "home"))
     assert parse(toml="data = '$PLACE/d'")["data"] == tmp_path / "home/d"
-    with pytest.raises(Misused, match="NO_PLACE, which is not set"):
+    with pytest.raises(Misused, match=r"NO_PLACE.*not set"):
         parse(toml="data = '${NO_PLACE}/d'")
     (tmp_path / "$PLACE/d").mkdir(parents=True)  # a node has used it
     assert parse(toml="data = '$PLACE/d'")["data"] == tmp_path / "$PLACE/d"

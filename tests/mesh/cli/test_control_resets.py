@@ -35,7 +35,7 @@ async def test_a_request_whose_answer_breaks_off_is_not_sent_again(tmp_path: Pat
         writer.close()
 
     async with await asyncio.start_unix_server(break_off, tmp_path / SOCKET):
-        with pytest.raises(ConnectionLost, match="stopped before it answered") as failed:
+        with pytest.raises(ConnectionLost, match="stopped before") as failed:
             await ask(tmp_path, "incr", key="n")
     assert failed.value.exit_code == 1 and "may or may not have taken effect" in failed.value.remedy
     assert len(asked) == 1

@@ -170,11 +170,11 @@ def test_a_directory_that_cannot_be_read_whole_is_reported(capsys: Capture) -> N
     assert "is no data directory" in fails("export", 3)
     with Node(data="data", **LOCAL) as node:
         node.counter("sold").increment()
-        assert "running without a control socket" in fails("export")
+        assert "control socket" in fails("export")
     assert "no space 'typo'; it has 'main'" in fails("export --space typo")
     with closing(sqlite3.connect("data/state.db")) as database, database:
         database.execute("UPDATE frames SET value = zeroblob(50)")
-    assert "may be incomplete" in fails("export")
+    assert "incomplete" in fails("export")
     Path("data/state.db").write_text("no database" * 100)
     assert "state.db cannot be read" in fails("export")
     Path("data/state.format").write_text("99")

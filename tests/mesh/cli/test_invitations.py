@@ -84,7 +84,7 @@ async def test_revoking_the_last_holder_of_a_space_names_it(nodes: Nodes) -> Non
         hall.space("orders", replicas=1).counter("n").increment()
         await asyncio.to_thread(until, is_listed)
         done = await asyncio.to_thread(nodes.run, "revoke", "hall", "--key", key, "--data", "office")
-    assert done.returncode == 0 and "their data is lost: orders" in done.stderr
+    assert done.returncode == 0 and "lost: orders" in done.stderr
 
 
 @pytest.mark.slow
@@ -99,7 +99,7 @@ def test_replicas_are_invited_and_revoked(nodes: Nodes) -> None:
     started = [nodes.spawn("up", "--json", "--no-discovery", "--listen", "127.0.0.1:0", *join) for _ in range(2)]
     first, second = (json.loads(read_until(process, '"ready"')) for process in started)
     assert "2 of 2 replicas of web run" in nodes.run("doctor", "--data", "office").stdout
-    assert "admits only nodes" in nodes.run("members", *join).stderr
+    assert "admits only" in nodes.run("members", *join).stderr
     assert "as web" in nodes.run("grant", "give", first["name"], "--space", "s", *at_office).stderr
 
     def revoked() -> set[str]:

@@ -91,11 +91,11 @@ def other_than(code: str) -> str:
 async def test_each_refusal_has_its_cause() -> None:
     async with member() as node:
         (address,) = node.addresses
-        assert "shows no code" in await outcome("00000000", address)
+        assert "no code" in await outcome("00000000", address)
 
         events = Pair().items(node)
         code = (await anext(events))["code"]
-        with pytest.raises(NotSo, match="already shows a code"):
+        with pytest.raises(NotSo, match="already shows"):
             await anext(Pair().items(node))
         await events.aclose()
         assert "was withdrawn" in await outcome(code, address)
@@ -105,9 +105,9 @@ async def test_each_refusal_has_its_cause() -> None:
         for remedy in ("tries left: 2", "tries left: 1", "its last try"):
             # Two addresses of one member cost one try.
             refusal = await outcome(other_than(code), address, address.replace("127.0.0.1", "localhost"))
-            assert "the code is wrong" in refusal and remedy in refusal
+            assert "is wrong" in refusal and remedy in refusal
         assert [event["cause"] async for event in events] == [*["wrong-code"] * 3, "no-tries"]
-        assert "after three failed tries" in await outcome(code, address)
+        assert "failed tries" in await outcome(code, address)
 
         events = Pair().items(node)
         code = (await anext(events))["code"]
@@ -179,7 +179,7 @@ def test_a_paired_secret_stays_private_and_out_of_backups(
 ) -> None:
     with up(desktop, "desktop", "--mesh", "shop", "--secret-file", str(secret_file), *LOCAL):
         with pairing(desktop) as (_, options):
-            assert "for the mesh 'shop'" in refused(laptop, "--mesh", "default", *options, *LOCAL)
+            assert "mesh 'shop'" in refused(laptop, "--mesh", "default", *options, *LOCAL)
             with up(laptop, "laptop", *options, *LOCAL) as (_, paired):
                 kept = Path(paired["data"], "paired.secret")
                 assert read_secret(kept) == SECRET

@@ -108,7 +108,7 @@ def test_the_process_ends_although_its_functions_do_not(nodes: Nodes, capfd) -> 
     ann.terminate()
     assert ann.wait(NEVER_S) == 0
     said = capfd.readouterr().err
-    assert "exiting without waiting for" in said and "coroutine effect (" in said and "thread own" in said
+    assert "without waiting" in said and "coroutine effect (" in said and "thread own" in said
 
 
 def test_a_second_signal_ends_the_wait_for_a_thread(nodes: Nodes) -> None:

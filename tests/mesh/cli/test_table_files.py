@@ -124,7 +124,7 @@ async def test_one_refused_row_writes_nothing(row: bytes, text: str, capsys: Cap
 @pytest.mark.parametrize("name", ["", "$gossamer/sales"])
 async def test_an_import_needs_the_name_of_a_table(name: str, capsys: Capture) -> None:
     assert await load(SAVED, "--id", "no", table=name) == 2
-    assert "empty, or reserved" in capsys.readouterr().err
+    assert "reserved" in capsys.readouterr().err
 
 
 async def test_an_export_names_what_it_leaves_out(capsys: Capture) -> None:

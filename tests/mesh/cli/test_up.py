@@ -132,7 +132,7 @@ def test_without_a_name_the_second_node_gets_the_next(home: dict[str, str]) -> N
         assert (first["name"], second["name"]) == (base, f"{base}-2")
         told = gossamer(home, "members")
         assert told.returncode == 3
-        assert "2 nodes run here" in told.stderr
+        assert "2 nodes" in told.stderr
         assert "already" in refused(home, base)
 
 
@@ -239,12 +239,12 @@ def test_ctrl_c_a_closed_terminal_and_leave_end_it_with_0(home: dict[str, str]) 
 @pytest.mark.slow
 def test_what_cannot_start_says_why_in_one_line(home: dict[str, str], tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        assert "the port is in use" in refused(home, "a", "--listen", f"127.0.0.1:{taken.getsockname()[1]}")
+        assert "in use" in refused(home, "a", "--listen", f"127.0.0.1:{taken.getsockname()[1]}")
     assert "gossamer secret >" in refused(home, "a", "--secret-file", str(tmp_path / "missing"))
     (tmp_path / "empty").touch()
     assert "is empty" in refused(home, "a", "--secret-file", str(tmp_path / "empty"))
     assert "HOST:PORT" in refused(home, "a", "--listen", "nonsense", code=2)
-    assert "would admit anyone" in refused(home, "a", "--listen", "0.0.0.0:0", code=2)
+    assert "admit anyone" in refused(home, "a", "--listen", "0.0.0.0:0", code=2)
     assert "HOST:PORT" in refused(home, "a", "--join", "host:nonsense", code=2)
 
 

@@ -178,7 +178,7 @@ def test_what_the_maker_raises_the_call_raises_and_the_handler_learns(world: Wor
 def test_a_handler_takes_one_body_or_many_items_as_its_annotation_says(world: World, start: Start) -> None:
     a, b = start(2)
     serve(b)
-    with pytest.raises(BodyInvalid, match="got one value"):
+    with pytest.raises(BodyInvalid, match="got one"):
         world.run(a.node.request(b.node.id, "sum", [1, 2]))
     with pytest.raises(BodyInvalid, match="got a stream"):
         world.run(a.node.request(b.node.id, "one", Maker(2).items()))

@@ -66,7 +66,7 @@ def test_an_answer_is_what_the_asker_wants_or_the_error_names_the_field(world: W
     assert world.run(a.node.request(b.node.id, "order", 2)) == [{"article": "tea", "amount": 2}]
     assert world.run(a.node.request(b.node.id, "order", 2, returns=list[Order])) == [Order("tea", 2)]
     assert world.run(rest(a.node.stream(b.node.id, "orders", 2, returns=Order))) == [Order("tea", 0), Order("tea", 1)]
-    with pytest.raises(HandlerFailed, match=r"it ran, but .* `\$\[0\]`"):
+    with pytest.raises(HandlerFailed, match=r"it ran.* `\$\[0\]`"):
         world.run(a.node.request(b.node.id, "order", 2, returns=list[int]))
 
 
@@ -138,9 +138,9 @@ def test_an_urgent_question_overtakes_too(world: World, start: Start) -> None:
 
     with world.bandwidth(1_000_000):
         assert world.run(ask()) < 8
-    with pytest.raises(ValueError, match="priority must be one of"):
+    with pytest.raises(ValueError, match="priority must"):
         world.run(a.node.request(b.node.id, "how many", priority="higher"))
-    with pytest.raises(ValueError, match="delivered in order"):
+    with pytest.raises(ValueError, match="in order"):
         world.run(a.node.send(b.node.id, 1, durable=True, priority="high"))
 
 

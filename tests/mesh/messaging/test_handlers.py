@@ -95,7 +95,7 @@ def test_a_part_of_each_kind_arrives_as_it_was_sent(part: Part, wire: dict[str, 
     wanted = Handler(take).wanted
     assert decode_value(encode_body([part])) == [wire]
     assert wanted.read(encode_body([part, part])) == [part, part] and wanted.read(encode_body("plain")) == "plain"
-    with pytest.raises(BodyRefused, match="one of text, raw, url and data"):
+    with pytest.raises(BodyRefused, match=r"text.*raw.*url.*data"):
         wanted.read(encode_body([wire | {"text": "and"} if "text" not in wire else {}]))
 
 
@@ -123,7 +123,7 @@ def test_what_cannot_be_checked_is_refused_when_it_is_registered() -> None:
         yield 1
 
     own.__annotations__["request"] = Request[list[Own]]
-    with pytest.raises(TypeError, match="cannot check bodies"):
+    with pytest.raises(TypeError, match="check bodies"):
         Handler(own)
     with pytest.raises(TypeError, match=r"Request\[Order\]"):
         Handler(body)

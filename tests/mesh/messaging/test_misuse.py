@@ -77,10 +77,12 @@ def test_who_asks_in_the_wrong_way_is_told_the_right_one(world: World, start: St
     async def read() -> list[int]:
         return [each async for each in a.node.stream(b.node.id, "one")]
 
-    with pytest.raises(NoHandler, match=r"called with node\.stream"):
+    with pytest.raises(NoHandler) as raised:
         world.run(a.node.request(b.node.id, "many"))
-    with pytest.raises(NoHandler, match=r"called with node\.request"):
+    assert raised.value.instead == "node.stream"
+    with pytest.raises(NoHandler) as raised:
         world.run(read())
+    assert raised.value.instead == "node.request"
     for handler in (lambda: 1, lambda one, two: 1):
         with pytest.raises(TypeError, match="one argument"):
             b.node.on("x")(handler)  # type: ignore[arg-type]

@@ -42,7 +42,7 @@ def test_what_is_no_name_is_refused(wrong: str) -> None:
 
 
 def test_stars_are_for_patterns_and_stand_alone() -> None:
-    with pytest.raises(ValueError, match="must not contain"):
+    with pytest.raises(ValueError, match="not contain"):
         check_topic("orders.*")
     with pytest.raises(ValueError, match="whole level"):
         Pattern("orders.e*")

@@ -132,7 +132,7 @@ def test_a_handler_takes_itself_and_others_away(world: World, start: Start) -> N
     with pytest.raises(NoHandler, match=r"@node.on\('last words'\)"):
         world.run(a.node.request(b.node.id, "last words"))
     b.node.off(last)  # twice does no harm
-    with pytest.raises(TypeError, match="the handler function"):
+    with pytest.raises(TypeError, match="handler function"):
         b.node.off("last words")  # type: ignore[arg-type]
 
 

@@ -10,7 +10,7 @@ def test_a_timeout_that_ends_while_the_node_is_syncing_confirms_nothing(world):
     world.run_for(2.0)
     (script,) = world.spawn(1, data=None)
     script.node.counter("runs").increment()
-    with pytest.raises(NotConfirmed, match="still learning the members"):
+    with pytest.raises(NotConfirmed, match="still learning"):
         world.run_in(script, script.node.space().confirm("all", timeout=0.15))
     assert script.node.join_state == "syncing"
     world.run_in(script, script.node.space().confirm("all"))

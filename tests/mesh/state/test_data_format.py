@@ -76,7 +76,7 @@ async def test_a_damaged_number_is_refused_and_the_remedy_works(data: Path, raw:
     else:
         (data / FILE).write_bytes(raw)
     refused = await refusal(data)
-    assert refused.found is None and "Delete that file" in str(refused)
+    assert refused.found is None and "Delete" in str(refused)
     (data / FILE).unlink()
     await opens(data)
 

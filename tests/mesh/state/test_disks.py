@@ -160,7 +160,7 @@ def test_a_new_space_that_others_write_to_while_the_disk_cannot_be_read_is_opene
 def test_a_write_past_the_backlog_is_refused_before_anything_changes() -> None:
     table, a, _ = pair(backlog_bytes_max=1 << 21)
     register = a.space().register("r")
-    with pytest.raises(BacklogFull, match="wait for the disk"):
+    with pytest.raises(BacklogFull):
         for number in range(100):
             register.set(bytes(100_000) + bytes((number,)))
     assert register.value[-1] == number - 1

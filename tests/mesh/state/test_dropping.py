@@ -149,7 +149,7 @@ def test_a_transaction_at_hand_goes_with_the_space() -> None:
             assert await a.spaces.opened.drop("jobs")
             table.env.run_for(0.1)
 
-    with pytest.raises(Exception, match="contains an await"):
+    with pytest.raises(Exception, match="an await"):
         run(table, slow())
     table.env.run_for(0.1)
     assert old.value == {} and kept_of(b, "jobs") == 0

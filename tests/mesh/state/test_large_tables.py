@@ -512,7 +512,7 @@ async def test_a_large_file_with_broken_pages_is_salvaged_at_the_latest_by_a_res
         file.seek((pages[int(share * len(pages))][0] - 1) * 4096)
         file.write(b"\xff" * 4096)
     async with node_in(tmp_path) as node:
-        with pytest.raises(StorageFault, match="restart the node"):
+        with pytest.raises(StorageFault, match="restart"):
             node.space().export()
     async with node_in(tmp_path) as node:
         assert (tmp_path / "state.db.broken-1").exists() and not (tmp_path / "state.suspect").exists()

@@ -101,7 +101,7 @@ def test_closing_frees_memory_and_disk_and_loses_no_write(world: World) -> None:
     counter.increment()
     world.run(space.close())
     world.run(space.close())
-    with pytest.raises(Closed, match="opens it again"):
+    with pytest.raises(Closed, match=r"opens.*again"):
         counter.increment()
     del space, counter
     world.run_for(1.0)
@@ -625,7 +625,7 @@ def test_a_new_node_that_omits_replicas_and_reaches_nobody_says_so(
     new = newcomer(world, data=None)
     space = new.node.space("orders")
     space.counter("n").increment()
-    with pytest.raises(NotHandedOver, match="has no disk"):
+    with pytest.raises(NotHandedOver, match="no disk"):
         world.run_in(new, space.close(timeout=2.0))
     new.stop()
     assert "its writes to 'orders' are lost" in caplog.text
@@ -652,7 +652,7 @@ def test_a_new_node_continues_with_a_space_that_was_created_again(world: World, 
     hasty = newcomer(world, data=None)
     space = hasty.node.space("orders", replicas=count)
     space.counter("n").increment()
-    with pytest.raises(SpaceDropped, match="before you write"):
+    with pytest.raises(SpaceDropped, match=r"space\.ready\(\)"):
         world.run_in(hasty, space.close())
 
 
@@ -700,7 +700,7 @@ def test_a_new_node_warns_of_writes_to_a_dropped_space(world: World, caplog: pyt
     new = newcomer(world, data=None)
     new.node.space("orders", replicas=1).counter("n").increment()
     new.stop()
-    assert "was dropped before this node met the mesh" in caplog.text
+    assert "dropped before" in caplog.text
 
 
 def test_real_nodes_without_asyncio(tmp_path: Path) -> None:

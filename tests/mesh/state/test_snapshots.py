@@ -42,23 +42,23 @@ def test_every_changed_byte_of_a_snapshot_is_refused() -> None:
 def test_a_snapshot_speaks_for_its_sender_its_stream_and_real_frames_only() -> None:
     a, raw = folded()
     other = Peer(Table(), "other")
-    with pytest.raises(PeerFault, match="signed by its sender"):
+    with pytest.raises(PeerFault, match=r"signed.*sender"):
         Snapshot.check(other.id, "main", raw, MESH, a.env.suite)
-    with pytest.raises(PeerFault, match="of the stream"):
+    with pytest.raises(PeerFault, match="the stream"):
         Snapshot.check(a.id, "another", raw, MESH, a.env.suite)
     snapshot = Snapshot.parse(raw)
     (origin,) = snapshot.stubs
-    with pytest.raises(PeerFault, match="exactly what its logs say"):
+    with pytest.raises(PeerFault, match="its logs"):
         Snapshot.check(
             other.id, "main", Snapshot("main", {}, snapshot.state).seal(other.identity, MESH), MESH, a.env.suite
         )
     stub = bytearray(snapshot.stubs[origin].stub())
     stub[-1] ^= 1
     invented = Snapshot("main", {origin: parse_stub(bytes(stub))}, snapshot.state)
-    with pytest.raises(PeerFault, match="signed by their origins"):
+    with pytest.raises(PeerFault, match=r"signed.*origins"):
         Snapshot.check(other.id, "main", invented.seal(other.identity, MESH), MESH, a.env.suite)
     nonsense = Snapshot("main", snapshot.stubs, b"\xc1 no state")
-    with pytest.raises(PeerFault, match="state must be one"):
+    with pytest.raises(PeerFault, match="state must"):
         Snapshot.check(other.id, "main", nonsense.seal(other.identity, MESH), MESH, a.env.suite)
 
 

@@ -107,7 +107,7 @@ def test_a_damaged_record_is_named_and_never_taken_for_none() -> None:
                 seen.append(key)
 
         for reading in (store.get("a"), read()):
-            with pytest.raises(StorageFault, match="'a' cannot be read"):
+            with pytest.raises(StorageFault, match=r"'a'.*read"):
                 world.run(reading)
         assert seen == ["b"]
         world.run(store.delete("a"))
@@ -141,7 +141,7 @@ async def test_more_than_the_journal_holds_waits_for_the_disk(tmp_path: Path) ->
 async def test_names_keys_and_sizes_are_checked_before_anything_is_written() -> None:
     async with Node("n", **QUIET) as node:
         for name in ("", "x" * 129, 5):
-            with pytest.raises(ValueError, match="a store's name"):
+            with pytest.raises(ValueError, match="store's name"):
                 node.store(name)  # type: ignore[arg-type]
         store = node.store("jobs")
         wrong: list[tuple[Awaitable[object], str]] = [

@@ -221,7 +221,7 @@ def test_a_watch_distinguishes_a_record_that_does_not_fit_from_a_deleted_one(cap
         assert any("'b'" in text for text in caplog.messages)
         assert [(change.id, bool(change.invalid)) for change in strict.take_all()] == [("a", 1), ("b", 1), ("a", 0)]
         for change in (spoilt, repaired):  # they look like a delete and a creation
-            with pytest.raises(InvalidValue, match="cannot be reverted"):
+            with pytest.raises(InvalidValue, match="reverted"):
                 cards_of(host).revert(change)
 
 

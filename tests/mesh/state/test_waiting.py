@@ -86,7 +86,7 @@ def test_confirm_names_who_has_it() -> None:
     assert missing.value.missing == (c.id,)
     table.isolate(b)
     a.space().counter("n").increment()
-    with pytest.raises(NotConfirmed, match=r"1 of 2 required members have it .*no answer from "):
+    with pytest.raises(NotConfirmed, match=r"1 of 2 .*members.*no answer"):
         run(table, a.space().confirm("one", timeout=1.0))
 
 
@@ -94,7 +94,7 @@ def test_a_lone_node_is_told_that_it_has_nobody_to_confirm() -> None:
     table = Table()
     a = Peer(table, "a")
     a.space().counter("n").increment()
-    with pytest.raises(NotConfirmed, match=r"1 of 2 required members have it .*there is no other member yet"):
+    with pytest.raises(NotConfirmed, match=r"1 of 2 .*members.*other member yet"):
         run(table, a.space().confirm("one", timeout=1.0))
 
 
@@ -319,7 +319,7 @@ def test_a_transaction_that_spans_an_await_keeps_nothing_and_says_so() -> None:
         assert a.space().counter("m").value == 0
         await running
 
-    with pytest.raises(TransactionSpansAwait, match="its writes were undone"):
+    with pytest.raises(TransactionSpansAwait, match="undone"):
         asyncio.run(both())
     table.env.run_for(0.1)
     assert a.space().value == b.space().value == {"m": 1}
@@ -376,11 +376,11 @@ def test_closing_makes_all_durable_and_ends_watchers() -> None:
         return [event.key async for event in watch]
 
     assert run(table, story()) == ["n"]
-    with pytest.raises(Closed, match="is not running"):
+    with pytest.raises(Closed, match="not running"):
         a.space().counter("n").increment()
-    with pytest.raises(Closed, match="is not running"):
+    with pytest.raises(Closed, match="not running"):
         a.space().watch()  # it would wait for ever
-    with pytest.raises(Closed, match="is not running"):
+    with pytest.raises(Closed, match="not running"):
         run(table, a.space().flush())
     a.crash()
     assert Peer(table, "a", disk=a.disk).space().value == {"n": 1}

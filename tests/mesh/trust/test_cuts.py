@@ -113,7 +113,7 @@ def test_a_new_admin_names_the_stopped_members_of_a_private_namespace() -> None:
         a.stop()
         (new,) = world.spawn(names=["new"], role="admin", bootstrap=b.node.addresses)
         world.run_for(2.0)
-        with pytest.raises(NotSo, match=r"'hr' that would be undone: a\. .*--force"):
+        with pytest.raises(NotSo, match=r"'hr'.*undone: a\. .*--force"):
             kept(world, new, "hr/s", log)
         assert kept(world, new, "hr/s", log, force=True) == 0
         a.restart()

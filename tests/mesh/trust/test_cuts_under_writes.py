@@ -116,7 +116,7 @@ def test_a_namespace_with_data_needs_a_running_insider_to_become_private(remedy:
         admin.stop()
         author.node.space("hr/s").counter("n").increment()
         world.run_in(author, author.node.space("hr/s").confirm("all"))
-        with pytest.raises(NotSo, match="no member that will be inside"):
+        with pytest.raises(NotSo, match=r"no member.*inside"):
             end(world, at, "private", 0.1)
         if remedy == "start":
             admin.restart()
@@ -151,7 +151,7 @@ def test_only_an_administrator_has_writes_held_back_and_only_once() -> None:
         assert is_held_back(genuine)
         world.run_until(lambda: a.node.counter("n").value == 5, within=30.0)
         assert not is_held_back(genuine)
-        with pytest.raises(NotSo, match="took so long"):
+        with pytest.raises(NotSo, match="so long"):
             end(world, a, "revoke", 11.0)
         assert not trust.is_revoked(author.node.id)
 

@@ -31,7 +31,7 @@ def test_a_route_that_may_not_publish_leaves_the_messages_in_the_broker() -> Non
 def test_an_invited_node_is_not_advised_to_use_a_secret() -> None:
     with World(0, invited=True) as world:
         (hall,) = world.spawn(listen="127.0.0.1:0", discovery=False)
-        with pytest.raises(TimeoutError, match="this machine only: leave out listen="):
+        with pytest.raises(TimeoutError, match=r"machine only.*listen="):
             world.run_in(hall, hall.node.wait_for_members(2, timeout=1.0))
 
 

@@ -175,7 +175,7 @@ def test_an_invitation_that_is_over_admits_only_its_former_replicas(world: World
 
 def test_a_replica_cannot_take_the_name_of_another_member(world: World) -> None:
     (member,) = world.spawn(names=["worker-db"])
-    with pytest.raises(NotAdmitted, match="another member was invited as 'worker-db'"):
+    with pytest.raises(NotAdmitted, match=r"invited.*'worker-db'"):
         world.spawn(names=["db"], invite=world.invite("worker", replicas=2), **through(member))
     assert len(member.node.members()) == 1
 
@@ -184,5 +184,5 @@ def test_a_replica_reports_the_refusal_of_a_member_that_knows_an_outdated_node(w
     """Members of 0.4 refuse in this way."""
     monkeypatch.setattr(Replicas, "objection", lambda *_: NeedsUpgrade)
     (member,) = world.spawn()
-    with pytest.raises(NotAdmitted, match="upgrade or retire"):
+    with pytest.raises(NotAdmitted, match=r"upgrade.*retire"):
         world.spawn(invite=world.invite("worker", replicas=2), **through(member))

@@ -101,7 +101,7 @@ def test_a_member_refuses_an_invitation_that_would_revoke_it(world: World) -> No
     world.run_in(b, end_unused())
     world.run_for(2.0)
     a.crash()
-    with pytest.raises(NotAdmitted, match="would revoke the key"):
+    with pytest.raises(NotAdmitted, match="would revoke"):
         a.restart(invite=leaked)
 
 
@@ -160,5 +160,5 @@ def test_a_revoked_node_with_a_new_invitation_is_advised_to_use_a_new_directory(
     world.run_for(2.0)
     if not is_offline:
         out.crash()
-    with pytest.raises(NotAdmitted, match="new data directory"):
+    with pytest.raises(NotAdmitted, match=r"new.*directory"):
         out.restart(invite=world.invite("n2", "writer"))

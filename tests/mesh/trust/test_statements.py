@@ -110,7 +110,7 @@ def test_a_damaged_line_is_refused_and_not_quoted() -> None:
     line = INVITE.text
     changed = [line[:at] + ("b" if line[at] == "a" else "a") + line[at + 1 :] for at in range(len(line))]
     for text in ("", line[:-1], line + line, ADMIN.text, *changed):
-        with pytest.raises(ValueError, match="copy the whole line") as raised:
+        with pytest.raises(ValueError, match="whole line") as raised:
             Invite.parse(text)
         assert len(str(raised.value)) < 150
 

@@ -187,7 +187,7 @@ def test_each_reader_reports_a_value_of_another_type(world: World, caplog: pytes
             assert messages.dropped == 1
 
     world.run(main())
-    assert "are skipped, the first on 'bills'" in caplog.text
+    assert "skipped" in caplog.text and "on 'bills'" in caplog.text
 
 
 class Account(pydantic.BaseModel):

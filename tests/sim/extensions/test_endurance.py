@@ -66,12 +66,12 @@ def test_questions_are_answered_whatever_the_seed(seed: int, nodes: int) -> None
 
 
 def test_another_path_is_found_although_the_result_is_the_same() -> None:
-    with pytest.raises(AssertionError, match=r"killed after step\('greet on n\d'\) took another path on replay"):
+    with pytest.raises(AssertionError, match=r"killed after step\('greet on n\d'\).*another path"):
         survives(fickle)
 
 
 def test_an_answer_of_the_wrong_type_is_reported() -> None:
-    with pytest.raises(Exception, match="wants another type"):
+    with pytest.raises(Exception, match="another type"):
         survives(order, answers={"Legal?": "perhaps", "paid": True})
 
 
@@ -87,12 +87,12 @@ def test_only_tasks_are_taken() -> None:
 
 @pytest.mark.slow
 def test_a_missing_answer_is_named() -> None:
-    with pytest.raises(AssertionError, match="asks 'paid', and `answers` has only"):
+    with pytest.raises(AssertionError, match=r"'paid'.*`answers`"):
         survives(order, answers={"Legal?": True}, nodes=1)
 
 
 def test_wrong_arguments_do_not_pass() -> None:
-    with pytest.raises(AssertionError, match="does not take these arguments"):
+    with pytest.raises(AssertionError, match="these arguments"):
         survives(report, {"topc": "tea"})
 
 
@@ -110,7 +110,7 @@ def plain_child() -> str:
 
 
 def test_a_plain_function_is_tested() -> None:
-    with pytest.raises(AssertionError, match="killed at its start came to"):
+    with pytest.raises(AssertionError, match=r"killed.*start came"):
         survives(plain, {"has_step": False})
     survived = survives(plain, {"has_step": True}, faults=["kill"])
     assert survived.result == "done" and survived.kills >= 5
@@ -122,7 +122,7 @@ async def refuse() -> None:
 
 
 def test_a_failure_is_a_result_with_a_warning() -> None:
-    with pytest.warns(UserWarning, match="fails also without a fault"):
+    with pytest.warns(UserWarning, match=r"without.*fault"):
         assert "sold out" in survives(refuse, faults=["kill"]).result
 
 

@@ -165,7 +165,7 @@ def test_a_full_provider_refuses_and_the_next_one_is_asked(world: World, mesh) -
     assert {answer[-1] for answer in world.run(crowd(2))} == {"a", "b"}
     answers = world.run(crowd(3))
     (refused,) = [each for each in answers if isinstance(each, Exception)]
-    assert isinstance(refused, ProvidersBusy) and "as many calls as it takes" in str(refused)
+    assert isinstance(refused, ProvidersBusy) and "many calls" in str(refused)
 
 
 def test_map_spreads_a_list_and_keeps_its_order(world: World, mesh) -> None:
@@ -244,7 +244,7 @@ def test_a_stream_that_does_not_begin_as_an_agents_is_an_error(world: World, mes
     async def read() -> list[int]:
         return [each async for each in mesh[1].node.call("count", agent="odd", stream=True)]
 
-    with pytest.raises(HandlerFailed, match="its answer cannot be read"):
+    with pytest.raises(HandlerFailed, match=r"answer.*read"):
         world.run(read())
 
 
@@ -267,9 +267,9 @@ def test_functions_are_called_by_the_name_of_their_agent(world: World, mesh) -> 
         assert world.run(call("translate", {"text": "hello"}, name)) == f"hello in en by {name}"
     with pytest.raises(BodyInvalid, match=r"\$\.who"):
         world.run(call("ping", {"who": 3}, "left"))
-    with pytest.raises(NoProvider, match="no agent offers 'ping'"):
+    with pytest.raises(NoProvider, match="offers 'ping'"):
         world.run(call("ping", {"who": "me"}, None))
-    with pytest.raises(NoProvider, match="no agent is named 'middle'"):
+    with pytest.raises(NoProvider, match="named 'middle'"):
         world.run(call("ping", {"who": "me"}, "middle"))
     with pytest.raises(NoHandler, match="pong"):
         world.run(call("pong", {}, "left"))

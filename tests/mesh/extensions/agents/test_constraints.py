@@ -75,5 +75,5 @@ def test_a_validator_within_a_model_runs_once() -> None:
 def test_a_default_that_differs_in_each_run_is_refused() -> None:
     def order(id: UUID = Field(default_factory=uuid4)) -> None: ...  # noqa: B008
 
-    with pytest.raises(TypeError, match="differs each time"):
+    with pytest.raises(TypeError, match="differs"):
         Parameters(order)

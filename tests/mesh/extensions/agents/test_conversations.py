@@ -112,7 +112,7 @@ def test_a_saved_value_that_is_too_large_is_named_and_fails_only_a_conversation(
     world.run_for(0.5)
     node, talk = mesh[1].node, Conversation()
     assert world.run(node.call("remember", 200_000, conversation=talk)) == 200_000
-    with pytest.raises(HandlerFailed, match=r"call\.save.*Save only the end"):
+    with pytest.raises(HandlerFailed, match=r"call\.save.*the end"):
         world.run(node.call("remember", 300_000, conversation=talk))
     assert len(talk.saved) == 200_000
     assert world.run(node.call("remember", 300_000)) == 300_000

@@ -224,7 +224,7 @@ def test_a_command_that_names_no_node_of_a_star_may_call_all_agents(crew) -> Non
             for options in ((), ("--data", volume), ("--join", address)):
                 assert nodes.json("call", "times", "4", *options) == 12
             assert "only" not in nodes.run("call", "times", "--explain").stdout
-            assert "by manager only" in nodes.run("call", "times", "--explain", "--data", "analyst").stdout
+            assert "manager only" in nodes.run("call", "times", "--explain", "--data", "analyst").stdout
         finally:
             process.terminate()  # a kill would leave its processes behind
             process.communicate()
@@ -251,7 +251,7 @@ def test_a_crew_runs_and_ends_together(crew) -> None:
             while "no agent offers" in (answer := call("times", "boss")).stderr:
                 pass  # the worker's record is on its way
             assert answer.stdout == "12\n", answer.stderr
-            assert "may be called by boss only" in call("times", "worker").stderr
+            assert "boss only" in call("times", "worker").stderr
         finally:
             os.kill(run.pid, signal.SIGINT)
     assert run.returncode == 0

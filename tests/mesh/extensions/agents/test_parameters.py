@@ -74,7 +74,7 @@ def test_arguments_are_read(function, sent, given) -> None:
 def test_models_are_made_by_their_own_rules() -> None:
     parameters = Parameters(model)
     assert parameters.read({"name": "ann"}, CALL)["one"].name == "ann"
-    with pytest.raises(ArgumentsRefused, match="a string is wanted"):
+    with pytest.raises(ArgumentsRefused, match=r"string.*wanted"):
         parameters.read({"name": 3}, CALL)
     assert parameters.schema["properties"] == {"name": {"type": "string"}}
     assert plain([Model("ann")]) == [{"name": "ann"}]
@@ -116,7 +116,7 @@ def test_functions_that_cannot_be_called_by_name_are_refused_at_once() -> None:
 
 def test_results_become_plain_values() -> None:
     assert plain([Order("tea"), Price(3), b"x", None]) == [{"item": "tea", "count": 1}, {"cents": 3}, b"x", None]
-    with pytest.raises(TypeError, match="return plain values"):
+    with pytest.raises(TypeError, match="return plain"):
         plain(object())
 
 

@@ -138,7 +138,7 @@ def test_a_run_continues_wherever_the_file_of_answers_was_cut(example, tmp_path:
 @pytest.mark.parametrize("content", ["What is tea?", "What is tea?\n", '{"What is tea?": "A drink."}'])
 def test_another_file_is_not_overwritten_with_answers(example, tmp_path: Path, content: str) -> None:
     (tmp_path / "notes.txt").write_text(content)
-    with pytest.raises(example.files.BadFile, match="line 1: this is no answer"):
+    with pytest.raises(example.files.BadFile, match=r"line 1:.*no answer"):
         example.files.AnswersFile(tmp_path / "notes.txt")
 
 

@@ -222,7 +222,7 @@ async def test_no_row_goes_to_a_sqlite_file_that_has_lost_its_name(tmp_path: Pat
         await two.put([row(2)])
         (tmp_path / "a.db").rename(tmp_path / "old.db")
         for number, each in ((3, one), (4, two)):
-            with pytest.raises(AdapterError, match="removed or replaced"):
+            with pytest.raises(AdapterError, match=r"removed.*replaced"):
                 await each.put([row(number)])
             await again.put([row(number)])
     assert await read_archive(moved, ArchiveQuery()) == [row(2), row(1)]

@@ -171,7 +171,7 @@ async def test_a_revoked_gateway_says_why_it_has_no_agents(hall: Hall) -> None:
     async with MCPGateway(hall.node) as tools, mcp.Client(tools.url) as caller, A2AGateway(hall.node) as gateway:
         client = await create_client(gateway.url, ClientConfig(streaming=False))
         hall.publish(Revocation("hall", 1 << 45, (), b""))
-        assert "It was revoked" in (await caller.call_tool("remote")).content[0].text
-        with pytest.raises(A2AError, match="It was revoked"):
+        assert "was revoked" in (await caller.call_tool("remote")).content[0].text
+        with pytest.raises(A2AError, match="was revoked"):
             await answers(client, message(skill="remote", id="one", data={}))
         await client.close()

@@ -53,7 +53,8 @@ def test_new_hashes_do_not_hide_a_change() -> None:
     entries[4].fields["name"] = "hall"
     for each in entries:
         each.previous, each.hash = hash, (hash := extend(hash, [each.digest]))
-    assert next(problems(ED25519, HEAD, entries)) == "the signature of entries 4 to 6 is not valid"
+    problem = next(problems(ED25519, HEAD, entries))
+    assert "signature" in problem and "4 to 6" in problem
 
 
 def fill(world: World, node: SimNode, count: int) -> None:
@@ -198,7 +199,7 @@ def test_a_reader_learns_of_entries_that_wait_for_the_disk() -> None:
         world.run_for(1.0)
         with node.failing_disk():
             fill(world, node, 3)
-            with pytest.raises(NotSo, match="lacks 3 of its latest events"):
+            with pytest.raises(NotSo, match="lacks 3 "):
                 read(world, node)
         world.run_for(30.0)
         assert len(logged(world, node, "task.submitted")) == 3

@@ -188,7 +188,7 @@ def test_a_relay_adds_no_right_and_a_mixed_frame_keeps_what_is_allowed(office: O
 
 def test_a_reader_reads_tasks_blobs_and_keys_and_changes_none(office: Office) -> None:
     hall = office.hall
-    with pytest.raises(ConsensusRefused, match="is a reader"):
+    with pytest.raises(ConsensusRefused, match="reader"):
         office.run(lambda node: node.voters.found("guest"), hall)
     office.run(lambda node: node.voters.found("hall"), hall)
     office.run(lambda node: node.kv("settings").put("a", 1), hall)

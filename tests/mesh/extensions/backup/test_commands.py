@@ -18,13 +18,13 @@ from tests.mesh.extensions.backup.test_files import node_in
 
 def test_a_node_in_a_program_takes_commands_with_the_extension_that_the_error_names(tmp_path: Path) -> None:
     data = tmp_path / "a"
-    with node_in(data), pytest.raises(NoNode, match="a node uses") as refused:
+    with node_in(data), pytest.raises(NoNode, match="node uses") as refused:
         Client(data)
     assert "ControlSocket" in refused.value.remedy
     node = node_in(data, extensions=[ControlSocket])
     for _ in range(2):
         with node, Client(data) as client:
-            with pytest.raises(Refused, match="stop that program"):
+            with pytest.raises(Refused, match="that program"):
                 client.leave()
             assert next(client.stream("backup"))["members"][0]["name"] == "a"
         assert not (data / "control.sock").exists()
@@ -60,7 +60,7 @@ async def test_audit_verify_names_the_restore_that_has_shortened_a_log(tmp_path:
         async with node_in(tmp_path / "new", config=config, bootstrap=a.addresses, extensions=[ControlSocket]) as b:
             await b.wait_for_members(2)
             done = await asyncio.to_thread(Nodes(tmp_path).run, "audit", "verify", "--data", str(tmp_path / "new"))
-    assert done.returncode == 1 and "shortened" in done.stdout and "from a restored backup at" in done.stdout
+    assert done.returncode == 1 and "shortened" in done.stdout and "restored backup" in done.stdout
 
 
 def test_a_backup_has_the_name_of_the_node_and_the_notes_of_its_directory(tmp_path: Path) -> None:

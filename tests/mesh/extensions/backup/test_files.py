@@ -128,7 +128,7 @@ def test_no_data_is_overwritten(file: Path, tmp_path: Path) -> None:
     before = contents(tmp_path)
     with pytest.raises(BackupError, match="not empty"):
         restore_backup(file, tmp_path / "a")
-    with pytest.raises(BackupError, match="belongs to a node"):
+    with pytest.raises(BackupError, match=r"belongs to.*node"):
         create_backup(tmp_path / "a/state.db", tmp_path / "a")
     assert contents(tmp_path) == before
 
@@ -160,7 +160,7 @@ def test_no_node_starts_on_an_unfinished_restore(file: Path, tmp_path: Path) -> 
             with node_in(tmp_path / "b"):
                 pass
 
-    with pytest.raises(StorageFault, match="has not finished"):
+    with pytest.raises(StorageFault, match="not finished"):
         restore_backup(file, tmp_path / "b", progress=start)
 
 

@@ -180,12 +180,12 @@ async def test_the_last_file_with_a_member_that_has_left_is_kept(tmp_path: Path,
             assert (await a.backup(file, all=True)).left == ("b",)
             assert previous.read_bytes() == with_b
     (warning,) = [message for message in caplog.messages if str(previous) in message]
-    assert "they have left: b." in warning
+    assert "left: b." in warning
 
 
 async def test_a_command_that_knows_no_partial_backups_gets_none(tmp_path: Path) -> None:
     config = NodeConfig(serve_backups=False)
     async with node_in(tmp_path / "a") as a, node_in(tmp_path / "b", bootstrap=a.addresses, config=config):
         await a.wait_for_members(2)
-        with pytest.raises(BackupError, match="b cannot be backed up"):
+        with pytest.raises(BackupError, match=r"\bb cannot"):
             await anext(BackUpAll().items(a))

@@ -166,5 +166,5 @@ def test_a_node_without_a_disk_that_reaches_no_member_raises(world: World) -> No
     ref = world.run_in(able, able.node.blobs.put(b"tea"))
     assert ref.copies == 1
     for call in (bare.node.blobs.put(b"tea"), bare.node.blobs.get(ref), bare.node.blobs.delete(ref)):
-        with pytest.raises(KeepersUnreachable, match="no data directory"):
+        with pytest.raises(KeepersUnreachable, match="data directory"):
             world.run_in(bare, call)

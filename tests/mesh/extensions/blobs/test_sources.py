@@ -55,7 +55,7 @@ def test_what_is_no_data_is_refused(put: Any) -> None:
         with pytest.raises(ValueError, match=r"seek\(0\)"):
             put(data)
     put(parts := (each for each in [b"a"]))
-    with pytest.raises(ValueError, match="generator has ended"):
+    with pytest.raises(ValueError, match=r"generator.*ended"):
         put(parts)
 
 

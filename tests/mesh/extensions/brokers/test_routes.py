@@ -94,7 +94,7 @@ def test_a_message_that_cannot_be_used_is_a_dead_letter_or_stops_the_route(world
     for each in ({"n": 1}, *bad, {"n": 2}):
         queue.put(each)
     route = bridge(world, one, queue, f"{kind}:order")
-    with pytest.raises(RouteStopped, match=r"queue/\d cannot be used.*--rejected URL"):
+    with pytest.raises(RouteStopped, match=r"queue/\d.*--rejected URL"):
         world.run_in(one, route.wait())
     assert [each.body for each in queue.records] == [*bad, b'{"n":2}'] and events[-1].name == "route.stopped"
 

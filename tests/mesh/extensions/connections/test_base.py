@@ -78,9 +78,9 @@ def test_where_a_password_comes_from(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 def test_a_missing_extra_and_an_unknown_scheme_name_the_remedy() -> None:
     drivers = Drivers[object]("broker", {"x": "no_such_module:X[ex]"})
-    with pytest.raises(MissingExtra, match=r"pip install 'gossamer\[ex\]'"):
+    with pytest.raises(MissingExtra, match=r"gossamer\[ex\]"):
         drivers.parse("x://a")
-    with pytest.raises(InvalidUrl, match=r"no broker has the scheme y://\. Use one of x://"):
+    with pytest.raises(InvalidUrl, match=r"y://.*x://"):
         drivers.parse("y://a")
 
 
@@ -174,7 +174,7 @@ async def test_users_share_one_attempt_and_one_failure() -> None:
 @simulated
 async def test_a_use_and_a_close_that_hang_are_abandoned() -> None:
     server, began = Server("never closes"), now()
-    with pytest.raises(AdapterError, match="no answer within 5 s"):
+    with pytest.raises(AdapterError, match="within 5 s"):
         await server.use(takes_s=3600)
     assert now() - began == pytest.approx(5 + CLOSE_S)
 

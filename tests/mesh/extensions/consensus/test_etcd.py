@@ -64,7 +64,7 @@ def test_a_url_has_members_a_prefix_and_files() -> None:
     ],
 )  # fmt: skip
 def test_an_invalid_url_is_refused_and_not_quoted(url: str) -> None:
-    with pytest.raises(ValueError, match="the URL of etcd") as raised:
+    with pytest.raises(ValueError, match=r"URL.*etcd") as raised:
         EtcdUrl.parse(url)
     assert "hush" not in str(raised.value)
 

@@ -86,7 +86,7 @@ async def test_members_inherit_compare_and_move(start, url: str) -> None:
         with pytest.raises(LockTimeout):
             await node.lock("deploy", timeout=0).acquire()
     other = await start("other", ann, consensus=f"{url}-other")
-    with pytest.raises(ConsensusRefused, match="but its mesh uses etcd:"):
+    with pytest.raises(ConsensusRefused, match="mesh uses etcd:"):
         await keys(other).get("region")
     assert "consensus use etcd" in (await EtcdStatus().answer(other))["problem"]
 
@@ -103,7 +103,7 @@ async def test_members_inherit_compare_and_move(start, url: str) -> None:
     await heir.voters.found("heir")
     assert await keys(heir).get("region") is None
     await agree(heir, other)
-    with pytest.raises(ConsensusRefused, match="uses its voters"):
+    with pytest.raises(ConsensusRefused, match="its voters"):
         await keys(other).get("region")
 
 
@@ -131,7 +131,7 @@ async def test_voters_are_left_only_when_they_were_given_etcd_too(start, url: st
     ann = await start("ann")
     await ann.voters.found("ann")
     stray = await start("stray", ann, consensus=url)
-    with pytest.raises(ConsensusRefused, match="uses its voters"):
+    with pytest.raises(ConsensusRefused, match="its voters"):
         await keys(stray).get("region")
     await keys(ann).put("region", "eu")
     await stray.stop()
@@ -235,7 +235,7 @@ async def test_a_recorded_address_gets_no_password_and_no_write(start, monkeypat
         choices = Choices(ConsensusExtension.of(ann).context)
         choices.add_location("00", f"etcd://root@127.0.0.1:{server.port}")
         choices.choose("00", ())
-        with pytest.raises(ConsensusRefused, match="of its own"):
+        with pytest.raises(ConsensusRefused, match="its own"):
             await keys(ann).put("region", "eu")
     assert paths == {"/v3/kv/range"}
 

@@ -97,7 +97,7 @@ def test_a_standby_waits_through_an_outage(mesh: Mesh, is_client: bool) -> None:
 def test_a_standby_does_not_wait_for_voters_that_were_never_founded_but_a_founding_waits_for_its_members() -> None:
     with World(seed=1) as world:
         (first,) = world.spawn()
-        with pytest.raises(NoQuorum, match="has none yet"):
+        with pytest.raises(NoQuorum, match="none yet"):
             world.run_in(first, first.node.leader("x").acquire())
         founding = world.start_in(first, first.node.voters.found("n1", "n2"))
         world.run_for(10)

@@ -61,8 +61,9 @@ def mesh() -> Iterator[Mesh]:
 def test_callers_are_served_in_order_and_one_that_gives_up_leaves_the_queue(mesh: Mesh) -> None:
     callers = [mesh.d, mesh.b, mesh.d, mesh.a]
     tasks = [mesh.queue_up(each) for each in callers]
-    with pytest.raises(LockTimeout, match="held by 'd'"):
+    with pytest.raises(LockTimeout) as raised:
         mesh.do(mesh.c, mesh.c.node.lock("x", timeout=0).acquire())
+    assert raised.value.holder == "d"
     with pytest.raises(LockTimeout, match="after 3 s"):
         mesh.do(mesh.c, mesh.c.node.lock("x", timeout=3).acquire())
     assert mesh.queue() == [*"dbda"]

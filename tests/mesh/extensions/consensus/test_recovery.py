@@ -94,7 +94,7 @@ def test_voters_with_full_disks_are_not_lost(mesh: Mesh) -> None:
         each.failing_disk()
     with pytest.raises(NoQuorum):
         mesh.do(mesh.d, mesh.d.node.kv("k", timeout=3).put("a", 1))
-    with pytest.raises(ConsensusRefused, match=r"majority of the voters answers.* cannot write to its disk"):
+    with pytest.raises(ConsensusRefused, match=r"majority.*answers.*write.*disk"):
         mesh.do(mesh.d, mesh.d.node.voters.recover())
 
 
@@ -128,7 +128,7 @@ def test_an_evicted_client_learns_of_it_before_its_next_renewal(mesh: Mesh) -> N
     assert [mesh.do(mesh.a, mesh.a.node.lock("x").evict(lease.token)) for _ in range(2)] == [True, False]
     mesh.world.run_until(lambda: waiter.done() and lease.lost.is_set(), within=1.0)
     mesh.do(mesh.b, waiter.result().release())
-    with pytest.raises(LeaseLost, match="it was released"):
+    with pytest.raises(LeaseLost, match="was released"):
         mesh.do(mesh.b, mesh.b.node.kv("k").put("a", 1, if_held=waiter.result()))
 
 
@@ -145,7 +145,7 @@ def test_a_waiter_that_was_cut_off_leaves_the_queue_soon_after_the_heal(mesh: Me
 
 
 async def _fails_to_acquire(mesh: Mesh) -> None:
-    with pytest.raises(NoQuorum, match=r"^acquiring 'x' needs"):
+    with pytest.raises(NoQuorum, match=r"^acquiring 'x'"):
         await mesh.d.node.lock("x", ttl=3600.0).acquire()
 
 

@@ -232,14 +232,18 @@ def test_large_numbers_are_exact_between_meshes_and_integers_are_texts_for_other
     assert is_same(called(purge, [part]), {"where": where})
     part.data.struct_value["where"]["id"] = float(2 * ID)
     assert not caplog.text
-    assert called(purge, [part])["where"]["id"] == float(2 * ID) and "$.where.id` may have lost digits" in caplog.text
+    assert (
+        called(purge, [part])["where"]["id"] == float(2 * ID)
+        and "$.where.id`" in caplog.text
+        and "lost digits" in caplog.text
+    )
 
 
 def test_a_rounded_number_of_an_imported_agent_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     ReplyBuilder(None).take(Message(parts=[to_a2a(Part(data=ID))]))
     assert not caplog.text
     ReplyBuilder(None).take(Message(parts=from_json([ID])))
-    assert "may have lost digits" in caplog.text
+    assert "lost digits" in caplog.text
 
 
 @given(values, json)

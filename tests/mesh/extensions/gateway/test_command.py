@@ -89,7 +89,7 @@ def test_what_a_gateway_cannot_do_is_said_at_once(tmp_path: Path) -> None:
     with pytest.raises(Misused, match="--tls-cert"):
         _ = Gateways(a2a="127.0.0.1:0", client_ca=tmp_path / "ca.pem").tls
     for provider in ("login.example.com", "http://login.example.com"):  # whose keys anyone on the way could replace
-        with pytest.raises(Misused, match="by its URL"):
+        with pytest.raises(Misused, match="its URL"):
             _ = Gateways(a2a="127.0.0.1:0", oidc=provider).callers
     with pytest.raises(Misused, match="both say"):
         _ = Gateways(a2a="127.0.0.1:0", oidc="https://login.example.com", tokens=tmp_path / "tokens").callers

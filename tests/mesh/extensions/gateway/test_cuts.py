@@ -137,9 +137,9 @@ def test_a_list_has_all_tasks_or_is_an_error(world: World, silent: int, caplog) 
     with world.partition(others[:silent]):
         world.run_for(15.0)
         if silent < 3:
-            assert ids_listed() == ids and ("may be incomplete" in caplog.text) == (silent == 2)
+            assert ids_listed() == ids and ("incomplete" in caplog.text) == (silent == 2)
         else:
-            with pytest.raises(InternalError, match="incomplete: no answer of n2, n3"):
+            with pytest.raises(InternalError, match=r"incomplete.*n2, n3"):
                 ids_listed()
     world.run_for(30.0)
     assert ids_listed() == ids

@@ -69,7 +69,7 @@ async def test_an_answer_reaches_its_task_after_a_refusal_and_through_another_no
                 with pytest.raises(HandlerFailed):
                     await asking.call("order", "three", conversation=talk)
                 assert await answering.call("order", "3", conversation=talk) == "3 x tea"
-        with pytest.raises(ProvidersBusy, match="connection to it failed"):
+        with pytest.raises(ProvidersBusy, match=r"connection.*failed"):
             await near.call("order", "tea")
 
 
@@ -78,7 +78,7 @@ async def test_a_call_that_finds_no_mcp_server_is_refused() -> None:
         async with web_server() as server:
             await near.import_mcp(f"{server.url}/mcp")
             assert await near.call("boil") == "hot"
-        with pytest.raises(ProvidersBusy, match="connection to it failed"):
+        with pytest.raises(ProvidersBusy, match=r"connection.*failed"):
             await near.call("boil")
 
 

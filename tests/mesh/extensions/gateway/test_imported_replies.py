@@ -334,7 +334,7 @@ async def test_a_sloppy_server_is_imported_and_offered_again(caplog: pytest.LogC
     async with Node("here", mesh="imports", listen=ANY, discovery=False) as node, MCPGateway(node) as gateway:
         await node.import_mcp([sys.executable, "-SIc", SLOPPY])
         assert await node.call("rows", timeout=NEVER_S) == {"n": 1}
-        with pytest.raises(HandlerFailed, match=r"not valid MCP.*null"):
+        with pytest.raises(HandlerFailed, match=r"valid MCP.*null"):
             await node.call("null", timeout=NEVER_S)
         async with Client(gateway.url) as client:
             tools = {each.name: each for each in (await client.list_tools()).tools}

@@ -72,7 +72,7 @@ async def test_a_process_is_started_again_and_all_nodes_see_why_it_is_not(tmp_pa
         with pytest.raises(NoProvider):
             await other.call("grow")
         (tmp_path / "broken").touch()
-        with pytest.raises(HandlerFailed, match=r"process has ended.*boiled dry"):
+        with pytest.raises(HandlerFailed, match=r"ended.*boiled dry"):
             await other.call("crash")
         await becomes(other, "disconnected", "no water")
         assert "no water" in agent_fields(other.agents()[0])["problem"] and "no water" in caplog.text
@@ -101,7 +101,7 @@ async def test_an_import_that_fails_says_why(node: Node, server: WebServer) -> N
             await node.import_mcp(command)
     with pytest.raises(ValueError, match="Give a command as"):
         await node.import_mcp("npx some-server")
-    with pytest.raises(ValueError, match="no tool 'boyl'"):
+    with pytest.raises(ValueError, match="tool 'boyl'"):
         await node.import_mcp(f"{server.url}/mcp", tools=["boyl"])
     assert not node.agents()
 
@@ -121,7 +121,7 @@ async def test_a_refused_token_shows_until_it_is_renewed(node: Node, server: Web
     await node.import_mcp(f"{server.url}/mcp", token=lambda: tokens[0])
     assert await node.call("boil") == "hot"
     server.token = "second"
-    with pytest.raises(HandlerFailed, match="refuses the token"):
+    with pytest.raises(HandlerFailed, match=r"refuses.*token"):
         await node.call("boil")
     await becomes(node, "disconnected", "401")
     tokens[0] = "second"

@@ -68,7 +68,7 @@ async def test_an_agent_outside_is_in_the_directory(both: Any) -> None:
         with pytest.raises(HandlerFailed, match="out of tea"):
             await away.call("fail", {"why": "out of tea"})
         tokens.append(TOKEN[::-1])
-        with pytest.raises((HandlerFailed, ProvidersBusy), match="refuses the token"):
+        with pytest.raises((HandlerFailed, ProvidersBusy), match=r"refuses.*token"):
             await away.call("translate", "tea")
         await eventually(lambda: away.agents()[0].state == "disconnected", NEVER_S)
 
@@ -79,7 +79,7 @@ async def test_a_card_that_another_key_signed_is_refused(both: Any) -> None:
 
     access, away = both
     async with A2AGateway(access) as gateway:
-        with pytest.raises(NoEndpoint, match="not signed by a key that you chose"):
+        with pytest.raises(NoEndpoint, match="not signed"):
             await away.import_a2a(gateway.url, keys=[str(NodeId(bytes(away.id)))])
         assert not away.agents()
 

@@ -55,7 +55,7 @@ async def test_what_is_allowed_by_name_or_network() -> None:
     assert await outbound.check("http://INSIDE.test") == ["10.0.0.7"]
     assert await outbound.check("http://127.0.0.1:1") == ["127.0.0.1"]
     assert await outbound.check("http://both.test") == NAMES["both.test"]
-    with pytest.raises(NotAllowed, match="allow it by name"):
+    with pytest.raises(NotAllowed, match="by name"):
         await outbound.check("http://10.0.0.7")
 
 

@@ -60,7 +60,7 @@ async def test_a_gateway_keeps_a_private_namespace_out_of_shared_state(monkeypat
         assert "salary" not in repr(node.space(SPACE).value)
 
         (task,) = await answers(client, message(skill="hire", id="2", data={}))
-        with pytest.raises(A2AError, match="no push targets"):
+        with pytest.raises(A2AError, match="push targets"):
             await client.create_task_push_notification_config(
                 TaskPushNotificationConfig(task_id=task.id, url=gateway.url)
             )

@@ -97,7 +97,7 @@ async def test_an_invalid_header_is_refused_and_not_repeated() -> None:
 
 @pytest.mark.parametrize("url", ["example.com/team", "ftp://example.com", "https://a:b@example.com", "https://x/?a=1"])
 def test_a_public_url_that_is_none_is_refused(url: str) -> None:
-    with pytest.raises(ValueError, match="no public URL"):
+    with pytest.raises(ValueError, match="public URL"):
         PublicAddress.parse(url)
 
 

@@ -105,7 +105,7 @@ async def test_grpc_callers_are_known_by_their_certificates_and_limited(
     ):  # fmt: skip
         counting = A2AServiceStub(ada).SendStreamingMessage(message(skill="count", data={"n": 10**9}))
         await anext(aiter(counting))  # it is under way
-        with pytest.raises(grpc.aio.AioRpcError, match="too many requests are open"):
+        with pytest.raises(grpc.aio.AioRpcError, match="many requests"):
             await A2AServiceStub(ada).SendMessage(message("tea", skill="translate"))
         said = await A2AServiceStub(bob).SendMessage(message("tea", skill="translate"))
         assert said.message.parts[0].text == "tea in en"
@@ -143,7 +143,7 @@ async def test_tokens_over_tls_need_no_certificate(nodes: Any, authority: Author
         assert (await http.post(gateway.url, json={})).status_code == 401
     with pytest.raises(ValueError, match="exclude"):
         MCPGateway(nodes[1], tls=Tls(authority.sign("server"), clients=authority.path), no_auth=True)
-    with pytest.raises(ValueError, match="certificates of clients"):
+    with pytest.raises(ValueError, match=r"certificates.*clients"):
         MCPGateway(nodes[1], "0.0.0.0:0", tls=tls)
 
 

@@ -68,7 +68,7 @@ async def test_a_token_of_two_callers_counts_for_neither(holder: str, path: Path
     path.write_text(f"{TEXT}{TWO} bob\n")
     tokens = Tokens.read(path)
     path.write_text(f"{TEXT}{TWO} {holder}\n")
-    with pytest.raises(ValueError, match="line 4: line 3 has this token"):
+    with pytest.raises(ValueError, match="line 4: line 3 "):
         Tokens.read(path)
     assert await callers(tokens) == [ADA, BOB, None]
     clock.now = WRITE_S

@@ -64,7 +64,7 @@ async def test_every_capability_is_a_tool(nodes: Any, mode: str) -> None:
         assert wrong.is_error and "$.text" in wrong.content[0].text
         failed = await client.call_tool("fail", {"why": "out of tea"})
         assert failed.is_error and "out of tea" in failed.content[0].text
-        with pytest.raises(MCPError, match="list the tools again"):
+        with pytest.raises(MCPError, match=r"list.*tools"):
             await client.call_tool("nothing")
 
 

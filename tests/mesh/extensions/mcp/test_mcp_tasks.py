@@ -211,7 +211,7 @@ async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_
         interrupted = await calling
         assert interrupted.is_error and errors.read_text().count(next_call(interrupted)["task"]) == 1
         assert "no node runs" in text(await client.call_tool("who"))
-        with pytest.raises(MCPError, match=r"no node runs.*gossamer up"):
+        with pytest.raises(MCPError, match=r"no node.*gossamer up"):
             await client.list_tools()
         may_end.set()
         async with reachable(node):

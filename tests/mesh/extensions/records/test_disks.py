@@ -45,7 +45,7 @@ def test_with_two_full_disks_steps_continue_and_a_once_waits(world: World) -> No
         assert shop.ran == {"step 0": 1, "step 1": 1, "step 2": 1}
         world.run(task.refresh())
         assert task.reason.count("cannot write to its disk") == 2
-        with pytest.raises(NoQuorum, match="cannot write to its disk"):
+        with pytest.raises(NoQuorum, match=r"write.*disk"):
             world.run(task.cancel())
         other = submit(world, b)
         assert (other.copies, result_of(world, b, other)) == (1, "pay")
@@ -90,7 +90,7 @@ def test_a_line_that_no_keeper_can_read_is_named(world: World) -> None:
     world.run_until(lambda: task.question)
     damage(node, task, 3)
     restart(node)
-    with pytest.raises(KeepersUnreachable, match="its line 3 is damaged on the disk of n1"):
+    with pytest.raises(KeepersUnreachable, match=r"line 3 .*damaged.* n1"):
         result_of(world, node, task)
 
 

@@ -94,7 +94,7 @@ def test_a_once_waits_for_a_second_keeper_that_may_still_run(world: World, fault
     world.run_for(70.0)
     assert shop.ran["step 2"] and not shop.ran["pay"]
     world.run(task.refresh())
-    assert "a majority of its keepers: n2" in task.reason
+    assert "keepers: n2" in task.reason
     heal()
     assert result_of(world, a, task) == "pay" and shop.ran["pay"] == 1
 

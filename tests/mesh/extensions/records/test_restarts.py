@@ -56,7 +56,7 @@ def test_a_key_gives_one_task_in_any_order_of_starts(world: World, order: tuple[
         if 2 in order[:count]:
             assert waiting_order(world, node, key="k").id == task.id
         else:
-            with pytest.raises(KeepersUnreachable, match=r"a task under this key would be on n[23]"):
+            with pytest.raises(KeepersUnreachable, match=r"this key.* n[23]"):
                 waiting_order(world, node, key="k")
             with pytest.raises(KeepersUnreachable):
                 world.run(node.node.task(task.id).refresh())

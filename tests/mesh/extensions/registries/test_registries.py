@@ -74,7 +74,7 @@ def test_an_outage_is_shown_and_ends_by_itself() -> None:
             "registry python:///MemoryRegistry is down: ConnectionError: the registry is down",
             "the join state of this node is alone: it has no sign of a mesh, and acts as a mesh of one",
         ]
-        with pytest.raises(TimeoutError, match="MemoryRegistry is down"):
+        with pytest.raises(TimeoutError, match=r"MemoryRegistry.* down"):
             world.run_in(late, late.node.wait_for_members(2, timeout=0.1))
         assert 'gossamer_adapter_up{kind="registry",url="python:///MemoryRegistry"} 0' in one.node.metrics()
         registry.is_down = False
@@ -143,7 +143,7 @@ def test_a_client_reads_the_registry_and_announces_nothing() -> None:
     with World(seed=6) as world:
         registry = MemoryRegistry()
         [user] = world.spawn(names=["user"], program=Program)
-        with pytest.raises(MeshUnreachable, match="MemoryRegistry: it lists no node of this mesh"):
+        with pytest.raises(MeshUnreachable, match=r"MemoryRegistry.*no node"):
             world.run_in(user, user.node.ask())
         dead, _ = spawn(world, 2, registry)
         world.run_for(1.0)

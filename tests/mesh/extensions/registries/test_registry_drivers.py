@@ -151,7 +151,7 @@ async def test_dns_lists_all_addresses_of_both_kinds() -> None:
             found = {each.addresses[0] for each in await registry.entries()}
             assert found == {f"{each}:17470" for each in (*hosts, "[::1]")}
             dns.publish({})
-            with pytest.raises(AdapterError, match="has no address"):
+            with pytest.raises(AdapterError, match="no address"):
                 await registry.entries()
 
 

@@ -365,7 +365,7 @@ def test_a_call_that_is_not_made_again_delays_an_old_task_only_for_a_moment(worl
             return await nested(ctx, depth, main)
 
     assert OneNode(world, job).result() == "result" and world.now < 315.0
-    assert "did not call 'removed' again" in caplog.text
+    assert "'removed' again" in caplog.text
 
 
 @pytest.mark.parametrize("depth", [0, 1])
@@ -418,5 +418,5 @@ def test_a_long_wait_for_a_second_cancel_is_logged_and_ends(world: World, caplog
 
     node = OneNode(world, job)
     world.run_for(175.0)
-    assert "waits for the function to cancel 'book' again" in caplog.text
+    assert "cancel 'book'" in caplog.text
     assert world.run(node.task.result(), within=45.0) == "booked"

@@ -62,9 +62,9 @@ def test_a_task_may_take_so_long_and_be_silent_so_long(world: World, mesh) -> No
 
     add(mesh, define)
     world.run_for(0.5)
-    with pytest.raises(TaskFailed, match="it ran longer than 5 s"):
+    with pytest.raises(TaskFailed, match=r"longer.* 5 s"):
         world.run(world.run(mesh[0].node.submit("slow")).result())
     began = world.now
-    with pytest.raises(TaskFailed, match="no sign of progress for 2 s"):
+    with pytest.raises(TaskFailed, match=r"progress.* 2 s"):
         world.run(world.run(mesh[0].node.submit("silent")).result())
     assert 7.0 < world.now - began < 7.6

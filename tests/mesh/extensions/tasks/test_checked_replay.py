@@ -149,8 +149,9 @@ def test_accepted_calls_are_the_measure_for_the_next_deploy(shop: Shop, third: i
         await ctx.ask("end")
 
     shop.start(partial(order, 100, 1))
-    with pytest.raises(TaskOver, match="nothing to accept"):
+    with pytest.raises(TaskOver) as raised:
         shop.world.run(shop.task.resolve(accept=True))
+    assert raised.value.do == "accept"
     shop.deploy(partial(order, 120, 2))
     shop.answer()
     shop.world.run(shop.task.resolve(accept=True, by="ann"))

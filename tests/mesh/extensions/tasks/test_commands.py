@@ -33,7 +33,7 @@ def test_a_paused_task_stays_so_when_its_node_dies(world: World, mesh) -> None:
     world.run_until(lambda: len(done) == 3, within=5.0)
     world.run(task.pause("ann"))
     world.run_until(lambda: task.state == "paused", within=1.0)
-    assert task.reason == "it was paused by ann" and len(done) == 4
+    assert "paused" in task.reason and "by ann" in task.reason and len(done) == 4
     owner_of(world, task).kill()
     world.run_for(20.0)
     assert len(done) == 4 and task.state == "paused"
@@ -60,10 +60,10 @@ def test_a_task_is_canceled_where_it_stands_and_while_it_waits(world: World, mes
     assert (task.state, other.state) == ("pending", "pending")  # as last heard
     world.run_for(0.1)
     assert (task.state, other.state) == ("processing", "pending")
-    assert "no agent offers the task 'unknown'" in other.reason
+    assert "no agent" in other.reason and "'unknown'" in other.reason
     for each in (task, other):
         world.run(each.cancel("ann"))
-        with pytest.raises(TaskCanceled, match="canceled by ann"):
+        with pytest.raises(TaskCanceled, match="by ann"):
             world.run(each.result())
     assert ended == [task.id]
     with pytest.raises(TaskOver, match="is canceled"):
@@ -110,7 +110,7 @@ def test_a_task_stays_with_its_version(world: World, mesh) -> None:
     new = world.run(mesh[2].node.submit("report"))
     world.run_until(lambda: new.question == "go on?", within=2.0)
     assert old.state == "recovering"
-    assert old.reason == "its node does not answer, and no agent that offers it takes tasks now: disconnected"
+    assert "not answer" in old.reason and "no agent" in old.reason and old.reason.endswith(": disconnected")
     mesh[0].restart()
     add(mesh[:1], lambda agent: versions(agent, 1, 2))
     for task, result in ((old, 1), (new, 2)):

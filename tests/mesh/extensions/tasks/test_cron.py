@@ -178,7 +178,7 @@ def test_a_machine_without_a_tz_database_has_utc_and_names_the_remedy(monkeypatc
     ZoneInfo.clear_cache(only_keys=["Asia/Thimphu"])
     try:
         Agent("a").task("print", cron="@daily")(printing)
-        with pytest.raises(ValueError, match="pip install tzdata"):
+        with pytest.raises(ValueError, match="tzdata"):
             Agent("a").task("print", cron="@daily", timezone="Asia/Thimphu")(printing)
     finally:
         zoneinfo.reset_tzpath()

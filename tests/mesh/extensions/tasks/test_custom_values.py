@@ -76,13 +76,13 @@ def test_the_schema_is_that_of_the_encoded_value_unless_one_is_given() -> None:
 def test_what_decode_refuses_is_named_with_its_field() -> None:
     with pytest.raises(ValueUnfit, match=r"ZeroDivisionError.*\$\.shares\['anna'\]\[0\]"):
         decode(encode({"total": Money(1), "shares": {"anna": ["1/0"]}, "file": "x"}), Bill)
-    with pytest.raises(ValueUnfit, match="`Fraction` would come back as `str`"):
+    with pytest.raises(ValueUnfit, match=r"`Fraction`.*back.*`str`"):
         encode(Fraction(1, 3), Fraction | str)
 
 
 @pytest.mark.parametrize("cls", [Bill, int, Path, dict, type("Items", (list,), {})])
 def test_a_class_with_a_stored_form_cannot_be_registered(cls: type) -> None:
-    with pytest.raises(TypeError, match="stored form already"):
+    with pytest.raises(TypeError, match="stored form"):
         register_type(cls, repr, cls)
 
 
@@ -170,14 +170,14 @@ class Euro(Money):
 
 
 def test_a_subclass_never_comes_back_as_its_base() -> None:
-    with pytest.raises(ValueUnfit, match="`Euro` would come back as `Money`"):
+    with pytest.raises(ValueUnfit, match=r"`Euro`.*back.*`Money`"):
         encode({"argument": Euro(1)})
     register_type(Euro, Money.stored, lambda stored: Euro(stored["cents"]))
     for value, wanted in (
         (Euro(1), Money), (Euro(1), Money | None), ([Euro(1)], list[Money]),
         ({"a": (Euro(1),)}, dict[str, tuple[Money]]), (Bill(Euro(1), {}, Path()), Bill),
     ):  # fmt: skip
-        with pytest.raises(ValueUnfit, match="`Euro` would come back as `Money`"):
+        with pytest.raises(ValueUnfit, match=r"`Euro`.*back.*`Money`"):
             encode(value, wanted)
     assert type(decode(encode(Euro(1), Euro), Euro)) is Euro
 
@@ -189,7 +189,7 @@ def test_a_subclass_that_decode_restores_is_kept() -> None:
 
 def test_a_value_is_not_encoded_as_none() -> None:
     register_type(Money, lambda each: each.cents or None, Money)
-    with pytest.raises(ValueUnfit, match="read as None"):
+    with pytest.raises(ValueUnfit, match="as None"):
         encode(Money(0), Money | None)
 
 

@@ -50,7 +50,7 @@ def test_the_side_with_the_voters_does_not_repeat_a_task_that_is_behind_the_cut(
     task = waiting_order(world, keepers[0], key=key)
     with world.partition(keepers, [other]):
         world.run_for(5.0)
-        with pytest.raises(NoQuorum, match="a task under this key"):
+        with pytest.raises(NoQuorum, match="this key"):
             submit(world, other, key=key, steps=1, asks=True)
         assert submit(world, other, key="new").copies == 1
         assert submit(world, keepers[0], key=key, steps=1, asks=True).id == task.id

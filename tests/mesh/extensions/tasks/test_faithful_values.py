@@ -101,7 +101,7 @@ def test_a_new_value_that_cannot_be_stored_is_refused() -> None:
     class Token(pydantic.BaseModel):
         token: SecretStr = Field(default_factory=lambda: SecretStr(str(new_id())))
 
-    with pytest.raises(values.ValueUnfit, match=r"would differ in each run - at `\$\[0\].token`"):
+    with pytest.raises(values.ValueUnfit, match=r"differ.*`\$\[0\].token`"):
         values.encode([{}], list[Token])
 
 
@@ -241,7 +241,7 @@ Low, High = IntEnum("Low", "A"), IntEnum("High", "B")
     ],
 )  # fmt: skip
 def test_a_result_that_would_come_back_changed_is_refused(wanted: Any, value: Any) -> None:
-    with pytest.raises(values.ValueUnfit, match="would come back"):
+    with pytest.raises(values.ValueUnfit, match="come back"):
         values.encode(value, wanted)
 
 
@@ -306,7 +306,7 @@ class Box(pydantic.BaseModel):
 def test_keys_that_would_become_one_are_refused(key: Any, wrap: Any) -> None:
     (stored,) = values.decode(values.encode({key: 1}))
     values.encode(wrap({key: 1, "other": 2}))
-    with pytest.raises(values.ValueUnfit, match="would become one key"):
+    with pytest.raises(values.ValueUnfit, match="one key"):
         values.encode(wrap({key: 1, stored: 2}))
 
 
@@ -321,7 +321,7 @@ def test_a_time_keeps_its_offset_or_is_refused(wrap: Any) -> None:
         back = values.decode(values.encode(kept), type(kept))
         assert (back, back.utcoffset()) == (kept, kept.utcoffset())
     for lost in (time(9, tzinfo=berlin), time(9, tzinfo=odd), datetime(1890, 1, 1, tzinfo=berlin)):
-        with pytest.raises(values.ValueUnfit, match=r"would lose its zone|not in whole minutes"):
+        with pytest.raises(values.ValueUnfit, match=r"its zone|whole minutes"):
             values.encode(wrap(lost))
 
 

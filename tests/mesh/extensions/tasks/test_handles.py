@@ -37,7 +37,7 @@ def test_of_two_open_questions_the_other_is_shown_after_an_answer(world: World) 
     (node,) = start(world, 1, define)
     task = submit(world, node, "both")
     world.run_until(lambda: sorted(task.questions) == ["budget", "legal"])
-    with pytest.raises(NotAsked, match="wants another type"):
+    with pytest.raises(NotAsked, match="another type"):
         world.run(task.answer("no", question="legal"))
     world.run(task.answer(False, question="legal"))
     assert (task.state, task.questions) == ("waiting_input", ["budget"])

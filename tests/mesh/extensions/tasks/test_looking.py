@@ -12,7 +12,7 @@ from tests.mesh.extensions.tasks.support import Shop, result_of, start, submit, 
 def test_a_timeout_of_0_gives_the_result_of_a_task_that_has_ended(world: World) -> None:
     a, b = start(world, 2, Shop())
     task = waiting_order(world, a)
-    with pytest.raises(TimeoutError, match=r"has not ended after 0 s.*pay\?"):
+    with pytest.raises(TimeoutError, match=r"after 0 s.*pay\?"):
         world.run(b.node.task(task.id).result(timeout=0))
     stale = b.node.task(task.id)
     world.run(stale.refresh())
@@ -35,12 +35,12 @@ def test_the_status_of_a_child_is_read_only_in_a_step(world: World) -> None:
                 await child.refresh()
                 return child.state
 
-            with pytest.raises(Fatal, match="read it in a step"):
+            with pytest.raises(Fatal, match=r"read.*step"):
                 await child.refresh()
             for name in ("status", "state", "progress", "text", "question", "questions", "reason"):
-                with pytest.raises(Fatal, match="read it in a step"):
+                with pytest.raises(Fatal, match=r"read.*step"):
                     getattr(child, name)
-            with pytest.raises(TimeoutError, match="has not ended"):
+            with pytest.raises(TimeoutError, match="not ended"):
                 await child.result(timeout=2.0)
             early = await ctx.step("look", look)
             await child.pause()

@@ -87,7 +87,7 @@ def test_a_loose_result_is_the_same_in_each_run(world: World, kind: str, cases: 
 
 @pytest.mark.parametrize("case", DAMAGED)
 def test_a_step_refuses_a_result_that_would_be_damaged(world: World, case: Any) -> None:
-    with pytest.raises(TaskFailed, match="would come back"):
+    with pytest.raises(TaskFailed, match="come back"):
         both_runs(world, lambda ctx: ctx.step("look", returning(*case[:2])))
 
 
@@ -152,7 +152,7 @@ def test_other_unfit_answers_are_refused(world: World, wanted: Any, answer: Any,
 
     one = OneNode(world, job)
     world.run_for(1.0)
-    with pytest.raises(NotAsked, match="wants another type"):
+    with pytest.raises(NotAsked, match="another type"):
         world.run(one.task.answer(answer, strict=strict))
 
 

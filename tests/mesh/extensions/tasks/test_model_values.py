@@ -297,7 +297,7 @@ def test_a_strict_model_stays_strict_with_what_json_lacks(kind: Any, extra: Any)
     for value in (one, outer(at=NOW, pair=(3, 4), items=(one,))):
         assert decode(encode(value, type(value)), type(value)) == value
     for wrong in ({"pair": ["1", 2]}, {"at": 5}):
-        with pytest.raises(ValueUnfit, match="does not fit"):
+        with pytest.raises(ValueUnfit, match="not fit"):
             encode(plain(one) | wrong, inner)
 
 

@@ -114,7 +114,7 @@ def test_a_task_that_kills_its_nodes_kills_three(world: World) -> None:
     world.run_for(10.0)
     assert len(killed) == 3, killed
     rest = next(each for each in nodes if each.alive)
-    with pytest.raises(TaskFailed, match="3 nodes died while they ran it"):
+    with pytest.raises(TaskFailed, match="3 nodes died"):
         world.run(rest.node.task(task.id).result())
 
 

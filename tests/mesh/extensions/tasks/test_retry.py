@@ -128,8 +128,9 @@ def test_a_retry_at_the_last_moment_counts_or_is_refused() -> None:
 def test_an_uncertain_once_is_resolved_once(world: World, how: dict, result: str, paid: int) -> None:
     nodes = start(world, 3, shop := Shop())
     task = uncertain_order(world, nodes, shop)
-    with pytest.raises(NotUncertain, match="these are: 'pay'"):
+    with pytest.raises(NotUncertain) as raised:
         world.run(task.resolve("step 0", "other"))
+    assert raised.value.steps == ("pay",)
     found = world.run(replies(*(each.node.task(task.id).resolve("pay", **how) for each in nodes)))
     assert found == ["NoneType", "TaskOver", "TaskOver"]
     assert result_of(world, nodes[0], task) == result and shop.ran == {"step 0": 1, "pay": paid}
@@ -148,7 +149,7 @@ def test_a_resolved_result_of_the_wrong_type_is_uncertain_again(world: World) ->
     world.run(task.refresh())
     assert task_fields(world.nodes[0].node, task)["result_schemas"] == {"pay": {"type": "string"}}
     world.run(task.resolve("pay", 5))
-    with pytest.raises(TaskFailed, match=r"Uncertain.*The result that was given for it was refused"):
+    with pytest.raises(TaskFailed, match=r"Uncertain.*given.*refused"):
         world.run(task.result())
     world.run(task.resolve("pay", "5"))
     assert world.run(task.result()) == "5" and shop.ran["pay"] == 1

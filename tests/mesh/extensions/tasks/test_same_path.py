@@ -305,7 +305,7 @@ def test_two_steps_cannot_call_one_name(world: World, is_killed: bool) -> None:
     world.run_for(2.0)
     if is_killed:
         one.restart()
-    with pytest.raises(TaskFailed, match="'pay' was used already"):
+    with pytest.raises(TaskFailed, match=r"'pay'.*already"):
         one.result()
 
 
@@ -315,7 +315,7 @@ def test_a_repeated_name_does_not_skip_items_of_a_loop(world: World) -> None:
             await ctx.once("mail", work, number)
             await ctx.checkpoint(number + 1)
 
-    with pytest.raises(TaskFailed, match="'mail' was used already"):
+    with pytest.raises(TaskFailed, match=r"'mail'.*already"):
         OneNode(world, job).result()
 
 

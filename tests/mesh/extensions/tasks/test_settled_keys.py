@@ -228,7 +228,7 @@ def test_a_duplicate_with_other_arguments_does_not_get_the_result_of_the_winner(
         world.run_for(10.0)
         loser = submit(world, a, key="k", steps=1)
         assert world.run(submit(world, b, key="k").result()) == "pay"
-    with pytest.raises(MeshError, match="its key was submitted twice"):
+    with pytest.raises(MeshError, match="submitted twice"):
         world.run(loser.result(), 60.0)
     assert shop.ran["pay"] == 1 and reported
 

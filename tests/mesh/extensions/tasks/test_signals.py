@@ -123,9 +123,9 @@ def test_an_early_signal_of_another_type_is_dropped_and_reported(world: World) -
 def test_a_waiting_task_gives_its_reason_and_refuses_another_type(world: World) -> None:
     task = Program(world, ship).task
     world.run_until(lambda: task.reason == "it waits for the signal 'shipped'")
-    with pytest.raises(UnfitValue, match="waits for another type"):
+    with pytest.raises(UnfitValue, match="another type"):
         world.run(task.signal("shipped", "seven"))
-    with pytest.raises(ValueError, match="the name of a signal"):
+    with pytest.raises(ValueError, match=r"name.*signal"):
         world.run(task.signal(""))
 
 

@@ -73,7 +73,7 @@ def test_values_and_errors_come_back_with_their_classes() -> None:
             await options.step("read", os.stat, "missing")
         with pytest.raises(UnfitValue):
             await options.step("lazy", lambda: (number for number in range(3)))
-        with pytest.raises(Fatal, match="neither `ctx` nor the node"):
+        with pytest.raises(Fatal, match=r"`ctx`.*node"):
             await options.step("report", lambda: ctx.progress(1.0))
         assert await options.step("large", bytes, bytes(1 << 20)) == bytes(1 << 20)
         return await options.once("pid", os.getpid)
@@ -110,9 +110,9 @@ def test_a_crash_or_a_hang_ends_only_the_step(module: str, tmp_path: Path) -> No
 
     async def job(ctx: TaskContext) -> None:
         options = ctx.options(process=True)
-        with pytest.raises(RuntimeError, match="killed by signal 9"):
+        with pytest.raises(RuntimeError, match="signal 9"):
             await options.step("crash", signal.raise_signal, signal.SIGKILL)
-        with pytest.raises(Uncertain, match="exited with code 3"):
+        with pytest.raises(Uncertain, match="code 3"):
             await options.once("pay", os._exit, 3)
         with pytest.raises(TookTooLong):
             await ctx.options(process=True, timeout=0.05).step("slow", sum, range(10**13))

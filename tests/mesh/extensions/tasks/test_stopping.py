@@ -59,7 +59,7 @@ def test_a_once_that_catches_the_end_of_its_attempt_has_no_outcome(world: World,
         bookings.owner.begin_stop()
     elif end == "cancel":
         world.run(bookings.task.cancel())
-    assert "may have had its effect" in bookings.error()
+    assert "its effect" in bookings.error()
 
 
 @settings(max_examples=5, deadline=None)

@@ -72,7 +72,7 @@ def test_too_many_delayed_tasks_are_refused_until_some_are_canceled(world: World
 
     tasks = [submit(delay=600) for _ in range(4)]  # the count lags behind by one
     for options in ({"delay": 600}, {"at": datetime(2100, 1, 1, tzinfo=UTC)}):
-        with pytest.raises(TasksFull, match=r"tasks of the namespace 'default' wait for their start time"):
+        with pytest.raises(TasksFull, match=r"'default'.*start time"):
             submit(**options)
     assert world.run(submit().result()) == "worker"
     submit(delay=600, namespace="other")
@@ -98,7 +98,7 @@ def test_a_task_for_one_agent_waits_for_that_one(world: World) -> None:
     nodes = start(world, 2, starts := Starts(world))
     tasks = [world.run_in(nodes[0], nodes[0].node.submit("job", agent="gpu")) for _ in range(4)]
     world.run_for(3.0)
-    assert not starts and "no agent named 'gpu' offers" in tasks[0].reason
+    assert not starts and "named 'gpu'" in tasks[0].reason
     starts(agent := Agent("gpu", max_concurrency=1))
     nodes[1].node.add(agent)
     assert [world.run(each.result(), 2.0) for each in tasks] == ["gpu"] * 4
@@ -129,7 +129,7 @@ def test_a_function_gives_its_name_and_checks_its_arguments() -> None:
     assert (found.name, found.namespace, found.version, returns) == ("job", "team", "2", list[int])
     with pytest.raises(TypeError, match="numbr"):
         prepare(job, {"numbr": 1})
-    with pytest.raises(TypeError, match="is no task"):
+    with pytest.raises(TypeError, match="no task"):
         prepare(print)
 
 

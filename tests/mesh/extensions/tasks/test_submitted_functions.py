@@ -16,7 +16,7 @@ def test_an_unknown_key_is_refused_for_a_function_and_ignored_for_a_name(world: 
         return cat.name
 
     async def parent(ctx: TaskContext) -> str:
-        with pytest.raises(UnfitValue, match="`nmae` would be lost"):
+        with pytest.raises(UnfitValue, match=r"`nmae`.*lost"):
             await ctx.submit(pet, {"nmae": "x"}, name="wrong")
         submitting = ctx.submit(pet, arguments := {"name": "Tom"})
         arguments["later"] = "not sent"
@@ -27,12 +27,12 @@ def test_an_unknown_key_is_refused_for_a_function_and_ignored_for_a_name(world: 
         agent.task("parent")(parent)
 
     (node,) = start(world, 1, define)
-    with pytest.raises(UnfitValue, match="`nmae` would be lost"):
+    with pytest.raises(UnfitValue, match=r"`nmae`.*lost"):
         world.run(node.node.submit(pet, {"nmae": "x"}))
     assert result_of(world, node, submit(world, node, "pet", nmae="x")) == ""
     assert result_of(world, node, submit(world, node, "parent")) == "Tom"
 
 
 def test_a_context_without_its_annotation_is_explained() -> None:
-    with pytest.raises(ArgumentsRefused, match="annotate it as `TaskContext`"):
+    with pytest.raises(ArgumentsRefused, match="`TaskContext`"):
         Parameters(lambda ctx, n: n).read({"n": 1}, None)

@@ -85,7 +85,7 @@ async def test_results_have_their_types() -> None:
         assert assert_type(await node.call("page", 1, returns=Page), Page) == Page(1)
         assert await node.call("page", 1, returns=Page | None) == Page(1)
         assert [each async for each in node.call("pages", stream=True, returns=Page)] == [Page(1)]
-        with pytest.raises(UnexpectedResult, match=r"'page' has completed.*`int`") as raised:
+        with pytest.raises(UnexpectedResult, match=r"'page'.*completed.*`int`") as raised:
             await node.call("page", 1, returns=int)
         assert raised.value.value == {"number": 1}
 

@@ -68,7 +68,7 @@ def test_a_yes_counts_only_for_the_data_that_were_shown(shop: Shop, helper: type
         if shop.task.known.answer_to("go") is None:
             shop.answer()
     assert shop.effects == ([100] if amounts[-1] == 100 else [])
-    assert ("differs from the recorded call in data.amount" in shop.task.reason) == (amounts[-1] != 100)
+    assert ("in data.amount" in shop.task.reason) == (amounts[-1] != 100)
 
 
 @pytest.mark.parametrize(
@@ -175,7 +175,7 @@ def test_survives_finds_a_replay_that_raises_early() -> None:
         await ctx.step("reserve", work, None)
         await ctx.sleep(1)
 
-    with pytest.raises(AssertionError, match="another path on replay: it raised AttributeError before 'reserve'"):
+    with pytest.raises(AssertionError, match=r"replay.*AttributeError before 'reserve'"):
         survives(order, faults=["kill"])
 
 

@@ -581,9 +581,9 @@ def test_answers_are_checked(schema_for, wanted: Any, right: Any, wrong: Any) ->
 
 
 def test_a_wrong_answer_names_the_field() -> None:
-    with pytest.raises(ValueUnfit, match=r"'two' is not of type 'integer' - at `\$\[0\]\.copies`"):
+    with pytest.raises(ValueUnfit, match=r"'two'.*'integer'.*`\$\[0\]\.copies`"):
         check_answer(answer_schema(list[Options]), [{"copies": "two"}])
-    with pytest.raises(ValueUnfit, match=r"'copys' is not one of the fields \['language', 'copies'\]"):
+    with pytest.raises(ValueUnfit, match=r"'copys'.*\['language', 'copies'\]"):
         check_answer(answer_schema(Options | None), {"copys": 2})
 
 

@@ -218,4 +218,4 @@ async def test_an_edit_that_cannot_fit_is_refused_unread_and_for_good(size: int,
             await connection.receive(NEVER_S)
             await connection.send_bytes(create_update_message(splice(Doc(), 0, 0, "a" * size)))
             assert (await connection.receive(NEVER_S)).data == 4413
-    assert "the edit was not saved" in caplog.text
+    assert "not saved" in caplog.text

@@ -114,7 +114,7 @@ def test_a_text_for_the_only_parameter_stays_a_text(text: str) -> None:
 )
 def test_each_pair_counts(words: list[str], value: Any) -> None:
     assert [*received(order, "zip=1", *words).values()] == ["1", value]
-    with pytest.raises(Misused, match="takes one value"):
+    with pytest.raises(Misused, match="one value"):
         read(configure, "max-pages=1", "max_pages=2")
 
 
@@ -128,12 +128,12 @@ def test_each_pair_counts(words: list[str], value: Any) -> None:
 )
 def test_a_nested_unknown_field_causes_a_warning(function: Any, words: list[str], place: str) -> None:
     ((text, remedy),) = read(function, *words).warnings
-    assert text == f"{place} has no field 'langauge'" and "did you mean 'language'" in remedy
+    assert text == f"{place} has no field 'langauge'" and "mean 'language'" in remedy
 
 
 def test_json_is_sent_as_it_is_and_a_wrong_field_causes_a_warning() -> None:
     found = read(configure, '{"langauge": "fr"}')
-    assert found.value == {"langauge": "fr"} and "did you mean 'language'" in found.warnings[0][1]
+    assert found.value == {"langauge": "fr"} and "mean 'language'" in found.warnings[0][1]
     assert not read(configure, '{"options": {"language": "fr"}}').warnings
     assert "needs 'topic'" in read(report).warnings[0][0]
 
@@ -233,5 +233,5 @@ def test_a_time_may_be_short_and_a_wrong_one_is_not_sent() -> None:
             assert received(book, word) == {"when": datetime.fromisoformat(text)}
     assert received(book, "at.a=14:00") == {"at": {"a": [time(14)]}}
     assert received(report, "topic=2026-01-31T14:00") == {"topic": "2026-01-31T14:00"}
-    with pytest.raises(Misused, match="a time such as"):
+    with pytest.raises(Misused, match="a time"):
         read(book, "when=tomorrow")

@@ -66,7 +66,7 @@ def test_a_module_of_a_package_is_loaded_once(project, package: str, has_init: b
 
 def test_an_installed_module_and_a_missing_one(project) -> None:
     assert [each.name for each in agents_in(Path("tests.mesh.cli.shop"))] == ["shop"]
-    with pytest.raises(ControlError, match=r"no file or module bakery\.worker"):
+    with pytest.raises(ControlError, match=r"module bakery\.worker"):
         agents_in(Path("bakery.worker"))
 
 

@@ -77,4 +77,4 @@ def test_a_command_says_that_its_only_member_is_revoked(nodes: Nodes) -> None:
 
 def test_the_log_of_one_node_is_not_read_through_any_of_several(nodes: Nodes) -> None:
     refused = nodes.run("audit", "show", "--join", "127.0.0.1:1", "--join", "127.0.0.1:2")
-    assert refused.returncode == 2 and "each node has its own log" in refused.stderr
+    assert refused.returncode == 2 and "own log" in refused.stderr

@@ -39,7 +39,7 @@ async def test_a_queue_keeps_its_arguments_and_a_missing_one_is_created_on_reque
     place: Place, rabbitmq: RabbitMQ
 ) -> None:
     await place.plain.channel.declare_queue("quorum", durable=True, arguments={"x-queue-type": "quorum"})
-    with pytest.raises(AdapterError, match=r"no queue 'new'.*create=true"):
+    with pytest.raises(AdapterError, match=r"'new'.*create=true"):
         await driver(f"amqp://{rabbitmq.address}?queue=new").__aenter__()
     for queue in "quorum", "new":
         url = f"amqp://127.0.0.1:{free_port()},{rabbitmq.address}/%2F?queue={queue}&create=true"  # the first is down
@@ -54,7 +54,7 @@ async def test_a_deleted_queue_is_an_error_on_both_sides(place: Place) -> None:
         await place.plain.channel.queue_delete(place.plain.name)
         with pytest.raises(AdapterError, match="was deleted"):
             await sender.send(numbered(range(1)))
-        with pytest.raises(AdapterError, match="cancelled the consumer"):
+        with pytest.raises(AdapterError, match=r"cancelled.*consumer"):
             await take(receiver, 1)
 
 

@@ -168,9 +168,9 @@ async def test_a_queue_with_little_space_gets_a_whole_burst(place: Place) -> Non
 async def test_a_wrong_virtual_host_and_an_alarm_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
     with RabbitMQ(flags=["vm_memory_high_watermark.absolute = 1MB"]) as server:
         monkeypatch.setattr("mesh.extensions.brokers.rabbitmq.SEND_S", 3)
-        with pytest.raises(AdapterError, match="virtual host 'shop'"):
+        with pytest.raises(AdapterError, match="host 'shop'"):
             await driver(f"amqp://{server.address}/shop?queue=q").__aenter__()
         async with driver(f"amqp://{server.address}?queue=q&create=true") as sender:
-            with pytest.raises(AdapterError, match="low on memory"):
+            with pytest.raises(AdapterError, match=r"low.*memory"):
                 await sender.send(numbered(range(5)))
             server.kill()

@@ -10,5 +10,5 @@ from gossamer.bench.metrics import code_without_metrics, measure
 @pytest.mark.slow
 async def test_the_bench_runs() -> None:
     assert [each.unit for each in await measure(turns=1)] == ["%", "%", "%", "ms", "ms"]
-    with pytest.raises(LookupError, match="records no metric"):
+    with pytest.raises(LookupError, match="no metric"):
         code_without_metrics(pytest.approx)

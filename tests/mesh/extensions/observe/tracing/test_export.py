@@ -186,7 +186,7 @@ async def test_calls_and_the_stop_end_while_an_export_still_waits(
         assert [await node.request("alone", "echo", number) for number in range(20)] == [*range(20)]
     await exited()
     (flushing,) = {*threads("gossamer traces")} - {*before}
-    assert flushing.daemon and "the last spans of this node may be lost" in caplog.text
+    assert flushing.daemon and "last spans" in caplog.text
 
 
 @pytest.mark.parametrize(

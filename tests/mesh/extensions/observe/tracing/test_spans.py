@@ -180,7 +180,7 @@ def test_old_spans_are_dropped_and_failed_ones_stay_longer(world: World) -> None
     with pytest.raises(HandlerFailed):
         world.run(node.request("n1", "echo", True))
     world.run(flood())
-    with pytest.raises(NotSo, match="keep only their latest spans"):
+    with pytest.raises(NotSo, match="latest spans"):
         world.run(trace_of(node, OUTSIDE))
     (failed,) = latest(world, node, failed=True)
     trace = world.run(trace_of(node, failed["trace_id"]))

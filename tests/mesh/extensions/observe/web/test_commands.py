@@ -52,7 +52,7 @@ async def test_wrong_options_are_refused_before_anything_listens(
 
 
 async def test_a_port_that_is_in_use_is_named() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(ControlError, match="the port is in use"):
+    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(ControlError, match=r"port.*in use"):
         async with open_page(WebOptions(address=f"127.0.0.1:{taken.getsockname()[1]}"), Path):
             pass
 

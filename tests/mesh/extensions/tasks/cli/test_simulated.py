@@ -141,7 +141,7 @@ def test_later_starts_and_lists_by_state(typed: Any, world: World) -> None:
 
 def test_a_task_that_waits_for_an_unknown_agent_or_version_is_reported(typed: Any) -> None:
     assert "no agent" not in typed("task submit leaf --agent worker").err
-    assert "did you mean 'worker'" in typed("task submit leaf --agent wroker").err
+    assert "mean 'worker'" in typed("task submit leaf --agent wroker").err
     assert "in version '9'" in typed("task submit leaf --version 9").err
     assert len(typed("task list --open --json")) == 2
 

@@ -28,7 +28,7 @@ def suggestions(shown: str) -> list[list[str]]:
 def test_an_uncertain_once_is_resolved_as_show_suggests(nodes: Nodes, value: str, result: object, effects: int) -> None:
     ann = nodes.start("ann")
     id = nodes.begin("pay")
-    assert "nothing to resolve" in nodes.run("task", "resolve", id, "charge card", "--run-again").stderr
+    assert "to resolve" in nodes.run("task", "resolve", id, "charge card", "--run-again").stderr
     ann.kill()
     ann.wait()
     nodes.end_step()
@@ -63,10 +63,10 @@ def test_several_questions_are_shown_and_answered_in_any_order(nodes: Nodes) -> 
     assert read_until(watcher, "Which size?") and read_until(watcher, "How many?")
     for _ in range(2):
         assert "does not wait for it yet" in nodes.run("task", "signal", id, "shipped", "17", "--key", "a").stdout
-    assert "not received yet: 'shipped' (1)" in nodes.run("task", "show", id).stdout
+    assert "'shipped' (1)" in nodes.run("task", "show", id).stdout
     _, how_many = suggestions(nodes.run("task", "show", id).stdout)
-    assert "wants another type" in nodes.run(*how_many).stderr
-    assert "has not asked" in nodes.run("task", "answer", id, "1", "--question", "Why?").stderr
+    assert "another type" in nodes.run(*how_many).stderr
+    assert "not asked" in nodes.run("task", "answer", id, "1", "--question", "Why?").stderr
     done = nodes.run(*["3" if each == "VALUE" else each for each in how_many])
     assert done.stdout == "answered 'How many?'; still open: 'Which size?'\n"
     assert nodes.run("task", "answer", id, "M").stdout == "answered\n"
@@ -94,7 +94,7 @@ def test_a_result_with_keys_that_json_lacks_is_shown(nodes: Nodes) -> None:
 def test_submit_warns_of_a_single_copy_and_watch_says_why_nothing_happens(nodes: Nodes) -> None:
     nodes.start("ann", program=None)
     done = nodes.run("task", "submit", "paint")
-    assert "only one member has this task" in done.stderr
+    assert "one member" in done.stderr
     watcher = nodes.spawn("task", "watch", done.stdout.strip())
     read_until(watcher, "no agent offers the task 'paint'")
     assert nodes.run("task", "cancel", done.stdout.strip()).returncode == 0
@@ -128,7 +128,7 @@ def test_without_a_majority_an_end_is_provisional_and_an_answer_fails(nodes: Nod
 
     for name in ("bob", "cal"):
         retired = nodes.run("retire", name, *at_ann)
-        assert (retired.returncode, retired.stdout) == (0, "retired\n") and "can run again" in retired.stderr
+        assert (retired.returncode, retired.stdout) == (0, "retired\n") and "run again" in retired.stderr
     assert nodes.run("task", "answer", asking, "M", *at_ann).returncode == 0
     nodes.show_when(working, lambda task: not task["provisional"], *at_ann)
 

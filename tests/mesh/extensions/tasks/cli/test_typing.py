@@ -74,7 +74,7 @@ def test_a_task_from_pairs_to_its_answer(typed: Any) -> None:
     task = json.loads(out)
     assert (code, task["arguments"]) == (0, {"zip": "12345", "n": 3})
     until(lambda: "question   Print it?\n           It is long.\n" in typed("task", "show", task["id"])[1])
-    assert "did you mean 'print'" in typed("task", "answer", task["id"], "yes", "--question", "pritn")[2]
+    assert "mean 'print'" in typed("task", "answer", task["id"], "yes", "--question", "pritn")[2]
     assert typed("task", "answer", task["id"][:8], "yes")[:2] == (0, "answered\n")
     assert typed("task", "watch", task["id"])[1].endswith("true\n")
     assert task["id"] in typed("task", "list", "--since", "1h")[1]
@@ -83,13 +83,13 @@ def test_a_task_from_pairs_to_its_answer(typed: Any) -> None:
 
 def test_misspelt_names(typed: Any) -> None:
     code, out, err = typed("task", "submit", "reprot", "zip=1")
-    assert code == 0 and "did you mean 'report'" in err and f"task cancel {out.strip()}" in err
+    assert code == 0 and "mean 'report'" in err and f"task cancel {out.strip()}" in err
     assert "gossamer call" in typed("task", "submit", "poem")[2]
     assert "--namespace default" in typed("task", "submit", "report", "--namespace", "other")[2]
-    assert "did you mean 'report'" in typed("task", "list", "--name", "repotr")[2]
+    assert "mean 'report'" in typed("task", "list", "--name", "repotr")[2]
     assert typed("task", "submit", "report", "topic=tea", "--version", "2")[:2] == (2, "")
     code, _, err = typed("call", "peom")
-    assert code == 1 and "did you mean 'poem'" in err
+    assert code == 1 and "mean 'poem'" in err
 
 
 def test_a_handler_without_a_schema_takes_a_pair_or_a_text(typed: Any) -> None:

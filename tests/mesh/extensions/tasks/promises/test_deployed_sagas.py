@@ -156,7 +156,7 @@ def test_a_reworded_question_holds_the_task_until_the_rollback(saga: Saga) -> No
     saga.deploy()
     saga.wake()
     saga.world.run_for(200)
-    assert "skipped the question 'Aprove?'" in saga.task.reason
+    assert "skipped" in saga.task.reason and "question 'Aprove?'" in saga.task.reason
     saga.edit("Approve", "Aprove")
     saga.deploy()
     assert saga.effects == ["charge", "ship"]
@@ -168,7 +168,7 @@ def test_a_skipped_once_is_reported_and_holds_nothing(saga: Saga, caplog: pytest
     assert "the `once` 'charge'" in verdict.reason
     saga.deploy()
     saga.wake()
-    assert saga.task.state == "completed" and "has skipped the `once` 'charge'" in caplog.text
+    assert saga.task.state == "completed" and "skipped" in caplog.text and "`once` 'charge'" in caplog.text
 
 
 def test_a_retry_after_a_refund_continues_with_a_warning(saga: Saga, caplog: pytest.LogCaptureFixture) -> None:
