@@ -139,8 +139,9 @@ class FakeNode:
         if kind not in self._extensions:
             self._extensions[kind] = kind()
             if kind is Process:  # of a mesh without invitations
+                rights = SimpleNamespace(trust=None, guard=None)
                 self._extensions[kind].open(
-                    SimpleNamespace(node=self, id=self.id, trust=None, guard=None, metrics=Metrics(), reports=Reports())
+                    SimpleNamespace(node=self, id=self.id, rights=rights, metrics=Metrics(), reports=Reports())
                 )
         return self._extensions[kind]
 
