@@ -29,12 +29,12 @@ from mesh.extensions.agents.breakers import Breakers
 from mesh.extensions.agents.conversation import Conversation
 from mesh.extensions.agents.directory import Directory, Offer
 from mesh.extensions.agents.errors import NoProvider, ProvidersBusy
-from mesh.extensions.agents.extension import SPACE
 from mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack
 from mesh.extensions.agents.metrics import AgentMetrics
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
 from mesh.extensions.agents.records import Entry, may_call
 from mesh.extensions.agents.results import Marked, as_type
+from mesh.extensions.agents.spaces import SPACE
 from mesh.extensions.agents.waiting import CURRENT_TRY
 from mesh.extensions.agents.wire import FULL, INVALID, SENT, Answer, Ask, as_body, handler_name
 from mesh.messaging.content.part import is_parts

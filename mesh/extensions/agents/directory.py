@@ -24,8 +24,8 @@ import msgspec
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Peer
-from mesh.extensions.agents.extension import SPACE, directory_spaces
 from mesh.extensions.agents.records import AgentRecord, Capability, Entry, State, decode, encode
+from mesh.extensions.agents.spaces import SPACE, directory_spaces
 from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId, Origin
 from mesh.transport.upkeep import Upkeep

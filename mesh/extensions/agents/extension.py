@@ -10,6 +10,7 @@ from mesh.base.durations import CALL_S, to_seconds
 from mesh.control.extension import ClientsExtension
 from mesh.core.extension import Context, Extension
 from mesh.extensions.agents.metrics import AgentMetrics
+from mesh.extensions.agents.spaces import directory_spaces
 from mesh.transport.upkeep import UpkeepCall
 
 if TYPE_CHECKING:
@@ -21,13 +22,6 @@ if TYPE_CHECKING:
     from mesh.transport.base import Timer
 
 LOOK_AFTER_S = 10.0  # after members have changed: by then this node has their directory (a guess)
-SPACE = "mesh.providers"
-PRIVATE_SPACE = "mesh.agents"  # in a private namespace, whose spaces cannot be dropped
-
-
-def directory_spaces(root: Context) -> list[tuple[Context, str]]:
-    """The spaces in which agents are listed."""
-    return [(root, SPACE), *((inside, PRIVATE_SPACE) for inside in root.private.values())]
 
 
 class AgentsExtension(Extension):

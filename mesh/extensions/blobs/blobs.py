@@ -22,10 +22,10 @@ from mesh.core.node import CoreNode
 from mesh.extensions.blobs.cache import BlobCache
 from mesh.extensions.blobs.chunks import Fingerprint, is_name
 from mesh.extensions.blobs.download import Download
-from mesh.extensions.blobs.extension import DELETED, LIST
 from mesh.extensions.blobs.listing import list_all
 from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
 from mesh.extensions.blobs.lookup import Lookup, locate
+from mesh.extensions.blobs.names import DELETED, LIST
 from mesh.extensions.blobs.questions import PATIENCE_S
 from mesh.extensions.blobs.rights import WRITE_BLOBS
 from mesh.extensions.blobs.shard import Shard

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY
+from mesh.extensions.blobs.names import ASK, DELETED, STORE
 from mesh.extensions.blobs.rights import WRITE_BLOBS
 from mesh.messaging.content.received import Request
 
@@ -15,11 +16,6 @@ if TYPE_CHECKING:
     from mesh.extensions.blobs.blobs import Blobs
     from mesh.extensions.blobs.cache import BlobCache
     from mesh.extensions.blobs.shard import Shard
-
-ASK = "mesh/blobs"
-LIST = "mesh/blobs/list"
-DELETED = "mesh/blobs/deleted"  # to all members, for their caches
-STORE = "mesh.blobs"
 
 
 class BlobsExtension(Extension):

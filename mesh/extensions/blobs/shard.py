@@ -9,10 +9,10 @@ from contextlib import suppress
 
 from mesh.base.errors import Closed, MeshError, StorageFault
 from mesh.core.extension import Context
-from mesh.extensions.blobs.extension import ASK, LIST, STORE
 from mesh.extensions.blobs.keeper import Keeper
 from mesh.extensions.blobs.listing import pages
 from mesh.extensions.blobs.log import is_complete
+from mesh.extensions.blobs.names import ASK, LIST, STORE
 from mesh.extensions.blobs.placement import Placement
 from mesh.extensions.blobs.questions import QuestionBatcher
 from mesh.extensions.blobs.record_store import RecordStore

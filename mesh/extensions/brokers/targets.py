@@ -10,8 +10,9 @@ from typing import Any, NamedTuple
 
 from mesh.base.errors import AnswerLost, BodyInvalid, HandlerFailed, RequestTimeout, ValueRefused
 from mesh.core.extension import Context, wait_while
-from mesh.extensions.agents.extension import SPACE, AgentsExtension
+from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.agents.records import Capability
+from mesh.extensions.agents.spaces import SPACE
 from mesh.extensions.brokers import bodies, via
 from mesh.extensions.brokers.bodies import Shape
 from mesh.extensions.brokers.broker import Record

@@ -4,43 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Extension
+from mesh.extensions.quotas.names import (
+    CLOCK,
+    INHERIT,
+    LEDGERS,
+    RELEASE,
+    SHARE,
+    SPACE,
+    keys_in,
+    node_of,
+    period_of,
+)
 from mesh.messaging.content.received import Request
 from mesh.protocol.facts import Fact, WritesLost
-from mesh.state.space import Space
-from mesh.transport.identity import NodeId, Origin
 
 if TYPE_CHECKING:
     from mesh.extensions.quotas.quota import Quotas
-
-SPACE = "mesh.quotas"  # a bounded counter for each quota, under "NAMESPACE/NAME" or "NAMESPACE/NAME/per SECONDS s"
-LEDGERS = "ledgers"  # beside them, a map by the same keys: see ``mesh.extensions.quotas.ledger``
-TOTALS = "totals"  # another such map, apart from the ledgers because every ``take`` writes to it
-SHARE = "mesh/share"  # a request: transfer some of your free rights to me
-INHERIT = "mesh/quota-inherit"  # I am stopping: fetch my rights with RELEASE
-RELEASE = "mesh/quota-release"  # transfer all rights that you can to me
-CLOCK = "mesh/quota-clock"  # how much do you have of the logs that decide who may reclaim rights?
-
-
-def keys_in(space: Space) -> Iterator[str]:
-    """The keys of all quotas."""
-    return (key for key in space.live_keys() if "/" in key)
-
-
-def period_of(key: str) -> float | None:
-    """The seconds of a rate limit, or None for another quota."""
-    _, _, *per = key.split("/")
-    return float(per[0].split()[1]) if per else None
-
-
-@lru_cache(4096)  # as many as a node remembers members
-def node_of(actor: str) -> NodeId:
-    """The node that writes as ``actor``."""
-    return Origin.parse(actor).node
 
 
 class QuotaExtension(Extension):

@@ -15,7 +15,7 @@ from mesh.base import placement
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.core.hand_over import Round, fate, hand_over
-from mesh.extensions.quotas.extension import INHERIT, RELEASE, SPACE
+from mesh.extensions.quotas.names import INHERIT, RELEASE, SPACE
 from mesh.state.space import Space
 from mesh.transport.identity import NodeId
 

@@ -35,7 +35,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from crdt import Bounded, Map
-from mesh.extensions.quotas.extension import LEDGERS, TOTALS, node_of
+from mesh.extensions.quotas.names import LEDGERS, TOTALS, node_of
 from mesh.state.space import Space
 
 UNITS_MAX = 1 << 62  # of one operation

@@ -27,9 +27,9 @@ from mesh.core.node import CoreNode
 from mesh.extensions.agents.errors import QuotaExceeded
 from mesh.extensions.agents.waiting import without_slot
 from mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
-from mesh.extensions.quotas.extension import LEDGERS, SHARE, SPACE, keys_in, node_of, period_of
 from mesh.extensions.quotas.hand_over import HandOver
 from mesh.extensions.quotas.ledger import UNITS_MAX, Ledger
+from mesh.extensions.quotas.names import LEDGERS, SHARE, SPACE, keys_in, node_of, period_of
 from mesh.extensions.quotas.reclaim import Reclaimer
 from mesh.extensions.quotas.reservations import Reservations
 from mesh.extensions.quotas.usage import Usage

@@ -15,9 +15,9 @@ from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.extensions.quotas.events import QuotaReclaimed
-from mesh.extensions.quotas.extension import CLOCK, node_of
 from mesh.extensions.quotas.hand_over import covers, until
 from mesh.extensions.quotas.ledger import Ledger
+from mesh.extensions.quotas.names import CLOCK, node_of
 from mesh.extensions.quotas.reservations import overdue
 from mesh.transport.identity import NodeId
 

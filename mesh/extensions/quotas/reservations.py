@@ -13,8 +13,8 @@ from contextlib import asynccontextmanager, suppress
 
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
-from mesh.extensions.quotas.extension import SPACE, node_of
 from mesh.extensions.quotas.ledger import Ledger, Reservation
+from mesh.extensions.quotas.names import SPACE, node_of
 from mesh.extensions.quotas.usage import Usage
 
 CONFIRM_S = 1.0  # a block waits this long for a majority, at its start and at its end
