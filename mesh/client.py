@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from mesh.blocking_types import BlockingClient
     from mesh.extensions.agents.client import RemoteAgents
     from mesh.extensions.blobs.blobs import Blobs
-    from mesh.extensions.consensus.recipes.service import Service
+    from mesh.extensions.consensus.recipes.lease import Service
     from mesh.extensions.registries.registry import Registry
     from mesh.extensions.tasks.client import RemoteTasks
 

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from mesh.extensions.brokers.broker import Broker
     from mesh.extensions.brokers.route import Route
     from mesh.extensions.consensus.group.voters import Voters
-    from mesh.extensions.consensus.recipes.service import Service
+    from mesh.extensions.consensus.recipes.lease import Service
     from mesh.extensions.gateway.backends.base import Backend
     from mesh.extensions.gateway.backends.remote import Remote
     from mesh.extensions.namespaces.namespace import Namespace

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from mesh.extensions.agents.extension import AgentsExtension
     from mesh.extensions.agents.records import AgentRecord
     from mesh.extensions.consensus.recipes.keys import KeyValues
+    from mesh.extensions.consensus.recipes.lease import Service
     from mesh.extensions.consensus.recipes.lock import Lock
-    from mesh.extensions.consensus.recipes.service import Service
     from mesh.extensions.tasks.api.handle import TaskHandle
     from mesh.extensions.tasks.client import RemoteTasks
     from mesh.extensions.tasks.engine import Engine

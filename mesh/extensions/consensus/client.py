@@ -15,7 +15,7 @@ from mesh.control.session import Channel, Lost
 from mesh.extensions.consensus.base.backend import PAGE_ENTRIES_MAX, Backend, Changes, Outcome, Page, Range, Transaction
 from mesh.extensions.consensus.base.errors import Compacted, NoQuorum, no_quorum
 from mesh.extensions.consensus.control import ChangeLease, ReadKeys, WatchKeys, WriteKeys
-from mesh.extensions.consensus.recipes.service import Service
+from mesh.extensions.consensus.recipes.lease import Service
 from mesh.transport.base import SECOND
 from mesh.transport.system import uptime_s
 from mesh.transport.system_env import SystemEnv

@@ -11,7 +11,7 @@ from mesh.core.extension import Extension
 from mesh.extensions.consensus.base.backend import Backend
 from mesh.extensions.consensus.extension import ConsensusExtension
 from mesh.extensions.consensus.member_backend import MemberBackend
-from mesh.extensions.consensus.recipes.service import Service
+from mesh.extensions.consensus.recipes.lease import Service
 from mesh.transport.system import uptime_s
 
 

@@ -14,9 +14,8 @@ from mesh.base.durations import positive_seconds
 from mesh.core.blocking import live_object
 from mesh.extensions.consensus.base.backend import Compare, Delete, Entry, Get, Outcome, Put, Range, Transaction
 from mesh.extensions.consensus.base.errors import VersionMismatch
-from mesh.extensions.consensus.recipes.lease import Lease, condition_of, refusal_of
+from mesh.extensions.consensus.recipes.lease import Lease, Service, condition_of, refusal_of, wait_for_all
 from mesh.extensions.consensus.recipes.listing import read_all
-from mesh.extensions.consensus.recipes.service import Service, wait_for_all
 from mesh.extensions.consensus.recipes.values import decode_value, encode_text, encode_value, prefix_of
 from mesh.extensions.consensus.recipes.watch import Feed, KeyWatch
 from mesh.transport.backoff import FULL_JITTER, pause_after

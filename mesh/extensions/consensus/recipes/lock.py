@@ -28,9 +28,8 @@ from mesh.extensions.consensus.base.errors import (
     no_quorum,
 )
 from mesh.extensions.consensus.recipes.evictions import evict
-from mesh.extensions.consensus.recipes.lease import AGAIN_S, ENDED, Claim, Lease
+from mesh.extensions.consensus.recipes.lease import AGAIN_S, ENDED, Claim, Lease, Service
 from mesh.extensions.consensus.recipes.listing import read_all
-from mesh.extensions.consensus.recipes.service import Service
 from mesh.extensions.consensus.recipes.takeover import Takeover
 from mesh.extensions.consensus.recipes.values import decode_value, pack_value, prefix_of
 

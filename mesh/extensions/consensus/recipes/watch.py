@@ -11,7 +11,7 @@ from typing import Any, Self
 from mesh.base.errors import Closed
 from mesh.extensions.consensus.base.backend import Event, Range
 from mesh.extensions.consensus.base.errors import Compacted, needed_for
-from mesh.extensions.consensus.recipes.service import Service
+from mesh.extensions.consensus.recipes.lease import Service
 from mesh.extensions.consensus.recipes.values import decode_value
 
 BUFFER_BYTES_MAX = 4 << 20  # of unread changes; beyond it, they wait in the history of the voters
