@@ -30,7 +30,7 @@ from mesh.transport.system.console import protect_stdout
 
 if TYPE_CHECKING:
     from mesh.cli.config.settings import Settings
-    from mesh.cli.process.up import UpOptions
+    from mesh.cli.process.up_options import UpOptions
     from mesh.core.config import Profile
 
 LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
@@ -149,7 +149,7 @@ def read_options(
     fetch_ahead()
     from mesh.cli.config.settings import DEFAULTS
     from mesh.cli.output.logs import show_logs
-    from mesh.cli.process.up import UpOptions
+    from mesh.cli.process.up_options import UpOptions
 
     show_logs(log_level, log_format)
     options = UpOptions(

@@ -18,17 +18,8 @@ from mesh.cli.config.configuration import Configuration
 from mesh.cli.config.keys import SAME_AS_OPTION, plain
 from mesh.cli.config.settings import setting_keys
 from mesh.cli.output.printer import Output
-from mesh.cli.process.up import (
-    UpOptions,
-    build_node,
-    candidates,
-    read_remembered_secret,
-    read_secret,
-    secret_file_of,
-    with_invitation,
-    with_pairing,
-    with_role,
-)
+from mesh.cli.process.up import build_node, read_remembered_secret, read_secret, secret_file_of, with_invitation
+from mesh.cli.process.up_options import UpOptions, candidates, with_pairing, with_role
 from mesh.control.errors import Misused
 from mesh.core.config import with_profile
 from mesh.trust.invite import PREFIX

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from mesh.cli.process.joiner import Granted, Joiner
 from mesh.cli.process.remembered import recall, remember_pairing
-from mesh.cli.process.up import UpOptions, candidates, with_pairing
+from mesh.cli.process.up_options import UpOptions, candidates, with_pairing
 from mesh.control.connection import is_running
 from mesh.control.errors import ControlError, Misused
 from mesh.core.node import system_env

@@ -14,7 +14,8 @@ from mesh.base.errors import NotConfirmed, WritesUndone
 from mesh.base.escaping import escape
 from mesh.cli.output.printer import EventLines
 from mesh.cli.process.stopping import handle_signals
-from mesh.cli.process.up import UpOptions, start_node, stop_node, surface
+from mesh.cli.process.up import start_node, stop_node, surface
+from mesh.cli.process.up_options import UpOptions
 from mesh.control.errors import ControlError
 from mesh.core.extension import Context
 from mesh.extensions.agents.cli.crew_data import HANDED_OVER

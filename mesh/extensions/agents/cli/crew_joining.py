@@ -10,6 +10,7 @@ from pathlib import Path
 
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.process import up
+from mesh.cli.process.up_options import UpOptions
 from mesh.control.connection import Client
 from mesh.control.data_directories import folder_name
 from mesh.control.errors import ControlError
@@ -55,7 +56,7 @@ async def turn_to_start(crew: NodeSettings) -> AsyncIterator[tuple[str, ...]]:
         yield addresses_of(crew)
 
 
-async def run(crew: NodeSettings, options: up.UpOptions, lines: EventLines) -> None:
+async def run(crew: NodeSettings, options: UpOptions, lines: EventLines) -> None:
     """Run a node as ``gossamer up`` does, when it is its turn to start."""
     async with AsyncExitStack() as starting:
         others = await starting.enter_async_context(turn_to_start(crew))

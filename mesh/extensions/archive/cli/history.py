@@ -17,7 +17,7 @@ from mesh.cli.output.printer import Output, complain
 from mesh.cli.process.plugin import Plugin
 
 if TYPE_CHECKING:
-    from mesh.cli.process.up import UpOptions
+    from mesh.cli.process.up_options import UpOptions
 
 TERMINAL_ROWS, TERMINAL_ID_CHARS = 50, 10  # as in ``task list``
 CELL_CHARS_MAX = 100

@@ -23,7 +23,7 @@ from mesh.cli.process.plugin import Plugin
 from mesh.control.errors import ControlError, Misused, NoNode, Refused
 
 if TYPE_CHECKING:
-    from mesh.cli.process.up import UpOptions
+    from mesh.cli.process.up_options import UpOptions
     from mesh.extensions.audit.chain import Entry, Head
 
 LINE_CHARS_MAX = 1 << 16  # far above any entry

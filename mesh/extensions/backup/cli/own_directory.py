@@ -8,7 +8,7 @@ from pathlib import Path
 
 from mesh.base.errors import BackupError, MeshError, StorageFault
 from mesh.cli.output.printer import complain
-from mesh.cli.process.up import UpOptions, candidates
+from mesh.cli.process.up_options import UpOptions, candidates
 from mesh.control.errors import ControlError
 from mesh.core.directory_copy import is_data_directory
 from mesh.core.directory_restore import require_empty, restoring

@@ -14,7 +14,7 @@ from mesh.control.errors import Misused
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from mesh.cli.process.up import UpOptions
+    from mesh.cli.process.up_options import UpOptions
 
 
 class RestorePlugin(Plugin):

@@ -24,8 +24,9 @@ from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.process.beside import check_invited, listen_address
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals, stop_timeout_s
-from mesh.cli.process.up import OPEN_WARNING, ROOTS, UpOptions, read_secret, start_node, stop_node, surface
+from mesh.cli.process.up import OPEN_WARNING, ROOTS, read_secret, start_node, stop_node, surface
 from mesh.cli.process.up import main as run_until_left
+from mesh.cli.process.up_options import UpOptions
 from mesh.control.data_directories import names_after
 from mesh.control.errors import ControlError, Misused, NoNode
 from mesh.control.server import ControlServer

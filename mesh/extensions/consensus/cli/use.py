@@ -15,7 +15,7 @@ from mesh.cli.output.printer import Output
 from mesh.cli.process.plugin import Plugin
 
 if TYPE_CHECKING:
-    from mesh.cli.process.up import UpOptions
+    from mesh.cli.process.up_options import UpOptions
 
 consensus = click.Group("consensus", help="Choose between voters and etcd.")
 consensus.command_class = Command

@@ -17,8 +17,9 @@ from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.process.beside import check_invited, listen_address
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals, stop_timeout_s
-from mesh.cli.process.up import UpOptions, open_servers, print_urls, start_node, stop_node, surface
 from mesh.cli.process.up import main as run_until_left
+from mesh.cli.process.up import open_servers, print_urls, start_node, stop_node, surface
+from mesh.cli.process.up_options import UpOptions
 from mesh.control import data_directories
 from mesh.control.connection import is_running, running
 from mesh.control.errors import ControlError, Misused

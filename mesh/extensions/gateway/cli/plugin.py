@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from mesh import Node
-    from mesh.cli.process.up import UpOptions
+    from mesh.cli.process.up_options import UpOptions
 
 
 KINDS = entry_points("gateway")  # the class of each protocol's server

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from mesh import Node
-    from mesh.cli.process.up import UpOptions
+    from mesh.cli.process.up_options import UpOptions
 
 
 _FILE: dict[str, Any] = {"type": PathName(dir_okay=False), "default": None}

@@ -8,7 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from gossamer import BackupError, create_backup
-from mesh.cli.process.up import UpOptions, start_node
+from mesh.cli.process.up import start_node
+from mesh.cli.process.up_options import UpOptions
 from mesh.control.errors import ControlError
 from mesh.extensions.backup.cli.plugin import RestorePlugin
 from mesh.extensions.backup.local import choose_member
