@@ -117,13 +117,13 @@ def subscribe(pattern: str, data: Path | None, mesh: str | None, as_json: bool) 
 
     In JSON a message has the keys topic, body, sender and id.
     """
-    from mesh.cli.output.member_names import Names
+    from mesh.cli.output.member_names import MemberNames
     from mesh.cli.output.values import show
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0
     out = Output(json=as_json)
     with suppress(KeyboardInterrupt), client_of(data, mesh) as client:
-        names = Names(client)
+        names = MemberNames(client)
         for message in client.stream("subscribe", pattern=pattern):
             if as_json:
                 out.value(message)
@@ -142,13 +142,13 @@ def tap(data: Path | None, mesh: str | None, as_json: bool) -> None:
 
     Each JSON object has the keys id, sender, to, time, ttl, priority and body.
     """
-    from mesh.cli.output.member_names import Names
+    from mesh.cli.output.member_names import MemberNames
     from mesh.cli.output.values import show
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0
     out = Output(json=as_json)
     with suppress(KeyboardInterrupt), client_of(data, mesh) as client:
-        names = Names(client)
+        names = MemberNames(client)
         for message in client.stream("tap"):
             if as_json:
                 out.value(message)

@@ -176,13 +176,13 @@ def watch(key: str | None, space: str, data: Path | None, mesh: str | None, as_j
 
     Each JSON object has the keys space, key, path, type, value, origin and local.
     """
-    from mesh.cli.output.member_names import Names
+    from mesh.cli.output.member_names import MemberNames
     from mesh.cli.output.values import show
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0
     out = Output(json=as_json)
     with suppress(KeyboardInterrupt), client_of(data, mesh) as client:
-        names = Names(client)
+        names = MemberNames(client)
         for event in client.stream("watch", key=key, space=space):
             if as_json:
                 out.value(event)

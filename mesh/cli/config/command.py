@@ -84,9 +84,9 @@ class MemberCommand(Command):
 
     def _suggest_assignment(self, ctx: click.Context, flag: str) -> None:
         from mesh.cli.config.keys import Keys
-        from mesh.cli.config.sources import Entry
+        from mesh.cli.config.sources import ConfigEntry
 
-        if key := Keys(()).find(Entry(flag.lstrip("-"), "", flag)):
+        if key := Keys(()).find(ConfigEntry(flag.lstrip("-"), "", flag)):
             raise click.UsageError(f"No such option '{flag}'. Did you mean '--set {key}=VALUE'?", ctx)
 
     def invoke(self, ctx: click.Context) -> Any:

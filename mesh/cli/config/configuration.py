@@ -13,7 +13,7 @@ from click.core import ParameterSource
 
 from mesh.base.setting_names import variable_of
 from mesh.cli.config.keys import Keys, is_opposite
-from mesh.cli.config.sources import Entry, from_assignments, from_environment, from_file
+from mesh.cli.config.sources import ConfigEntry, from_assignments, from_environment, from_file
 from mesh.cli.config.values import option_value, truth_of
 from mesh.cli.input.options import ServerOption
 from mesh.control.errors import Misused
@@ -44,9 +44,9 @@ class Configuration:
         self._overrides = dict([*variables, *self._known(from_assignments(self._assignments))])
         self.entries = self.read()
 
-    def read(self) -> dict[str, Entry]:
+    def read(self) -> dict[str, ConfigEntry]:
         """The entry that counts for each key, with the file as it is now. Raises ``Misused``."""
-        entries: dict[str, Entry] = {}
+        entries: dict[str, ConfigEntry] = {}
         for key, entry in self._known(from_file(self.file) if self.file else ()):
             if key in entries:
                 raise Misused(f"{entry.place} sets the same as {entries[key].key}", "remove one of them")
@@ -83,7 +83,7 @@ class Configuration:
                 return option_value(self.options[key], entry)
         return self.options[key].to_info_dict()["default"]
 
-    def _set_option(self, ctx: click.Context, option: click.Parameter, entry: Entry) -> None:
+    def _set_option(self, ctx: click.Context, option: click.Parameter, entry: ConfigEntry) -> None:
         name = str(option.name)
         is_read_by_click = ctx.get_parameter_source(name) is ParameterSource.ENVIRONMENT
         if entry.value == "":
@@ -94,7 +94,7 @@ class Configuration:
             source = ParameterSource.ENVIRONMENT if entry.is_variable else ParameterSource.DEFAULT_MAP
             ctx.set_parameter_source(name, source)
 
-    def _is_unused(self, option: click.Parameter, entry: Entry) -> bool:
+    def _is_unused(self, option: click.Parameter, entry: ConfigEntry) -> bool:
         """Whether it belongs to a server that is off. That stops no node: GOSSAMER_HOST may be the app's own."""
         if not isinstance(option, ServerOption) or self.flags.intersection(option.servers):
             return False
@@ -103,7 +103,7 @@ class Configuration:
             self.warnings.append((f"{entry.place} is ignored", f"it needs --{' or --'.join(option.servers)}"))
         return all(address == "" for address in addresses)
 
-    def _known(self, entries: Iterable[Entry]) -> Iterator[tuple[str, Entry]]:
+    def _known(self, entries: Iterable[ConfigEntry]) -> Iterator[tuple[str, ConfigEntry]]:
         for entry in entries:
             if entry.is_variable and entry.key == "CONFIG":
                 continue
@@ -117,7 +117,7 @@ class Configuration:
             elif entry.folder is not None:
                 self.warnings.append((f"{entry.place} is ignored", "this command has no such option"))
 
-    def _is_stray(self, key: str, entry: Entry) -> bool:
+    def _is_stray(self, key: str, entry: ConfigEntry) -> bool:
         """Whether it is a variable of one word whose value does not fit, such as a start script's GOSSAMER_WEB=yes."""
         option = self.options.get(key)
         if not entry.is_variable or "_" in entry.key or (option is not None and option.envvar == entry.place):
@@ -134,7 +134,7 @@ class Configuration:
             return True
         return False
 
-    def _report_unknown(self, entry: Entry) -> None:
+    def _report_unknown(self, entry: ConfigEntry) -> None:
         """A variable may belong to another program, so it gets at most a warning. Values may be secret."""
         meant = self._keys.meant_by(entry.key)
         if entry.is_variable:

@@ -9,7 +9,7 @@ from functools import cache
 
 import click
 
-from mesh.cli.config.sources import Entry
+from mesh.cli.config.sources import ConfigEntry
 from mesh.cli.input.spelling import nearest
 
 # Settings that are also options, and the arguments of ``Node`` that say the opposite of a flag.
@@ -36,7 +36,7 @@ def plain(key: str) -> str:
     return re.sub(r"[._-]+", "_", key).lower()
 
 
-def is_opposite(entry: Entry) -> bool:
+def is_opposite(entry: ConfigEntry) -> bool:
     """Whether its value is to be negated for the key that it stands for."""
     return _OUTER_TABLE.sub("", plain(entry.key)) in OPPOSITES
 
@@ -49,7 +49,7 @@ class Keys:
         self._options |= {name: key for name, key in (SAME_AS_OPTION | OPPOSITES).items() if key in self._options}
         self._synonyms = {name: key for name, key in SYNONYMS.items() if key in self._options}
 
-    def find(self, entry: Entry) -> str | None:
+    def find(self, entry: ConfigEntry) -> str | None:
         """The key that ``entry`` sets, if there is exactly one."""
         name = plain(entry.key)
         if entry.is_variable:

@@ -7,7 +7,7 @@ from dataclasses import fields, is_dataclass, replace
 from typing import Any, TypeAlias
 
 from mesh.base.extensions import entry_points, load
-from mesh.cli.config.sources import Entry
+from mesh.cli.config.sources import ConfigEntry
 from mesh.cli.config.values import setting_value
 from mesh.control.errors import Misused
 from mesh.core.config import NodeConfig
@@ -35,12 +35,12 @@ def _keys(group: Any, prefix: str) -> Iterator[tuple[str, type]]:
             yield prefix + field.name, type(group)
 
 
-def settings_from(entries: Mapping[str, Entry]) -> Settings:
+def settings_from(entries: Mapping[str, ConfigEntry]) -> Settings:
     """The defaults, with the values of ``entries``. Raises ``Misused``."""
     return {name: _changed(group, _prefix_of(name), entries) for name, group in DEFAULTS.items()}
 
 
-def _changed(group: Any, prefix: str, entries: Mapping[str, Entry]) -> Any:
+def _changed(group: Any, prefix: str, entries: Mapping[str, ConfigEntry]) -> Any:
     """All fields of a group change at once, since it checks them against each other."""
     values = {}
     places = []

@@ -21,7 +21,7 @@ _OTHER_VARIABLE = re.compile(r"AGENT|CREW|LOCK|TOKEN|TRACES|PATIENCE|\w+_PASSWOR
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class ConfigEntry:
     """One key as it was written. ``place`` names it in errors. ``folder`` is that of its file, if it is from one."""
 
     key: str
@@ -31,7 +31,7 @@ class Entry:
     is_variable: bool = False
 
 
-def from_file(path: Path) -> list[Entry]:
+def from_file(path: Path) -> list[ConfigEntry]:
     """The keys of a file, with dots after their tables. Raises ``Misused``."""
     import tomllib
 
@@ -52,7 +52,7 @@ def from_file(path: Path) -> list[Entry]:
             "Beside a table of its name, an option goes into that table: archive.url, audit.enabled, web.listen"
         )
         raise Misused(f"{path}: {wrong}", remedy) from None
-    return [Entry(key, value, f"{path}: {key}", path.absolute().parent) for key, value in pairs]
+    return [ConfigEntry(key, value, f"{path}: {key}", path.absolute().parent) for key, value in pairs]
 
 
 def _flatten(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
@@ -63,19 +63,19 @@ def _flatten(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, 
             yield prefix + key, value
 
 
-def from_environment(environment: Mapping[str, str]) -> Iterator[Entry]:
+def from_environment(environment: Mapping[str, str]) -> Iterator[ConfigEntry]:
     """The variables that may be meant as configuration. An empty one counts as not set."""
     for variable, value in sorted(environment.items()):
         key = variable.removeprefix(VARIABLE_PREFIX)
         is_link = _LINK_VARIABLE.search(variable) or _LINK_VALUE.match(f"{variable}={value}")
         if value and key != variable and not is_link and not _OTHER_VARIABLE.fullmatch(key):
-            yield Entry(key, value, variable, is_variable=True)
+            yield ConfigEntry(key, value, variable, is_variable=True)
 
 
-def from_assignments(assignments: Iterable[str]) -> Iterator[Entry]:
+def from_assignments(assignments: Iterable[str]) -> Iterator[ConfigEntry]:
     """The values of ``--set``. Raises ``Misused``."""
     for assignment in assignments:
         key, equals, value = (part.strip() for part in assignment.partition("="))
         if not equals:
             raise Misused("--set needs KEY=VALUE", "for example: --set state.blob_bytes_max=20GiB")
-        yield Entry(key, value, f"--set {key}")
+        yield ConfigEntry(key, value, f"--set {key}")

@@ -13,7 +13,7 @@ from urllib.parse import quote, unquote
 import click
 
 from mesh.base.urls.url import FILE_OPTIONS
-from mesh.cli.config.sources import Entry
+from mesh.cli.config.sources import ConfigEntry
 from mesh.cli.input.options import Seconds
 from mesh.cli.input.times import duration_s
 from mesh.control.errors import Misused
@@ -27,7 +27,7 @@ _SQLITE_FILE = re.compile(r"^(sqlite[\w+]*:///)([^?]+)", re.IGNORECASE)
 _OPTION_FILE = re.compile(rf"([?&](?:{'|'.join((*FILE_OPTIONS, *_DRIVER_FILES))})=)([^&]+)", re.IGNORECASE)
 
 
-def option_value(option: click.Parameter, entry: Entry) -> Any:
+def option_value(option: click.Parameter, entry: ConfigEntry) -> Any:
     """The value that the command gets for ``option``."""
     if isinstance(option, click.Option) and option.is_flag:
         return truth_of(entry)
@@ -36,7 +36,7 @@ def option_value(option: click.Parameter, entry: Entry) -> Any:
     return _single_value(option, entry)
 
 
-def _single_value(option: click.Parameter, entry: Entry) -> Any:
+def _single_value(option: click.Parameter, entry: ConfigEntry) -> Any:
     value = entry.value
     if option.name == "archive" and isinstance(value, bool):  # as in ``Node(archive=False)``
         return None if value else "off"
@@ -66,7 +66,7 @@ def _single_value(option: click.Parameter, entry: Entry) -> Any:
         raise Misused(f"{entry.place}: {wrong.message}", f"give what {option.opts[0]} takes") from None
 
 
-def _with_variables(path: str, entry: Entry) -> str:
+def _with_variables(path: str, entry: ConfigEntry) -> str:
     """``path`` with the values of the variables that it names as $NAME or ${NAME}."""
     expanded = os.path.expanduser(os.path.expandvars(path))  # noqa: PTH111 - stays as it is without a home
     if unset := _VARIABLE_PART.search(expanded):
@@ -86,7 +86,7 @@ def _with_full_paths(url: str, folder: Path) -> str:
     return _OPTION_FILE.sub(complete, _SQLITE_FILE.sub(complete, url))
 
 
-def setting_value(key: str, default: Any, annotation: str, entry: Entry) -> Any:
+def setting_value(key: str, default: Any, annotation: str, entry: ConfigEntry) -> Any:
     """The value for a field of a class of settings. Its unit is a word of its name."""
     if annotation.startswith("bool"):
         return truth_of(entry)
@@ -105,7 +105,7 @@ def setting_value(key: str, default: Any, annotation: str, entry: Entry) -> Any:
     return int(number)
 
 
-def truth_of(entry: Entry) -> bool:
+def truth_of(entry: ConfigEntry) -> bool:
     """Also takes yes, no, on, off, 1 and 0."""
     try:
         return bool(click.BOOL.convert(str(entry.value), None, None))
@@ -113,7 +113,7 @@ def truth_of(entry: Entry) -> bool:
         raise Misused(f"{entry.place} cannot be {entry.value!r:.80}", "give true or false") from None
 
 
-def _items_of(entry: Entry) -> list[Entry]:
+def _items_of(entry: ConfigEntry) -> list[ConfigEntry]:
     """Outside a file, spaces or commas separate the items. A URL keeps the commas between its hosts."""
     items = entry.value
     if entry.folder is None:
@@ -123,7 +123,7 @@ def _items_of(entry: Entry) -> list[Entry]:
     return [replace(entry, value=item) for item in (items if isinstance(items, list) else [items])]
 
 
-def _number_of(entry: Entry, unit: str) -> float:
+def _number_of(entry: ConfigEntry, unit: str) -> float:
     with suppress(ValueError, OverflowError):
         number = _read_number(str(entry.value).strip(), unit)
         if 0 <= number <= NUMBER_MAX:

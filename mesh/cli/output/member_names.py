@@ -11,7 +11,7 @@ from mesh.control.errors import ControlError
 ID_LETTERS = 51  # that identify the node: in the text of an actor, the 52nd includes a bit of its log id
 
 
-class Names:
+class MemberNames:
     """The names of the members, by id. They are fetched from the node when an unknown id appears."""
 
     def __init__(self, client: Client) -> None:

@@ -115,23 +115,23 @@ def _file(stream: Any, original: Any) -> Any:
 class EventLines:
     """Event lines of a running node, and all that goes to standard error meanwhile.
 
-    A slow reader must never block the node, so a ``Writer`` writes them. Lines that are not read in time are dropped
-    and counted, and ``{"event": "dropped", "count": n}`` is printed next. With ``--log-format json`` and without
-    ``json``, events are printed as log lines.
+    A slow reader must never block the node, so an ``OutputThread`` writes them. Lines that are not read in time are
+    dropped and counted, and ``{"event": "dropped", "count": n}`` is printed next. With ``--log-format json`` and
+    without ``json``, events are printed as log lines.
     """
 
     def __init__(self, *, json: bool) -> None:
         from mesh.cli.output.logs import json_streams
-        from mesh.cli.output.thread import Errors, Writer
+        from mesh.cli.output.thread import Errors, OutputThread
 
         self.json = json
         self._streams = json_streams()
         self._stderr = sys.stderr
         self.stdout = _file(sys.stdout, sys.__stdout__)
         stderr = _file(sys.stderr, sys.__stderr__)
-        self._out = self._errors = Writer(self.stdout, self._dropped)
+        self._out = self._errors = OutputThread(self.stdout, self._dropped)
         if not is_same_output(self.stdout.fileno(), stderr.fileno()):  # else they stay in order
-            self._errors = Writer(stderr, self._dropped)
+            self._errors = OutputThread(stderr, self._dropped)
         if self._streams is None:
             sys.stderr = Errors(stderr, self._errors)
         else:

@@ -44,7 +44,7 @@ class _Backlog(queue.Queue[Lines]):
         return item
 
 
-class Writer:
+class OutputThread:
     """Writes to the open file of ``stream``, in order, on a daemon thread; ``put`` never waits.
 
     Lines beyond ``BACKLOG_BYTES_MAX`` are dropped, and so are those whose write fails (a full disk, a closed terminal).
@@ -139,12 +139,12 @@ class Writer:
 
 
 class Errors(io.TextIOBase):
-    """Replaces ``sys.stderr`` while a node runs, and sends warnings, logs and tracebacks through a ``Writer``.
+    """Replaces ``sys.stderr`` while a node runs, and sends warnings, logs and tracebacks through an ``OutputThread``.
 
     They may quote what a peer sent, so terminal control characters are escaped.
     """
 
-    def __init__(self, stream: TextIO, writer: Writer) -> None:
+    def __init__(self, stream: TextIO, writer: OutputThread) -> None:
         self._stream = stream
         self._writer = writer
 

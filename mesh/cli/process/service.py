@@ -12,7 +12,7 @@ from typing import Any
 from mesh.cli.config.command import current_configuration
 from mesh.cli.config.configuration import Configuration
 from mesh.cli.config.settings import settings_from
-from mesh.cli.config.sources import Entry
+from mesh.cli.config.sources import ConfigEntry
 from mesh.cli.config.values import option_value
 from mesh.cli.output.printer import complain
 from mesh.control.errors import Misused
@@ -61,13 +61,13 @@ def _reload(configuration: Configuration) -> None:
     changed = {key for key in before | after if before.get(key) != after.get(key)}
     if LOG_LEVEL in changed:
         logging.getLogger().setLevel(after.get(LOG_LEVEL, "warning").upper())
-        configuration.entries[LOG_LEVEL] = entries.get(LOG_LEVEL, Entry(LOG_LEVEL, "", ""))
+        configuration.entries[LOG_LEVEL] = entries.get(LOG_LEVEL, ConfigEntry(LOG_LEVEL, "", ""))
     level = logging.getLevelName(logging.getLogger().level).lower()
     waiting = ", ".join(sorted(changed - {LOG_LEVEL}))
     complain(f"reloaded {configuration.file}; the log level is {level}", waiting and f"restart to apply {waiting}")
 
 
-def _values(configuration: Configuration, entries: Mapping[str, Entry]) -> dict[str, Any]:
+def _values(configuration: Configuration, entries: Mapping[str, ConfigEntry]) -> dict[str, Any]:
     """The values that no flag overrides. Raises ``Misused`` for one that the next start would refuse."""
     options = configuration.options
     given = {key: entry for key, entry in entries.items() if key not in configuration.flags and entry.value != ""}

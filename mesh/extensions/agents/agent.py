@@ -19,7 +19,7 @@ from mesh.core.blocking import Blocking, live_object
 from mesh.core.dropped_calls import recording
 from mesh.core.function_threads import HERE, is_async
 from mesh.extensions.agents.parameters import Parameters
-from mesh.extensions.agents.records import Capability, Entry, check_listable, check_word
+from mesh.extensions.agents.records import AgentEntry, Capability, check_listable, check_word
 from mesh.extensions.agents.task_function import RETRIES, TaskFunction, declare
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -283,9 +283,9 @@ class Agent:
         """
         return _add_hook(self.checks, check, on_loop)
 
-    def entry(self) -> Entry:
+    def entry(self) -> AgentEntry:
         """Return its entry for the directory, without the state that it has on a node."""
-        return Entry(
+        return AgentEntry(
             self.name,
             self.namespace,
             self.type,

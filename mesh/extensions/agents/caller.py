@@ -32,7 +32,7 @@ from mesh.extensions.agents.errors import NoProvider, ProvidersBusy
 from mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack
 from mesh.extensions.agents.metrics import AgentMetrics
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
-from mesh.extensions.agents.records import Entry, may_call
+from mesh.extensions.agents.records import AgentEntry, may_call
 from mesh.extensions.agents.results import Marked, as_type
 from mesh.extensions.agents.spaces import SPACE
 from mesh.extensions.agents.waiting import CURRENT_TRY
@@ -358,7 +358,7 @@ class Caller:
                 offers[member.state].append(each)
         return offers["alive"] or offers["suspect"]
 
-    def _own(self, selector: Selector) -> list[Entry]:
+    def _own(self, selector: Selector) -> list[AgentEntry]:
         """Return the agents of this node, on whose behalf it calls."""
         return [] if selector.is_external else self._directory.on_node(self._node.id)
 

@@ -24,7 +24,7 @@ import msgspec
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Peer
-from mesh.extensions.agents.records import AgentRecord, Capability, Entry, State, decode, encode
+from mesh.extensions.agents.records import AgentEntry, AgentRecord, Capability, State, decode, encode
 from mesh.extensions.agents.spaces import SPACE, directory_spaces
 from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId, Origin
@@ -39,7 +39,7 @@ WRITE_AGAIN_S = 1.0  # delay before this node rewrites its record after another 
 
 log = logging.getLogger("gossamer.agents")
 
-Offer = tuple[NodeId, Entry, Capability]
+Offer = tuple[NodeId, AgentEntry, Capability]
 
 _node_of = lru_cache(4096)(NodeId.parse)
 
@@ -52,8 +52,8 @@ class Section:
         self.name = name
         self._on_read = on_read
         self._me = context.id
-        self._own: list[Entry] = []
-        self.entries: dict[NodeId, list[Entry]] = {}
+        self._own: list[AgentEntry] = []
+        self.entries: dict[NodeId, list[AgentEntry]] = {}
         self._carried: dict[NodeId, float] = {}  # records of a dropped space that were not written again, since when
         self._repairing: Timer | None = None
         self._open()
@@ -71,7 +71,7 @@ class Section:
         for key in self.space.live_keys():
             self._read(key)
 
-    def listed(self, node: NodeId, entries: list[Entry]) -> list[Entry]:
+    def listed(self, node: NodeId, entries: list[AgentEntry]) -> list[AgentEntry]:
         """Those agents of ``node`` that belong here. So an outsider cannot attract the calls of a private namespace."""
         context = self.context
         if not context.rights.may_write(node):
@@ -80,7 +80,7 @@ class Section:
             return [each for each in entries if not context.rights.is_private(each.namespace)]
         return [each for each in entries if each.namespace == context.namespace]
 
-    def publish(self, entries: list[Entry]) -> None:
+    def publish(self, entries: list[AgentEntry]) -> None:
         if (own := self.listed(self._me, entries)) != self._own:
             self._own = own
             try:
@@ -170,10 +170,12 @@ class Directory:
     def __init__(self, context: Context) -> None:
         self._context, self._me = context, context.id
         self._clock = context.clock
-        self._own: list[Entry] = []
-        self._entries: dict[NodeId, list[Entry]] = {}
+        self._own: list[AgentEntry] = []
+        self._entries: dict[NodeId, list[AgentEntry]] = {}
         self._offers: dict[tuple[str, str], list[Offer]] | None = None  # by namespace and capability
-        self._named: dict[tuple[str, str], list[tuple[NodeId, Entry]]] = {}  # by namespace and name, as of ``_offers``
+        self._named: dict[
+            tuple[str, str], list[tuple[NodeId, AgentEntry]]
+        ] = {}  # by namespace and name, as of ``_offers``
         self._unknown_since: dict[NodeId, float] = {}  # of nodes with a record that are in no member table
         self.watchers = Callbacks[Callable[[], object]]()  # an agent was added, removed or changed
         self._sections: dict[tuple[Context, str], Section] = {}
@@ -201,7 +203,7 @@ class Directory:
         finally:
             end()
 
-    def publish(self, entries: list[Entry]) -> None:
+    def publish(self, entries: list[AgentEntry]) -> None:
         """Publish this node's agents to the members that may see them. Raises the errors of a write."""
         self._own = entries
         for each in self._sections.values():
@@ -277,7 +279,7 @@ class Directory:
         """``node`` as the membership sees it."""
         return self._context.peers.get(node)
 
-    def on_node(self, node: NodeId) -> list[Entry]:
+    def on_node(self, node: NodeId) -> list[AgentEntry]:
         """The agents of one node."""
         return self._entries.get(node, [])
 

@@ -80,7 +80,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
         )  # fmt: skip
 
 
-class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
+class AgentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """One agent, as its node describes it."""
 
     name: Word
@@ -96,26 +96,26 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     problem: Annotated[str, Meta(max_length=PROBLEM_CHARS_MAX)] = ""  # ``is_ready`` is false then
 
 
-def may_call(callers: list[Entry], entry: Entry) -> bool:
+def may_call(callers: list[AgentEntry], entry: AgentEntry) -> bool:
     """Whether a node with the agents ``callers`` may call ``entry``. One without agents is a person, or a gateway."""
     return entry.callers is None or not callers or any(each.name in entry.callers for each in callers)
 
 
-Entries: TypeAlias = Annotated[list[Entry], Meta(max_length=AGENTS_MAX)]
+Entries: TypeAlias = Annotated[list[AgentEntry], Meta(max_length=AGENTS_MAX)]
 
 
-def encode(entries: list[Entry]) -> list[Any]:
+def encode(entries: list[AgentEntry]) -> list[Any]:
     """Encode the entries as the value of a register."""
     plain: list[Any] = msgspec.msgpack.decode(msgspec.msgpack.encode(entries))
     return plain
 
 
-def decode(value: Any) -> list[Entry]:
+def decode(value: Any) -> list[AgentEntry]:
     """Decode another node's record. Raises ``msgspec.ValidationError`` if it does not describe agents."""
     return msgspec.convert(value, Entries)
 
 
-def check_listable(entry: Entry, others: list[Entry], refusal: str = "") -> None:
+def check_listable(entry: AgentEntry, others: list[AgentEntry], refusal: str = "") -> None:
     """Raise a ``ValueError`` unless every member could read the record of a node with ``others`` and ``entry``."""
     refusal = refusal or f"the agent {entry.name!r} was not added"
     for what, count in (("capabilities", len(entry.capabilities)), ("tasks", len(entry.tasks))):
@@ -124,7 +124,7 @@ def check_listable(entry: Entry, others: list[Entry], refusal: str = "") -> None
     if len(others) >= AGENTS_MAX:
         raise ValueError(f"{refusal}: a node has at most {AGENTS_MAX} agents. Run it on another node")
     try:
-        msgspec.convert(encode([entry])[0], Entry)
+        msgspec.convert(encode([entry])[0], AgentEntry)
     except (msgspec.ValidationError, TypeError, ValueError, OverflowError) as wrong:
         raise ValueError(f"{refusal}, since other nodes could not read it. Correct this value: {wrong}") from None
     try:  # in their longest state, so that a later change of state fits too

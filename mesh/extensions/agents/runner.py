@@ -26,7 +26,7 @@ from mesh.extensions.agents.metrics import CallMetrics
 from mesh.extensions.agents.open_calls import OpenCalls
 from mesh.extensions.agents.parameters import ArgumentsRefused
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL
-from mesh.extensions.agents.records import Entry, may_call
+from mesh.extensions.agents.records import AgentEntry, may_call
 from mesh.extensions.agents.results import marked
 from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
 from mesh.extensions.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body, handler_name
@@ -56,7 +56,7 @@ class Runner:
         context: Context,
         agent: Agent,
         changed: Callable[[], None],
-        agents_of: Callable[[NodeId], list[Entry]],
+        agents_of: Callable[[NodeId], list[AgentEntry]],
         calls: OpenCalls,
         on_answered: Observers,
     ) -> None:
@@ -77,7 +77,7 @@ class Runner:
         self._rng = context.rng("backoff")
         self._hooks = Hooks(agent)
 
-    def entry(self) -> Entry:
+    def entry(self) -> AgentEntry:
         """Return the agent's entry for the directory."""
         is_ready = self._is_warm and self._is_healthy and not self.agent.problem
         return msgspec.structs.replace(self.agent.entry(), state=self.state, is_ready=is_ready)

@@ -20,7 +20,7 @@ from mesh.base.errors import StorageFault
 from mesh.base.setting_names import how_to_set
 from mesh.core.extension import Context
 from mesh.extensions.archive.interface import valid_time
-from mesh.extensions.archive.items import Item, Journal, encode, holders_of, row_id_of
+from mesh.extensions.archive.items import ArchivedJournal, Item, encode, holders_of, row_id_of
 from mesh.extensions.archive.local import BATCH_BYTES, LocalArchive
 from mesh.extensions.archive.losses import Losses
 from mesh.extensions.records.index import END, FIRST, ended_ms_of, key_of
@@ -195,7 +195,7 @@ class Collector:
 
     # -- from records to items ---------------------------------------------------------------------------------------
 
-    def _item(self, row: Row, journal: Journal | None) -> Item | None:
+    def _item(self, row: Row, journal: ArchivedJournal | None) -> Item | None:
         """None if the task has not ended. ``journal``: of a record whose lines are not in ``row``."""
         header = row.header
         if (end := _end_of(row)) is None:
@@ -203,7 +203,7 @@ class Collector:
         if not self._context.rights.may_see(end.namespace, self._context.id):
             return None  # it is from before its namespace became private, and this keeper is outside
         if journal is None:
-            journal = Journal([each.body for each in row.lines if each.kind is ENTRY])
+            journal = ArchivedJournal([each.body for each in row.lines if each.kind is ENTRY])
         keepers = header.config.keepers
         holders = self._holders.get(keepers) or self._cache_holders(keepers)
         node = self._names.get(end.owner) or self._cache_name(end.owner)
@@ -233,7 +233,7 @@ class Collector:
                 self._losses.add(1, str(fault))
             return None
 
-    async def _read_journal(self, row: Row) -> Journal:
+    async def _read_journal(self, row: Row) -> ArchivedJournal:
         assert self._keeper is not None
         store, last = self._keeper.store, row.header.seq
         entries, size, seq = list[bytes](), 0, 0
@@ -246,8 +246,8 @@ class Collector:
         for end in range(last, seq, -1):
             line = await store.line(row, end)
             if line.kind is ENTRY and isinstance(decode(line.body), Ended):
-                return Journal([*entries, line.body], row.header.head, end - seq - 1)
-        return Journal(entries, row.header.head)
+                return ArchivedJournal([*entries, line.body], row.header.head, end - seq - 1)
+        return ArchivedJournal(entries, row.header.head)
 
     # -- the sweep ---------------------------------------------------------------------------------------------------
 

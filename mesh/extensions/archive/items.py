@@ -34,7 +34,7 @@ encode = msgspec.msgpack.Encoder().encode
 
 class Item(Struct, array_like=True, frozen=True, gc=False):
     """``holders``: the nodes that archive it too, this one included. ``node``: the name of the one that ran it.
-    ``body``: a ``Journal``, or the details of a call."""
+    ``body``: an ``ArchivedJournal``, or the details of a call."""
 
     row_id: str
     kind: Literal["task", "call"]
@@ -47,7 +47,7 @@ class Item(Struct, array_like=True, frozen=True, gc=False):
     body: bytes
 
 
-class Journal(Struct, array_like=True, frozen=True, gc=False):
+class ArchivedJournal(Struct, array_like=True, frozen=True, gc=False):
     """The entries of a task. A long journal has its ``head``, so that a list need not replay it. ``omitted`` lines of a
     very long one are missing before its end."""
 
@@ -56,7 +56,7 @@ class Journal(Struct, array_like=True, frozen=True, gc=False):
     omitted: int = 0
 
 
-_decode_journal = msgspec.msgpack.Decoder(Journal).decode
+_decode_journal = msgspec.msgpack.Decoder(ArchivedJournal).decode
 
 
 def row_id_of(key: str) -> str:
@@ -103,7 +103,7 @@ def _task(item: Item) -> dict[str, Any]:
     }
 
 
-def _head(journal: Journal) -> Head:
+def _head(journal: ArchivedJournal) -> Head:
     if journal.head:
         return decode_head(journal.head)
     status = Status("")
@@ -112,7 +112,7 @@ def _head(journal: Journal) -> Head:
     return status.head()
 
 
-def _end(journal: Journal) -> Ended | None:
+def _end(journal: ArchivedJournal) -> Ended | None:
     """The end that counts. Further ones that follow it only close the time for a retry."""
     found = None
     for entry in map(decode, reversed(journal.entries)):

@@ -27,7 +27,7 @@ BATCH, HEAD = b"audit-batch", b"audit-head"  # purposes: the end of a batch must
 _canonical = msgspec.json.Encoder(order="sorted").encode
 
 
-class Entry(Struct, omit_defaults=True, forbid_unknown_fields=True):
+class AuditEntry(Struct, omit_defaults=True, forbid_unknown_fields=True):
     """Entries are numbered from 1. The last one of each batch has a ``signature``."""
 
     seq: Number
@@ -61,7 +61,7 @@ class Head(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 encode = msgspec.json.Encoder().encode
-_decode_entry = msgspec.json.Decoder(Entry).decode
+_decode_entry = msgspec.json.Decoder(AuditEntry).decode
 
 
 def _require_unique(pairs: list[tuple[str, object]]) -> None:
@@ -69,7 +69,7 @@ def _require_unique(pairs: list[tuple[str, object]]) -> None:
         raise ValueError("a key is repeated")
 
 
-def read_entry(line: bytes | str) -> Entry | None:
+def read_entry(line: bytes | str) -> AuditEntry | None:
     """None if ``line`` is not a valid entry."""
     try:
         json.loads(line, object_pairs_hook=_require_unique)  # a reader would see the first value, and this the last
@@ -85,18 +85,18 @@ def extend(hash: str, digests: Iterable[bytes]) -> str:
     return hash
 
 
-def sign_batch(identity: Identity, head: Head, events: Iterable[tuple[int, str, Fields]]) -> list[Entry]:
+def sign_batch(identity: Identity, head: Head, events: Iterable[tuple[int, str, Fields]]) -> list[AuditEntry]:
     """The entries that follow ``head``. ``events``: the time, the name and the fields of at least one."""
     entries, hash = [], head.hash
     for seq, event in enumerate(events, head.last + 1):
-        entries.append(entry := Entry(seq, *event, hash))
+        entries.append(entry := AuditEntry(seq, *event, hash))
         entry.hash = hash = extend(hash, [entry.digest])
     entries[-1].signature = identity.sign(BATCH, b"", hash.encode()).hex()
     return entries
 
 
 def problems(
-    suite: Suite, head: Head, entries: Iterable[Entry | None], witnessed: Iterable[tuple[str, Head]] = ()
+    suite: Suite, head: Head, entries: Iterable[AuditEntry | None], witnessed: Iterable[tuple[str, Head]] = ()
 ) -> Iterator[str]:
     """What is wrong with a log. ``witnessed``: earlier heads of it, each with the name of the member that holds it."""
     if not head.is_authentic(suite):

@@ -31,7 +31,7 @@ FIRST_PART_SEQ = 2  # the record of a blob begins with an empty entry
 
 
 @dataclass(eq=False, slots=True)
-class Entry:
+class CachedBlob:
     """One blob. ``until_ms`` is by this node's clock. ``parts`` is None while they are only on disk."""
 
     id: str
@@ -65,11 +65,11 @@ class BlobCache:
         self._heads = f"{context.namespace or ''}/b/"
         self._parts = f"{context.namespace or ''}/p/"
         self._bytes_max = context.config.state.blob_cache_bytes_max
-        self._entries: OrderedDict[str, Entry] = OrderedDict()
+        self._entries: OrderedDict[str, CachedBlob] = OrderedDict()
         self._size = 0
-        self._coming: list[Entry] = []  # they are being read, and have their space
+        self._coming: list[CachedBlob] = []  # they are being read, and have their space
         self._reserved = 0
-        self._dropped: list[Entry] = []  # they are still on disk
+        self._dropped: list[CachedBlob] = []  # they are still on disk
         self._number = 0
         self._is_loaded = False
         self._turn = asyncio.Lock()  # for the disk, so that a removal and a write of one blob do not mix
@@ -103,12 +103,12 @@ class BlobCache:
             self._entries[id].was_downloaded = True
 
     @contextmanager
-    def reserve(self, id: str, size: int, until_ms: int) -> Iterator[Entry | None]:
+    def reserve(self, id: str, size: int, until_ms: int) -> Iterator[CachedBlob | None]:
         """Make space for a blob that ``get`` has not found. The block gets None if it does not fit.
 
         Otherwise it reads the parts, and passes them to ``add`` with the entry.
         """
-        entry = Entry(id, size, until_ms)
+        entry = CachedBlob(id, size, until_ms)
         if self._reserved + entry.weight > self._bytes_max:
             yield None
             return
@@ -120,7 +120,7 @@ class BlobCache:
         finally:
             self._release(entry)
 
-    async def add(self, entry: Entry, parts: list[bytes]) -> None:
+    async def add(self, entry: CachedBlob, parts: list[bytes]) -> None:
         """Keep a blob, unless it was discarded while it was read."""
         if self._release(entry) and entry.id not in self._entries:
             entry.parts = parts
@@ -147,7 +147,7 @@ class BlobCache:
             if entry.parts is not None:
                 await self._save(entry, may_rely_on_copy=False)
 
-    def _release(self, entry: Entry) -> bool:
+    def _release(self, entry: CachedBlob) -> bool:
         """Whether it still had its space."""
         if entry not in self._coming:
             return False
@@ -163,7 +163,7 @@ class BlobCache:
         entry = self._entries.pop(id)
         self._size -= entry.weight
         if entry.number:
-            self._dropped.append(Entry(id, entry.size, entry.until_ms))
+            self._dropped.append(CachedBlob(id, entry.size, entry.until_ms))
 
     # -- on disk -----------------------------------------------------------------------------------------------------
 
@@ -177,9 +177,11 @@ class BlobCache:
             scan = self._store.scan(self._heads)
             with suppress(StorageFault):
                 async for key, (size, until_ms, number, has_stored_parts) in scan:
-                    found.append(Entry(key.removeprefix(self._heads), size, until_ms, None, number, has_stored_parts))
+                    found.append(
+                        CachedBlob(key.removeprefix(self._heads), size, until_ms, None, number, has_stored_parts)
+                    )
             for key in scan.damaged:  # its size is unknown, so this removes as many parts as it can have
-                self._dropped.append(Entry(key.removeprefix(self._heads), self._bytes_max, 0))
+                self._dropped.append(CachedBlob(key.removeprefix(self._heads), self._bytes_max, 0))
             for entry in sorted(found, key=lambda entry: entry.number):
                 self._entries[entry.id] = entry
                 self._size += entry.weight
@@ -189,7 +191,7 @@ class BlobCache:
         if self._dropped:
             await self._save()
 
-    async def _read(self, entry: Entry) -> list[bytes] | None:
+    async def _read(self, entry: CachedBlob) -> list[bytes] | None:
         """Return the parts, or None if one is damaged or was never written."""
         parts, name = [], Fingerprint()
         with suppress(StorageFault, ValueError):
@@ -214,11 +216,11 @@ class BlobCache:
         copies = self._copies()
         return is_complete(await copies.header(id)) and id not in copies.damaged
 
-    def _keys(self, entry: Entry) -> list[str]:
+    def _keys(self, entry: CachedBlob) -> list[str]:
         """Those of its parts."""
         return [f"{self._parts}{entry.id}/{index}" for index in range(entry.part_count)]
 
-    async def _save(self, entry: Entry | None = None, *, may_rely_on_copy: bool = True) -> None:
+    async def _save(self, entry: CachedBlob | None = None, *, may_rely_on_copy: bool = True) -> None:
         """Remove the dropped blobs from the disk, and then write ``entry``. A failed removal is tried again here."""
         async with self._turn:
             with suppress(StorageFault, Closed):
@@ -230,7 +232,7 @@ class BlobCache:
                 if entry is not None and self._entries.get(entry.id) is entry:
                     await self._write(entry, may_rely_on_copy)
 
-    async def _write(self, entry: Entry, may_rely_on_copy: bool) -> None:
+    async def _write(self, entry: CachedBlob, may_rely_on_copy: bool) -> None:
         context = self._context
         if not context.peers[context.id].has_disk or not context.disk.can_write:
             return

@@ -21,7 +21,7 @@ from mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
 from mesh.extensions.consensus.extension import ConsensusExtension
 
 if TYPE_CHECKING:
-    from mesh.extensions.consensus.base.backend import Entry, Page
+    from mesh.extensions.consensus.base.backend import Page, StoredKey
     from mesh.extensions.consensus.member_backend import MemberBackend
 
 CALLERS_MAX = 5000  # holders and waiters that are read of all locks, and as many of all leaders
@@ -161,7 +161,7 @@ class Locks(ControlQuery, frozen=True, tag="locks"):
         has_more = False
         for kind in ("leader", "lock"):
             page = await read_prefix(node, f"{kind}/{self.prefix}", CALLERS_MAX)
-            queues: dict[str, list[Entry]] = defaultdict(list)
+            queues: dict[str, list[StoredKey]] = defaultdict(list)
             for entry in page.entries:
                 name, _ = split_key(entry)
                 queues[name].append(entry)
@@ -190,14 +190,14 @@ async def read_prefix(node: CoreNode, prefix: str, limit: int) -> Page:
     return await read_all(backend, Range.of_prefix(prefix.encode()), limit=limit, timeout=TIMEOUT_S)
 
 
-def split_key(entry: Entry) -> tuple[str, str]:
+def split_key(entry: StoredKey) -> tuple[str, str]:
     """Return the name of the lock or store, and the rest of the key. See ``prefix_of``."""
     _, _, path = entry.key.decode(errors="replace").partition("/")
     name, _, rest = path.partition("\0")
     return name, rest
 
 
-def value_of(entry: Entry) -> Any:
+def value_of(entry: StoredKey) -> Any:
     from mesh.extensions.consensus.recipes.values import decode_value
 
     try:
@@ -206,7 +206,7 @@ def value_of(entry: Entry) -> Any:
         return entry.value  # another program has written it to etcd
 
 
-def _caller(entry: Entry) -> str:
+def _caller(entry: StoredKey) -> str:
     match value_of(entry):
         case [str(name), _]:
             return name

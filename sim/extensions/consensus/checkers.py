@@ -11,14 +11,14 @@ from typing import NamedTuple
 
 from mesh.extensions.consensus.raft.interface import Role
 from mesh.extensions.consensus.raft.machine import Raft
-from mesh.extensions.consensus.raft.wire import Config, Entry, ServerId
+from mesh.extensions.consensus.raft.wire import Config, LogEntry, ServerId
 from sim.base.verdict import Violated
 
 
 class _KnownEntry(NamedTuple):
     """An entry, and what its index and term imply."""
 
-    entry: Entry
+    entry: LogEntry
     prev_term: int
     config: Config
 

@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from mesh.base.version import own_version
-from mesh.cli.output.member_names import Names
+from mesh.cli.output.member_names import MemberNames
 from mesh.control import requests
 from mesh.control.async_client import AsyncClient
 from mesh.control.connection import Client
@@ -179,7 +179,7 @@ async def test_who_wrote_is_told_by_name_until_the_node_ends(tmp_path: Path) -> 
         def names() -> list[str]:
             with Client(tmp_path, timeout=NEVER_S) as client:
                 client.stream("watch")
-                known = Names(client)
+                known = MemberNames(client)
                 return [known.of(str(each)) for each in (ME, Origin.of(ME, bytes(range(200, 208))), nobody)]
 
         assert await asyncio.to_thread(names) == ["ann", "ann", "aaaaaaaa"]

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from mesh.cli.output.printer import EventLines, Output, wrap
-from mesh.cli.output.thread import BACKLOG_BYTES_MAX, Writer
+from mesh.cli.output.thread import BACKLOG_BYTES_MAX, OutputThread
 
 
 class Reader:
@@ -84,7 +84,7 @@ def test_ctrl_s_in_a_terminal_stops_its_output_only(monkeypatch: pytest.MonkeyPa
 
 def test_the_end_waits_for_a_reader_for_a_moment_only(monkeypatch: pytest.MonkeyPatch) -> None:
     pipe = Reader("pipe", monkeypatch)
-    writer = Writer(pipe.file, str)
+    writer = OutputThread(pipe.file, str)
     writer.put("x" * (BACKLOG_BYTES_MAX - 1) + "\n")  # more than a pipe takes
     writer.close(within_s=0.0)
     assert len(next(pipe.lines())) == BACKLOG_BYTES_MAX  # which shows that it was still writing
@@ -93,7 +93,7 @@ def test_the_end_waits_for_a_reader_for_a_moment_only(monkeypatch: pytest.Monkey
 def test_a_line_waits_for_a_reader_that_has_stopped_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     pipe = Reader("pipe", monkeypatch)
     monkeypatch.setattr("mesh.cli.output.thread.WAIT_S", 0.0)
-    writer = Writer(pipe.file, str)
+    writer = OutputThread(pipe.file, str)
     writer.put_and_wait("x" * (BACKLOG_BYTES_MAX // 2) + "\n")  # more than a pipe takes
     monkeypatch.setattr("mesh.cli.output.thread.WAIT_S", 1e6)
     monkeypatch.setattr("mesh.cli.output.thread.WAIT_SHARE", 1e15)

@@ -24,7 +24,7 @@ from mesh.control.errors import ControlError, Misused, NoNode, Refused
 
 if TYPE_CHECKING:
     from mesh.cli.process.up_options import UpOptions
-    from mesh.extensions.audit.chain import Entry, Head
+    from mesh.extensions.audit.chain import AuditEntry, Head
 
 LINE_CHARS_MAX = 1 << 16  # far above any entry
 PROBLEMS_MAX = 100
@@ -120,10 +120,10 @@ def show(file: Path | None, event: str, since: str | None, limit: int, as_json: 
     """List the latest entries of the node's log, or of the export FILE. This does not verify them."""
     from mesh.cli.input.spelling import choices
     from mesh.cli.input.times import read_since
-    from mesh.extensions.audit.chain import Entry, read_entry
+    from mesh.extensions.audit.chain import AuditEntry, read_entry
 
     since_ms = 0 if since is None else read_since(since)
-    latest, matching, unreadable = deque[Entry](maxlen=limit), 0, 0
+    latest, matching, unreadable = deque[AuditEntry](maxlen=limit), 0, 0
     events, gaps = set[str](), list[str]()
     for entry in map(read_entry, _until_refused(_open(file, **node)[1], gaps)):
         if entry is None:
@@ -176,7 +176,7 @@ def verify(file: Path | None, as_json: bool, **node: Any) -> int:
     latest = max((each.last for _, each in heads), default=0)
     heads = [each for each in heads if head.first <= each[1].last and (file is None or each[1].last <= head.last)]
     gaps = list[str]()
-    restores: list[Entry] = []
+    restores: list[AuditEntry] = []
     entries = _noting_restores(map(read_entry, _until_refused(lines, gaps)), restores)
     found = [*islice(problems(ED25519, head, entries, heads), PROBLEMS_MAX), *gaps]
     witnesses = {name: each.last for name, each in heads}
@@ -204,7 +204,7 @@ def verify(file: Path | None, as_json: bool, **node: Any) -> int:
     return 1 if found else 0
 
 
-def _noting_restores(entries: Iterator[Entry | None], restores: list[Entry]) -> Iterator[Entry | None]:
+def _noting_restores(entries: Iterator[AuditEntry | None], restores: list[AuditEntry]) -> Iterator[AuditEntry | None]:
     for entry in entries:
         if entry is not None and entry.event == "node.restored" and len(restores) < PROBLEMS_MAX:
             restores.append(entry)

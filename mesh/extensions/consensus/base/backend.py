@@ -21,7 +21,7 @@ OPERATIONS_MAX = 128  # in each of the three parts of a transaction; etcd's defa
 PAGE_ENTRIES_MAX = 1000
 
 
-class Entry(Struct, frozen=True, array_like=True, gc=False):
+class StoredKey(Struct, frozen=True, array_like=True, gc=False):
     """A key with its value. ``created``, ``modified``: the revisions of its first and last put. ``lease``: or 0."""
 
     key: bytes
@@ -56,7 +56,7 @@ class Page(Struct, frozen=True, array_like=True):
     """The first entries of a range in the order of their keys, as they were at ``revision``. ``has_more``: further
     ones follow; ``entries`` is then not empty."""
 
-    entries: tuple[Entry, ...]
+    entries: tuple[StoredKey, ...]
     revision: int
     has_more: bool = False
 
@@ -135,7 +135,7 @@ class Outcome(Struct, frozen=True, array_like=True):
 
     succeeded: bool
     revision: int
-    found: tuple[Entry | None, ...] = ()
+    found: tuple[StoredKey | None, ...] = ()
     deleted: int = 0
 
 

@@ -8,7 +8,7 @@ from operator import attrgetter
 
 from msgspec import Struct
 
-from mesh.extensions.consensus.base.backend import Entry, Event
+from mesh.extensions.consensus.base.backend import Event, StoredKey
 
 CHANGE_BYTES = 512  # what a change counts beside its key and values; about its cost in memory
 
@@ -17,7 +17,7 @@ class Change(Struct, frozen=True, array_like=True, gc=False):
     """An event, and the entry that it has replaced."""
 
     event: Event
-    previous: Entry | None
+    previous: StoredKey | None
 
     @property
     def size(self) -> int:

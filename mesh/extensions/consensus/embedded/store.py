@@ -21,13 +21,13 @@ from mesh.extensions.consensus.base.backend import (
     TRANSACTION_BYTES_MAX,
     Changes,
     Delete,
-    Entry,
     Event,
     Get,
     Outcome,
     Page,
     Put,
     Range,
+    StoredKey,
     Transaction,
 )
 from mesh.extensions.consensus.embedded.history import Change, History
@@ -73,7 +73,7 @@ class LeaseState(Struct, array_like=True):
 
 class _Snapshot(Struct, array_like=True):
     revision: int
-    entries: list[Entry]
+    entries: list[StoredKey]
     leases: dict[int, LeaseState]
     oldest: int
     changes: list[Change]
@@ -88,7 +88,7 @@ class Store:
         self.limits, self.revision = limits, 1
         self.leases: dict[int, LeaseState] = {}
         self.history = History(limits.history_bytes_max)
-        self._entries: dict[bytes, Entry] = {}
+        self._entries: dict[bytes, StoredKey] = {}
         self._keys: list[bytes] = []  # sorted
         self._size = 0
         self._results: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()  # by id: revision and encoded result
@@ -148,8 +148,8 @@ class Store:
         """Plan all writes first, so that a refusal changes nothing."""
         entries, revision = self._entries, self.revision + 1
         succeeded = all(getattr(entries.get(it.key), it.field, 0) == it.revision for it in transaction.compare)
-        writes: dict[bytes, Entry | None] = {}
-        found: list[Entry | None] = []
+        writes: dict[bytes, StoredKey | None] = {}
+        found: list[StoredKey | None] = []
         growth = 0
         for operation in transaction.then if succeeded else transaction.otherwise:
             old = writes.get(operation.key, entries.get(operation.key))
@@ -157,7 +157,7 @@ class Store:
                 case Put(key, value, lease):
                     if lease and (refusal := self._check_lease(lease, key, writes)):
                         return refusal
-                    writes[key] = new = Entry(key, value, old.created if old else revision, revision, lease)
+                    writes[key] = new = StoredKey(key, value, old.created if old else revision, revision, lease)
                     growth += _size(new) - _size(old)
                 case Delete(key) if old is not None:
                     writes[key] = None
@@ -173,14 +173,14 @@ class Store:
             self._write(key, entry)
         return Outcome(succeeded, self.revision, tuple(found), sum(each is None for each in writes.values()))
 
-    def _check_lease(self, lease: int, key: bytes, writes: dict[bytes, Entry | None]) -> Refusal | None:
+    def _check_lease(self, lease: int, key: bytes, writes: dict[bytes, StoredKey | None]) -> Refusal | None:
         if (state := self.leases.get(lease)) is None:
             return Refusal("lease")
         if len({key, *state.keys, *(it.key for it in writes.values() if it and it.lease == lease)}) > LEASE_KEYS_MAX:
             return Refusal("size", f"a lease has at most {LEASE_KEYS_MAX} keys")
         return None
 
-    def _write(self, key: bytes, entry: Entry | None) -> None:
+    def _write(self, key: bytes, entry: StoredKey | None) -> None:
         old = self._entries.get(key)
         if old is not None and old.lease:
             self.leases[old.lease].keys.remove(key)
@@ -215,12 +215,12 @@ class Store:
         revision = revision or self.revision
         if revision < self.history.oldest:
             return Refusal("compacted", after=revision, oldest=self.history.oldest)
-        former: dict[bytes, Entry | None] = {}
+        former: dict[bytes, StoredKey | None] = {}
         for change in self.history.after(revision):
             if change.event.key in keys:
                 former.setdefault(change.event.key, change.previous)
         places = range(bisect_left(self._keys, keys.start), bisect_left(self._keys, keys.end))
-        entries: list[Entry] = []
+        entries: list[StoredKey] = []
         size = 0
         for key, _ in groupby(merge(map(self._keys.__getitem__, places), sorted(former))):
             if (entry := former[key] if key in former else self._entries[key]) is not None:
@@ -268,6 +268,6 @@ class Store:
         return store
 
 
-def _size(entry: Entry | None) -> int:
+def _size(entry: StoredKey | None) -> int:
     """What it counts towards the limit. Keys with a lease are free, so that a full store still grants locks."""
     return 0 if entry is None or entry.lease else ENTRY_BYTES + len(entry.key) + len(entry.value)

@@ -16,12 +16,12 @@ from mesh.extensions.consensus.base.backend import (
     Changes,
     Compare,
     Delete,
-    Entry,
     Get,
     Outcome,
     Page,
     Put,
     Range,
+    StoredKey,
     Transaction,
 )
 from mesh.extensions.consensus.base.errors import ConsensusFull, ConsensusRefused, LeaseLost, NoQuorum, no_quorum
@@ -78,7 +78,7 @@ class EtcdBackend(Backend):
         cluster = self._cluster
 
         async def read_parts(member: Member, token: str) -> Page:
-            entries, size, at, count, start = list[Entry](), 0, revision, min(limit, FIRST_ENTRIES), keys.start
+            entries, size, at, count, start = list[StoredKey](), 0, revision, min(limit, FIRST_ENTRIES), keys.start
             while True:
                 body = {
                     "key": self._prefix + start,
@@ -212,8 +212,8 @@ class EtcdBackend(Backend):
         if not await cluster.run(Call("renewing a lease", timeout), attempt):
             raise LeaseLost
 
-    def _entry(self, found: KeyValue) -> Entry:
-        return Entry(
+    def _entry(self, found: KeyValue) -> StoredKey:
+        return StoredKey(
             found.key[len(self._prefix) :], found.value, found.create_revision, found.mod_revision, found.lease
         )
 

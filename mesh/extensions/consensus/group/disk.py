@@ -19,7 +19,7 @@ from mesh.core.extension import Context
 from mesh.extensions.consensus.base.names import TABLE
 from mesh.extensions.consensus.group.wire import TOKEN_BYTES, Charter
 from mesh.extensions.consensus.raft.interface import Stored, Write
-from mesh.extensions.consensus.raft.wire import Entry, HardState, Snapshot
+from mesh.extensions.consensus.raft.wire import HardState, LogEntry, Snapshot
 
 PART_BYTES = 1 << 20
 DAMAGED, RESTORED, LOST = "has a damaged log", "was restored from a backup", "has lost its data"
@@ -70,7 +70,7 @@ class Disk:
         for key, value in self.table.scan(b"r", b"s"):
             if key != _key(b"r", serial):
                 break
-            stored.apply(Write(head.state, None, msgpack.decode(value, type=list[Entry])))
+            stored.apply(Write(head.state, None, msgpack.decode(value, type=list[LogEntry])))
             serial += 1
         if serial != head.serial + 1:
             head.problem, stored.state = DAMAGED, HardState(head.state.term)

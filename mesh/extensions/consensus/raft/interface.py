@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
-from mesh.extensions.consensus.raft.wire import Entry, HardState, Message, ServerId, Snapshot
+from mesh.extensions.consensus.raft.wire import HardState, LogEntry, Message, ServerId, Snapshot
 
 
 class RaftError(Exception):
@@ -69,7 +69,7 @@ class Write:
 
     state: HardState
     snapshot: Snapshot | None
-    entries: Sequence[Entry]
+    entries: Sequence[LogEntry]
 
 
 @dataclass(slots=True)
@@ -81,7 +81,7 @@ class Stored:
 
     state: HardState = field(default_factory=HardState)
     snapshot: Snapshot = field(default_factory=Snapshot)
-    entries: list[Entry] = field(default_factory=list)  # those after the snapshot
+    entries: list[LogEntry] = field(default_factory=list)  # those after the snapshot
 
     def apply(self, write: Write) -> None:
         self.state = write.state
@@ -98,6 +98,6 @@ class Ready:
     messages: list[tuple[ServerId, Message]]  # to send
     write: Write | None  # to store; then call `written`. Until then there is no other, and new entries gather
     snapshot: Snapshot | None  # to restore the state machine from, before `committed`
-    committed: Sequence[Entry]  # to apply in order
+    committed: Sequence[LogEntry]  # to apply in order
     reads: list[object]  # the tokens of reads to answer after `committed`
     failed_reads: list[object]  # the tokens of reads that were waiting when this server lost the leadership

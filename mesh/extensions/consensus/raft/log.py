@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 
 from mesh.extensions.consensus.raft.interface import Write
-from mesh.extensions.consensus.raft.wire import Config, Entry, HardState, Snapshot
+from mesh.extensions.consensus.raft.wire import Config, HardState, LogEntry, Snapshot
 
 ENTRY_OVERHEAD_BYTES = 32  # at most, of an encoded command beside its data
 
@@ -15,7 +15,7 @@ ENTRY_OVERHEAD_BYTES = 32  # at most, of an encoded command beside its data
 class Log:
     """The entries after ``base``. The snapshot covers those up to ``base``, and may cover more."""
 
-    def __init__(self, snapshot: Snapshot, entries: Sequence[Entry]) -> None:
+    def __init__(self, snapshot: Snapshot, entries: Sequence[LogEntry]) -> None:
         self._begin_at(snapshot)
         self.extend(entries)
         self.durable = self.last_index  # up to here the disk has the same log
@@ -26,7 +26,7 @@ class Log:
         self.snapshot = snapshot
         self.base = self.last_index = snapshot.index
         self._base_term = snapshot.term
-        self._entries: list[Entry] = []
+        self._entries: list[LogEntry] = []
         self._totals = [0]  # running sum of the sizes, from the base to each entry
         # A configuration counts from when it is in the log, and only while it is there. So this list changes wherever
         # the entries do, and also a snapshot that replaces an uncommitted configuration removes it.
@@ -60,18 +60,18 @@ class Log:
             return max(0, min(index, self.base - 1))
         return min(index, self.base + bisect_right(self._entries, term, key=attrgetter("term")))
 
-    def between(self, after: int, last: int) -> list[Entry]:
+    def between(self, after: int, last: int) -> list[LogEntry]:
         return self._entries[after - self.base : last - self.base]
 
     def bytes_between(self, after: int, last: int) -> int:
         return self._totals[last - self.base] - self._totals[max(0, after - self.base)]
 
-    def batch(self, after: int, bytes_max: int) -> list[Entry]:
+    def batch(self, after: int, bytes_max: int) -> list[LogEntry]:
         """As many entries as fit into ``bytes_max``, but at least one."""
         fitting = bisect_right(self._totals, self._totals[after - self.base] + bytes_max) - 1
         return self.between(after, max(after + 1, self.base + fitting))
 
-    def extend(self, entries: Sequence[Entry]) -> None:
+    def extend(self, entries: Sequence[LogEntry]) -> None:
         for entry in entries:
             size = ENTRY_OVERHEAD_BYTES + len(entry.data)
             if (config := entry.config) is not None:

@@ -20,8 +20,8 @@ from mesh.extensions.consensus.raft.wire import (
     Append,
     Appended,
     Config,
-    Entry,
     HardState,
+    LogEntry,
     Message,
     PartReceived,
     PreVote,
@@ -459,7 +459,7 @@ class Raft:
             raise Busy("the leadership is being handed over")
 
     def _append(self, data: bytes = b"", config: Config | None = None) -> int:
-        self.log.extend((Entry(self.log.last_index + 1, self.term, data, config),))
+        self.log.extend((LogEntry(self.log.last_index + 1, self.term, data, config),))
         return self.log.last_index
 
     def _track_followers(self, now: int) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from mesh.extensions.consensus.raft.interface import Settings
 from mesh.extensions.consensus.raft.log import Log
-from mesh.extensions.consensus.raft.wire import Append, Entry, PartReceived, Rejected, Snapshot, SnapshotPart
+from mesh.extensions.consensus.raft.wire import Append, LogEntry, PartReceived, Rejected, Snapshot, SnapshotPart
 
 
 class Progress:
@@ -78,7 +78,7 @@ class Progress:
             if at_least_one:
                 yield self._append(round, commit, [])
 
-    def _append(self, round: int, commit: int, entries: list[Entry]) -> Append:
+    def _append(self, round: int, commit: int, entries: list[LogEntry]) -> Append:
         prev_index, prev_term = self._sent, self._log.term_at(self._sent)
         assert prev_term is not None
         self._sent += len(entries)

@@ -28,7 +28,7 @@ class Config(Struct, array_like=True, frozen=True):
         return self.voters + self.learners
 
 
-class Entry(Struct, array_like=True, frozen=True, gc=False):
+class LogEntry(Struct, array_like=True, frozen=True, gc=False):
     """A command, a new configuration, or neither: a leader begins its term with an empty entry."""
 
     index: Number
@@ -91,7 +91,7 @@ class Append(_Message, frozen=True, tag=5):
     prev_term: Number
     commit: Number
     match: Number  # what the receiver has reported as stored
-    entries: tuple[Entry, ...] = ()
+    entries: tuple[LogEntry, ...] = ()
 
     def __post_init__(self) -> None:
         for index, entry in enumerate(self.entries, self.prev_index + 1):

@@ -12,7 +12,7 @@ from typing import Any
 
 from mesh.base.durations import positive_seconds
 from mesh.core.blocking import live_object
-from mesh.extensions.consensus.base.backend import Compare, Delete, Entry, Get, Outcome, Put, Range, Transaction
+from mesh.extensions.consensus.base.backend import Compare, Delete, Get, Outcome, Put, Range, StoredKey, Transaction
 from mesh.extensions.consensus.base.errors import VersionMismatch
 from mesh.extensions.consensus.recipes.lease import Lease, Service, condition_of, refusal_of, wait_for_all
 from mesh.extensions.consensus.recipes.listing import read_all
@@ -173,7 +173,7 @@ class KeyValues:
     def _key(self, key: str) -> bytes:
         return self._prefix + encode_text("a key", key)
 
-    async def _read(self, key: str, stale: bool = False) -> Entry | None:
+    async def _read(self, key: str, stale: bool = False) -> StoredKey | None:
         keys = Range.of_key(self._key(key))
         page = await self._service().backend.read(keys, limit=1, stale=stale, timeout=self._timeout_s)
         return page.entries[0] if page.entries else None

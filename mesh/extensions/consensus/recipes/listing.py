@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mesh.extensions.consensus.base.backend import PAGE_ENTRIES_MAX, Backend, Entry, Page, Range
+from mesh.extensions.consensus.base.backend import PAGE_ENTRIES_MAX, Backend, Page, Range, StoredKey
 from mesh.extensions.consensus.base.errors import Compacted
 
 TRIES_MAX = 3  # of a list whose revision leaves the history between its pages; then it raises ``Compacted``
@@ -12,7 +12,7 @@ async def read_all(
     backend: Backend, keys: Range, *, limit: int | None = None, stale: bool = False, timeout: float
 ) -> Page:
     """All entries, or the first ``limit``. ``timeout`` applies to each page."""
-    entries: list[Entry] = []
+    entries: list[StoredKey] = []
     rest, revision, tries = keys, 0, 1
     while True:
         wanted = PAGE_ENTRIES_MAX if limit is None else min(PAGE_ENTRIES_MAX, limit - len(entries))

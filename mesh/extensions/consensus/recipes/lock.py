@@ -17,7 +17,7 @@ from mesh.base.durations import seconds
 from mesh.base.errors import Closed, MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.core.interruptions import take
-from mesh.extensions.consensus.base.backend import TIMEOUT_S, Compare, Entry, Put, Range, Transaction, refused
+from mesh.extensions.consensus.base.backend import TIMEOUT_S, Compare, Put, Range, StoredKey, Transaction, refused
 from mesh.extensions.consensus.base.errors import (
     Compacted,
     LeaseLost,
@@ -243,11 +243,11 @@ class Lock:
                         claim.on_lost = lambda: None
             claim.check()
 
-    async def _read(self, service: Service, timeout_s: float = TIMEOUT_S) -> tuple[list[Entry], int]:
+    async def _read(self, service: Service, timeout_s: float = TIMEOUT_S) -> tuple[list[StoredKey], int]:
         page = await read_all(service.backend, Range.of_prefix(self._prefix), timeout=timeout_s)
         return sorted(page.entries, key=lambda each: each.created), page.revision
 
-    def _holder(self, entry: Entry, returns: Any = None) -> Holder:
+    def _holder(self, entry: StoredKey, returns: Any = None) -> Holder:
         name, value = decode_value(self.name, entry.value)
         return Holder(name, entry.created, decode_value(self.name, value, Any if returns is None else returns))
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from contextlib import aclosing, suppress
 
-from mesh.extensions.consensus.base.backend import TIMEOUT_S, Backend, Compare, Entry, Put, Range, Transaction
+from mesh.extensions.consensus.base.backend import TIMEOUT_S, Backend, Compare, Put, Range, StoredKey, Transaction
 from mesh.extensions.consensus.base.errors import Compacted
 from mesh.extensions.consensus.recipes.evictions import evict
 
@@ -24,7 +24,7 @@ class Takeover:
         self._token = token
         self.former_lease = 0
 
-    async def run(self) -> Entry | None:
+    async def run(self) -> StoredKey | None:
         """Return the entry of the key, or None if the hold has a gap. Repeat it after ``NoQuorum``."""
         entry = await self._move_key()
         if self.former_lease:
@@ -33,7 +33,7 @@ class Takeover:
             return entry
         return None
 
-    async def _move_key(self) -> Entry:
+    async def _move_key(self) -> StoredKey:
         key = self._put.key
         while True:
             page = await self._backend.read(Range.of_key(key), timeout=TIMEOUT_S)

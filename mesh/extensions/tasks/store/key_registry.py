@@ -13,7 +13,16 @@ import msgspec
 
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
-from mesh.extensions.consensus.base.backend import TIMEOUT_S, Backend, Compare, Delete, Entry, Put, Range, Transaction
+from mesh.extensions.consensus.base.backend import (
+    TIMEOUT_S,
+    Backend,
+    Compare,
+    Delete,
+    Put,
+    Range,
+    StoredKey,
+    Transaction,
+)
 from mesh.extensions.consensus.base.errors import OutcomeUnknown, needed_for, no_quorum
 from mesh.extensions.records.log import is_majority
 from mesh.extensions.records.records import Records, RecordSearch
@@ -119,7 +128,7 @@ class KeyRegistry:
         finally:
             self._is_sweeping = False
 
-    async def _remove_if_forgotten(self, entry: Entry) -> None:
+    async def _remove_if_forgotten(self, entry: StoredKey) -> None:
         registration = msgspec.msgpack.decode(entry.value, type=Registration)
         # Its submitter may be about to create the task, which a search would not find yet.
         if await self._now_ms() - registration.at_ms < SETTLED_MS:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
-from mesh.extensions.audit.chain import Entry, Fields, Head, problems, read_entry
+from mesh.extensions.audit.chain import AuditEntry, Fields, Head, problems, read_entry
 from mesh.extensions.audit.control import CollectHeads, ReadLog
 from sim import SimNode, World
 
 
-def read(world: World, node: SimNode) -> tuple[Head, list[Entry]]:
+def read(world: World, node: SimNode) -> tuple[Head, list[AuditEntry]]:
     async def lines() -> list[bytes]:
         return [line async for page in ReadLog().items(node.node) for line in page]
 

@@ -18,12 +18,12 @@ from mesh.extensions.consensus.base.backend import (
     Backend,
     Compare,
     Delete,
-    Entry,
     Event,
     Get,
     Outcome,
     Put,
     Range,
+    StoredKey,
     Transaction,
 )
 from mesh.extensions.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
@@ -98,7 +98,7 @@ async def test_a_transaction_compares_and_runs_one_branch(backend: Backend) -> N
         (Get(b"l"),),
     )
     done = await backend.transact(change, timeout=LONG_S)
-    entry = Entry(b"l", b"2", first, done.revision)
+    entry = StoredKey(b"l", b"2", first, done.revision)
     assert done.revision > first
     assert done == Outcome(True, done.revision, (entry, None), 1)
     assert await backend.transact(change, timeout=LONG_S) == Outcome(False, done.revision, (entry,))

@@ -11,12 +11,12 @@ from mesh.extensions.consensus.base.backend import (
     Changes,
     Compare,
     Delete,
-    Entry,
     Get,
     Outcome,
     Page,
     Put,
     Range,
+    StoredKey,
     Transaction,
 )
 from mesh.extensions.consensus.base.errors import Compacted, ConsensusFull, ConsensusRefused, LeaseLost
@@ -69,7 +69,7 @@ class Voter:
 @pytest.mark.parametrize("seed", range(8))
 def test_it_agrees_with_a_model_and_with_a_voter_that_restores_snapshots(seed: int) -> None:
     rng, voter, twin = Random(seed), Voter(history_bytes_max=12_000), Voter(history_bytes_max=12_000)
-    states: dict[int, dict[bytes, Entry]] = {1: {}}
+    states: dict[int, dict[bytes, StoredKey]] = {1: {}}
     for step in range(120):
         now, lease = max(states), rng.choice([1, 2])
         state = dict(states[now])
@@ -88,7 +88,9 @@ def test_it_agrees_with_a_model_and_with_a_voter_that_restores_snapshots(seed: i
             for each in then if actual == compare.revision else otherwise:
                 old = state.pop(each.key, None)
                 if isinstance(each, Put):
-                    state[each.key] = Entry(each.key, each.value, old.created if old else now + 1, now + 1, each.lease)
+                    state[each.key] = StoredKey(
+                        each.key, each.value, old.created if old else now + 1, now + 1, each.lease
+                    )
         if state != states[now]:
             states[now + 1] = state
         for command in commands:

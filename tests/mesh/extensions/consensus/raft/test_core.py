@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from mesh.extensions.consensus.raft.interface import Busy, Diverged, Settings
-from mesh.extensions.consensus.raft.wire import Append, Entry, Message
+from mesh.extensions.consensus.raft.wire import Append, LogEntry, Message
 from tests.mesh.extensions.consensus.raft.chaos import Chaos
 from tests.mesh.extensions.consensus.raft.mutants import MUTANTS
 from tests.mesh.extensions.consensus.raft.scripts import SCRIPTS, led_by_first
@@ -51,7 +51,7 @@ def test_entries_with_a_hole_are_not_decoded() -> None:
 def test_a_leader_that_contradicts_a_committed_entry_is_reported() -> None:
     cluster, (a, b, _) = led_by_first()
     with pytest.raises(Diverged, match="committed entry 2"):
-        cluster.deliver(a, b, Append(9, 1, 1, 1, 0, 0, (Entry(2, 9),)))
+        cluster.deliver(a, b, Append(9, 1, 1, 1, 0, 0, (LogEntry(2, 9),)))
 
 
 def test_waiting_reads_are_bounded() -> None:
