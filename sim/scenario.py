@@ -87,7 +87,7 @@ class Scenario:
         shown = file.relative_to(Path.cwd()) if file.is_relative_to(Path.cwd()) else file
         return f"{shown}::{self.name}"
 
-    def tell(
+    def run(
         self,
         seed: int,
         *,
@@ -147,7 +147,7 @@ class Scenario:
 
     def __call__(self, seed: int, /, **beside: Any) -> None:
         __tracebackhide__ = _is_raised_elsewhere
-        error = self.tell(seed, beside=beside).error
+        error = self.run(seed, beside=beside).error
         if error is not None:
             raise error
 

@@ -84,12 +84,12 @@ def beside(events: int, seconds: float) -> dict[str, float]:
 def told() -> list[Line]:
     """The story, seed after seed."""
     story = find(STORY)
-    story.tell(0)  # imports, and the key of the mesh's secret
+    story.run(0)  # imports, and the key of the mesh's secret
     rounds, speeds = [], []
     seconds = events = 0.0
     for seed in SEEDS:
         began = time.thread_time()
-        outcome = story.tell(seed)
+        outcome = story.run(seed)
         took = time.thread_time() - began
         rounds.append(1 / took)
         speeds.append(outcome.seconds / took)

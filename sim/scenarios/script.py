@@ -97,11 +97,11 @@ class ScriptScenario(Scenario):
     def populate(self, world: World[Any]) -> None:
         self._run.populate(world)
 
-    def tell(self, seed: int, **options: Any) -> Outcome:
+    def run(self, seed: int, **options: Any) -> Outcome:
         streams = sys.stdin, sys.stdout, sys.stderr
         sys.stdin = sys.stdout = sys.stderr = _null_stream()
         try:
-            return super().tell(seed, **options)
+            return super().run(seed, **options)
         finally:
             sys.stdin, sys.stdout, sys.stderr = streams
 

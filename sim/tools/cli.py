@@ -415,7 +415,7 @@ def _run_plan(
     """Run once, and write the trace and the report if wanted. Return the outcome and the real seconds it took."""
     recorder = None if report is None else Recorder()
     began = time.perf_counter()
-    outcome = scenario.tell(plan.seed, plan=plan, keep_trace=trace is not None, recorder=recorder)
+    outcome = scenario.run(plan.seed, plan=plan, keep_trace=trace is not None, recorder=recorder)
     took = time.perf_counter() - began
     if trace is not None:
         lines = map(json_of, outcome.lines) if trace.suffix == ".jsonl" else outcome.lines

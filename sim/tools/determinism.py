@@ -48,12 +48,12 @@ def main(name: str, seed: str, file: str, earlier: str, what: str) -> None:
     """
     scenario = find(name)
     if earlier:
-        scenario.tell(int(earlier))
+        scenario.run(int(earlier))
     if what == "hash":
-        Path(file).write_text(json.dumps({"hash": scenario.tell(int(seed)).trace_hash}))
+        Path(file).write_text(json.dumps({"hash": scenario.run(int(seed)).trace_hash}))
         return
     recorder = _OriginRecorder()
-    outcome = scenario.tell(int(seed), keep_trace=True, recorder=recorder)
+    outcome = scenario.run(int(seed), keep_trace=True, recorder=recorder)
     ending = "" if outcome.error is None else f"{type(outcome.error).__name__}: {outcome.error}"
     left = outcome.broke.where if outcome.broke is not None and _leaves_the_world(outcome.error) else ""
     result = {"lines": outcome.lines, "origins": recorder.origins(), "hash": outcome.trace_hash, "end": ending}

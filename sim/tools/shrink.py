@@ -107,7 +107,7 @@ class Shrinker:
     def _run_plan(self, plan: Plan) -> Outcome:
         self.runs += 1
         with silent_hosts():
-            return self._scenario.tell(plan.seed, plan=plan)
+            return self._scenario.run(plan.seed, plan=plan)
 
     def _try(self, plan: Plan) -> bool:
         """Run ``plan``, and keep it if it fails in the same way. Return whether it was kept."""

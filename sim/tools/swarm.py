@@ -56,7 +56,7 @@ def run_batch(name: str, seeds: Sequence[int], share: float = 0.0) -> Iterator[R
     scenario = find(name)
     for seed in seeds:
         with silent_hosts():
-            outcome = scenario.tell(seed)
+            outcome = scenario.run(seed)
         broke = ""
         where = ""
         if outcome.broke is not None:

@@ -208,7 +208,7 @@ def test_who_leaves_the_world_fails_the_run_though_everybody_expects_errors() ->
 
         world.run(ask())
 
-    told = shop.tell(1).explain()
+    told = shop.run(1).explain()
     assert "NodeFailed: n1/1 raised" in told and "a subprocess leads out" in told, told
     assert re.search(r"\(test_ambient\.py:\d+ in price; seed 1", told), told
 

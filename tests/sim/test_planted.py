@@ -16,7 +16,7 @@ from tests.sim.planted.support import APPS, PORT, BugFound, call, repeat, scenar
 
 
 def first_failure(name: str, *, fixed: bool, seeds: range = range(100)) -> Outcome | None:
-    outcomes = map(scenario_of(name, fixed=fixed).tell, seeds)
+    outcomes = map(scenario_of(name, fixed=fixed).run, seeds)
     return next((outcome for outcome in outcomes if outcome.error is not None), None)
 
 
@@ -41,11 +41,11 @@ def test_a_twin_never_fails(name: str, seeds: int) -> None:
 def test_a_bug_between_two_waits_is_found_and_shrunk(name: str) -> None:
     told, outcome = scenario_of(name, fixed=False), first_failure(name, fixed=False)
     assert outcome is not None and isinstance(outcome.error, BugFound)
-    assert told.tell(outcome.seed, plan=outcome.plan()).broke == outcome.broke
+    assert told.run(outcome.seed, plan=outcome.plan()).broke == outcome.broke
     plan = Shrinker(told, Plan(seed=outcome.seed), runs_max=30).run().plan
     assert len(plan.faults) <= 2 and any(fault.is_aimed for fault in plan.faults)
     assert any(
-        "the wait at" in line and "services.py" in line for line in told.tell(plan.seed, plan=plan).configuration()
+        "the wait at" in line and "services.py" in line for line in told.run(plan.seed, plan=plan).configuration()
     )
 
 
@@ -53,8 +53,8 @@ def test_a_bug_between_two_waits_is_found_and_shrunk(name: str) -> None:
 def test_a_recorded_plan_repeats_the_run(name: str) -> None:
     told = scenario_of(name, fixed=True)
     for seed in range(12):
-        outcome = told.tell(seed)
-        assert told.tell(seed, plan=Plan.decode(outcome.plan().encode())).trace_hash == outcome.trace_hash, seed
+        outcome = told.run(seed)
+        assert told.run(seed, plan=Plan.decode(outcome.plan().encode())).trace_hash == outcome.trace_hash, seed
 
 
 def test_a_crash_falls_just_after_an_answer_has_left() -> None:

@@ -54,7 +54,7 @@ def malice(world: World) -> None:
 
 def test_what_peers_made_stays_inert_and_whole() -> None:
     recorder = Recorder()
-    html = page(data_of(malice, malice.tell(1, recorder=recorder), recorder, EVIL))
+    html = page(data_of(malice, malice.run(1, recorder=recorder), recorder, EVIL))
     data = data_in(html)
     assert data["again"] == EVIL and "<img src=x" not in html and html.count("</script>") == 2
     states = [json.loads(data["texts"][look[4]]) for look in data["looks"][0]]
@@ -73,15 +73,15 @@ def test_only_the_pages_own_script_may_run_and_nothing_is_fetched() -> None:
 @pytest.mark.parametrize("name", ["maelstrom-g-set", "lost-disk", "clock-jump"])
 def test_recording_changes_nothing(name: str) -> None:
     told, recorder = find(name), Recorder()
-    outcome = told.tell(4, recorder=recorder)
-    plain = told.tell(4)
+    outcome = told.run(4, recorder=recorder)
+    plain = told.run(4)
     assert outcome.trace_hash == plain.trace_hash and outcome.plan() == plain.plan()
     assert outcome.stats["faults"] == plain.stats["faults"]
 
 
 def test_the_report_shows_what_happened() -> None:
     recorder, told = Recorder(), find("split")
-    outcome = told.tell(3, recorder=recorder)
+    outcome = told.run(3, recorder=recorder)
     data = data_in(page(data_of(told, outcome, recorder, told.replay(3))))
     began, took, senders, receivers, *_ = data["messages"]
     frames = outcome.stats["frames"]
@@ -119,7 +119,7 @@ def shop(world: World) -> None:
 
 def test_messages_clients_and_logged_errors_are_told_in_words() -> None:
     recorder = Recorder()
-    outcome = shop.tell(1, recorder=recorder)
+    outcome = shop.run(1, recorder=recorder)
     data = data_in(page(data_of(shop, outcome, recorder, "")))
     said = {(MESSAGES[kind], data["texts"][text]) for text, kind in zip(*data["messages"][5:7], strict=True)}
     assert ("message", "request buy 'a seat'") in said and ("message", "reply failed \"KeyError: 'seat'\"") in said, (
@@ -182,7 +182,7 @@ PHONE = """<iframe src="run.html" style="width:390px;height:1500px;border:0"></i
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium here to open the page with")
 def test_on_a_phone_it_fits_and_each_event_says_what_happened(tmp_path: Path) -> None:
     told, recorder = find("chaos"), Recorder()
-    outcome = told.tell(1, recorder=recorder)
+    outcome = told.run(1, recorder=recorder)
     (tmp_path / "run.html").write_text(page(data_of(told, outcome, recorder, "")), encoding="utf-8")
     (tmp_path / "phone.html").write_text(PHONE)
     found = re.search(r"<p id=\"told\">(.*?)</p>", browsed((tmp_path / "phone.html").as_uri(), tmp_path))
@@ -197,7 +197,7 @@ def test_on_a_phone_it_fits_and_each_event_says_what_happened(tmp_path: Path) ->
 def test_a_browser_runs_the_page(tmp_path: Path) -> None:
     """Under its own content policy, without a network: what the script puts on the page is there."""
     file, told, recorder = tmp_path / "run.html", find("split"), Recorder()
-    outcome = told.tell(3, recorder=recorder)
+    outcome = told.run(3, recorder=recorder)
     file.write_text(page(data_of(told, outcome, recorder, told.replay(3))), encoding="utf-8")
     shown = browsed(f"{file.as_uri()}#at=20&node=n4", tmp_path)
     text = re.sub(r"<script.*?</script>|<[^>]+>", " ", shown, flags=re.S)

@@ -87,7 +87,7 @@ def lost_order(world):
 
 def recorded(story):
     recorder = Recorder()
-    return data_of(story, story.tell(1, recorder=recorder), recorder, "")
+    return data_of(story, story.run(1, recorder=recorder), recorder, "")
 
 
 def rows(data):
@@ -130,7 +130,7 @@ def test_each_action_of_the_app_is_listed_once_and_no_upkeep(data):
 
 
 def test_recording_leaves_the_trace_and_the_skipped_time_as_they_are(data):
-    assert data["hash"] == lost_order.tell(1).trace_hash
+    assert data["hash"] == lost_order.run(1).trace_hash
 
 
 @scenario(nodes=0)

@@ -62,13 +62,13 @@ def file(tmp_path, monkeypatch):
 
 def recorded(told, plan):
     recorder = Recorder()
-    return data_of(told, told.tell(plan.seed, plan=plan, recorder=recorder), recorder, "")
+    return data_of(told, told.run(plan.seed, plan=plan, recorder=recorder), recorder, "")
 
 
 @pytest.fixture
 def shrunk(file):
     told = find(f"{file}::empty_receipt")
-    seed = next(seed for seed in range(100) if told.tell(seed).error)
+    seed = next(seed for seed in range(100) if told.run(seed).error)
     return recorded(told, Plan.decode(Shrinker(told, Plan(seed=seed)).run().plan.encode()))
 
 
@@ -88,7 +88,7 @@ def test_statements_writes_and_losses_are_listed_with_their_lines(file):
 
 def test_recording_does_not_change_the_run(file):
     told = find(f"{file}::receipts")
-    assert all(recorded(told, Plan(seed=seed))["hash"] == told.tell(seed).trace_hash for seed in range(8))
+    assert all(recorded(told, Plan(seed=seed))["hash"] == told.run(seed).trace_hash for seed in range(8))
 
 
 def test_it_has_the_failing_line_with_its_values_and_opens_at_the_kept_fault(shrunk):

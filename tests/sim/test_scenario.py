@@ -35,15 +35,15 @@ def test_a_scenario_is_a_test_for_each_of_its_seeds(world: World) -> None:
 
 
 def test_a_seed_holds_or_breaks_and_says_how_to_replay() -> None:
-    assert holds.tell(1).error is None
-    broken = [seed for seed in breaks_sometimes.seeds if breaks_sometimes.tell(seed).error]
+    assert holds.run(1).error is None
+    broken = [seed for seed in breaks_sometimes.seeds if breaks_sometimes.run(seed).error]
     assert 0 < len(broken) < len(breaks_sometimes.seeds)
-    outcome = breaks_sometimes.tell(broken[0])
+    outcome = breaks_sometimes.run(broken[0])
     assert "too slow" in outcome.explain() and f"seed {broken[0]}" in outcome.explain()
     with pytest.raises(AssertionError) as caught:
         breaks_sometimes(broken[0])
     assert f"breaks-sometimes --seed {broken[0]}" in caught.value.__notes__[-1]
-    assert breaks_sometimes.tell(broken[0]).trace_hash == outcome.trace_hash
+    assert breaks_sometimes.run(broken[0]).trace_hash == outcome.trace_hash
 
 
 @scenario(nodes=2)
@@ -65,9 +65,9 @@ def shrugs(world: World) -> None:
 
 
 def test_a_failure_names_the_line_and_so_does_an_error_that_only_a_log_heard() -> None:
-    broken = next(each for each in map(breaks_sometimes.tell, range(20)) if each.error)
+    broken = next(each for each in map(breaks_sometimes.run, range(20)) if each.error)
     assert re.search(r"too slow \(stories\.py:\d+ in breaks_sometimes; seed", broken.explain()), broken.explain()
-    held = shrugs.tell(1)
+    held = shrugs.run(1)
     (line,) = held.logged()
     assert held.error is None and line in held.configuration()
     assert re.search(r"n1 logged an error, 2 times: KeyError: 'seat' \(test_scenario\.py:\d+ in buy\)$", line), line
@@ -84,7 +84,7 @@ def test_a_swarm_tells_which_seeds_broke_alike_on_any_number_of_processes() -> N
 
 def test_a_story_that_obeys_its_seed_is_one_trace() -> None:
     compared = check(f"{STORIES}::holds", 5)
-    assert compared.equal and compared.trace_hash == holds.tell(5).trace_hash and compared.events > 10
+    assert compared.equal and compared.trace_hash == holds.run(5).trace_hash and compared.events > 10
 
 
 LEAKS = ("set-order", "identity-order", "key", "subprocess", "module-global")
@@ -156,7 +156,7 @@ def test_the_command_line_runs_lists_and_replays(tmp_path: Path) -> None:
     runner = CliRunner()
     held = runner.invoke(group, ["run", f"{STORIES}::holds", "--seed", "3"])
     assert held.exit_code == 0 and "it held" in held.output and "partition" in held.output
-    broken = next(seed for seed in breaks_sometimes.seeds if breaks_sometimes.tell(seed).error)
+    broken = next(seed for seed in breaks_sometimes.seeds if breaks_sometimes.run(seed).error)
     fails = runner.invoke(group, ["run", f"{STORIES}::breaks_sometimes", "--seed", str(broken)])
     assert fails.exit_code == 1 and "too slow" in fails.output and f"--seed {broken}" in fails.output
     report = json.loads(runner.invoke(group, ["run", f"{STORIES}::holds", "--json"]).output)
@@ -223,7 +223,7 @@ def test_a_file_imports_what_it_does_under_pytest(file: str, imports: str, besid
 @pytest.mark.slow
 def test_a_swarm_on_the_command_line_stops_or_collects_and_speaks_json() -> None:
     runner, name = CliRunner(), f"{STORIES}::breaks-sometimes"
-    broken = [seed for seed in range(20) if breaks_sometimes.tell(seed).error]
+    broken = [seed for seed in range(20) if breaks_sometimes.run(seed).error]
     options = ["--seeds", "20", "--jobs", "2", "--check", "0"]
     first = runner.invoke(group, ["swarm", name, *options])
     assert first.exit_code == 1 and f"--seed {broken[0]}" in first.output and "1 broke" in first.output

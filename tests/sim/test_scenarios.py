@@ -83,7 +83,7 @@ def busy_chaos(world: World) -> None:
 def replay(name: str) -> None:
     plan = load(REPLAYS / f"{name}.json")
     story = busy_chaos if plan.scenario == "chaos" else find(plan.scenario)
-    error = story.tell(plan.seed, plan=plan).error
+    error = story.run(plan.seed, plan=plan).error
     if error is not None:
         raise error
 

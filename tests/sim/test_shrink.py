@@ -80,15 +80,15 @@ def before(lines: list[str], when: int) -> list[str]:
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_plan_of_everything_is_the_run_itself(seed: int) -> None:
     """Also what the nemesis had to wait for, or let last until it bit."""
-    whole = STORM.tell(seed)
-    again = STORM.tell(seed, plan=Plan.decode(whole.plan().encode()))
+    whole = STORM.run(seed)
+    again = STORM.run(seed, plan=Plan.decode(whole.plan().encode()))
     assert again.trace_hash == whole.trace_hash and whole.plan().faults
 
 
 @pytest.mark.slow
 def test_removing_one_fault_leaves_all_before_it_unchanged() -> None:
     """Of the real node, under many faults: whichever fault goes, the trace up to its beginning is the same."""
-    wholes = (STORM.tell(seed, keep_trace=True) for seed in range(99))
+    wholes = (STORM.run(seed, keep_trace=True) for seed in range(99))
     whole = next(each for each in wholes if each.world is not None and len(each.world.planned) > 8)
     assert whole.world is not None
     plan = replace(whole.plan(), broke=None)
@@ -97,7 +97,7 @@ def test_removing_one_fault_leaves_all_before_it_unchanged() -> None:
     load_began -= plan.faults[0].begin
     for gone in plan.faults[:: len(plan.faults) // 3]:
         rest = replace(plan, faults=tuple(each for each in plan.faults if each is not gone))
-        without = STORM.tell(whole.seed, keep_trace=True, plan=rest)
+        without = STORM.run(whole.seed, keep_trace=True, plan=rest)
         began = load_began + gone.begin
         assert before(without.lines, began) == before(whole.lines, began) and len(before(whole.lines, began)) > 100
         assert without.trace_hash != whole.trace_hash
@@ -105,11 +105,11 @@ def test_removing_one_fault_leaves_all_before_it_unchanged() -> None:
 
 @pytest.mark.slow
 def test_removing_one_operation_leaves_all_before_it_unchanged() -> None:
-    whole = chaos.tell(2, keep_trace=True)
+    whole = chaos.run(2, keep_trace=True)
     assert whole.world is not None
     gone = whole.world.operations[len(whole.world.operations) // 2]
     plan = replace(whole.plan(), operations=frozenset(whole.world.operations) - {gone})
-    without = chaos.tell(2, keep_trace=True, plan=plan)
+    without = chaos.run(2, keep_trace=True, plan=plan)
     assert without.world is not None
     at = whole.world.operations.index(gone)
     assert without.world.operations[:at] == whole.world.operations[:at] and at > 20
@@ -149,7 +149,7 @@ def test_a_failing_run_gets_small_and_still_fails_alike() -> None:
     assert plan.nodes == ("n1", "n2")
     assert "latency" in plan.left_out and "partition" not in plan.left_out
     assert shrunk.after.seconds < shrunk.before.seconds / 3
-    again = word_is_lost_with_two_faults.tell(5, plan=Plan.decode(plan.encode()))
+    again = word_is_lost_with_two_faults.run(5, plan=Plan.decode(plan.encode()))
     assert again.broke == plan.broke  # the same place, trace and last draw
 
 
@@ -183,7 +183,7 @@ def test_the_command_line_shrinks_and_replays(tmp_path: Path) -> None:
     """The race of the example, as a reader of the docs meets it."""
     runner, file = CliRunner(), tmp_path / "small.json"
     told = find(STORY)
-    seed = next(seed for seed in range(30) if told.tell(seed).error is not None)
+    seed = next(seed for seed in range(30) if told.run(seed).error is not None)
     small = runner.invoke(group, ["shrink", STORY, "--seed", str(seed), "--out", str(file), "--json"])
     assert small.exit_code == 0, small.output
     after = json.loads(small.output)["after"]

@@ -161,8 +161,8 @@ def test_an_exit_is_a_failure_of_the_scenario() -> None:
         sys.exit()
 
     on_a_node = scenario(nodes=1, program=Toy)(lambda world: world.run_in(world.nodes[0], exits()))
-    assert "n1/1 raised by sys.exit" in on_a_node.tell(0).explain()
-    assert isinstance(scenario(lambda world: sys.exit()).tell(0).error, SystemExit)
+    assert "n1/1 raised by sys.exit" in on_a_node.run(0).explain()
+    assert isinstance(scenario(lambda world: sys.exit()).run(0).error, SystemExit)
 
 
 @given(seed=st.integers(0, 999), count=st.integers(1, 5), delay=st.floats(1e-12, 1e6))

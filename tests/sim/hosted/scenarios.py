@@ -73,7 +73,7 @@ def https(world):
 
 if __name__ == "__main__":
     name, *seeds = sys.argv[1:]
-    outcomes = [globals()[name].tell(int(seed)) for seed in seeds]
+    outcomes = [globals()[name].run(int(seed)) for seed in seeds]
     for outcome in outcomes:
         if outcome.error is not None:
             raise outcome.error

@@ -26,7 +26,7 @@ def under_default_faults(world):
 traces = {}
 for seed in seeds:
     with redirect_stdout(output), redirect_stderr(io.StringIO()):
-        outcome = under_default_faults.tell(int(seed))
+        outcome = under_default_faults.run(int(seed))
     output.seek(0)
     output.truncate()
     traces[seed] = outcome.trace_hash if outcome.error is None else outcome.explain()

@@ -51,7 +51,7 @@ class Mutant:
         story = find(self.story)
         for used, seed in enumerate(sorted(range(self.within), key=lambda each: each != self.first), 1):
             with self.breaks():
-                outcome = story.tell(seed)
+                outcome = story.run(seed)
             if outcome.error is not None:
                 if isinstance(root(outcome.error), BUGS_OF_ITS_OWN):
                     raise AssertionError(f"{self.name} is itself broken") from outcome.error

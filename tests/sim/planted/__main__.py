@@ -18,7 +18,7 @@ logging.disable()
 for name in options.names:
     began, failed = time.process_time(), []
     for seed in range(options.first, options.first + options.seeds):
-        outcome = scenario_of(name, fixed=options.fixed).tell(seed)
+        outcome = scenario_of(name, fixed=options.fixed).run(seed)
         if outcome.error is not None:
             failed.append(seed)
             if not isinstance(outcome.error, BugFound):

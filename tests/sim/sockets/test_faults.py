@@ -72,9 +72,9 @@ def two_streams(world):
 
 
 def test_drawn_faults_hit_one_connection_keep_its_order_and_replay():
-    outcomes = [two_streams.tell(seed) for seed in range(20)]
+    outcomes = [two_streams.run(seed) for seed in range(20)]
     assert [outcome.explain() for outcome in outcomes if outcome.error] == []
     assert {mark for outcome in outcomes for mark, happened in outcome.marks if happened} == {"reset", "overtaken"}
     for outcome in outcomes:
         plan = Plan.decode(outcome.plan().encode())
-        assert two_streams.tell(outcome.seed, plan=plan).trace_hash == outcome.trace_hash
+        assert two_streams.run(outcome.seed, plan=plan).trace_hash == outcome.trace_hash
