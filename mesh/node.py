@@ -191,9 +191,9 @@ class Node(CoreNode, Work):
             from mesh.extensions.registries.extension import RegistriesExtension
             from mesh.extensions.registries.source import Source
 
-            RegistriesExtension.of(self).sources = Source.all_of(registries)
-            self._joins = True
-            self._look_ups = [source.keep_looking_up for source in RegistriesExtension.of(self).sources]
+            sources = Source.all_of(registries)
+            RegistriesExtension.of(self).sources = sources
+            self._join_options.look_ups = [source.keep_looking_up for source in sources]
         if consensus is not None:
             if not isinstance(consensus, str):
                 raise TypeError(f"consensus must be str, not {type(consensus).__name__}")

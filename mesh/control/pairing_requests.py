@@ -94,7 +94,7 @@ class Pairing(Extension):
         context._runtime.dialer.on_knock = partial(self._accept, self._code, self._events.put_nowait)
         if self._lingering is not None:
             self._lingering.cancel()
-        if context.node._discover and self._announcing is None:
+        if context.node._join_options.searches_lan and self._announcing is None:
             self._announcing = context.spawn(self._announce(), "pairing")
         return self._code, self._events
 
@@ -108,7 +108,11 @@ class Pairing(Extension):
         """How a new node reaches this one."""
         node = self.context.node
         addresses = next(member.addresses for member in node.members() if member.id == node.id)
-        return {"addresses": list(addresses), "discovery": node._discover, "loopback_only": node.is_loopback_only}
+        return {
+            "addresses": list(addresses),
+            "discovery": node._join_options.searches_lan,
+            "loopback_only": node.is_loopback_only,
+        }
 
     async def _announce(self) -> None:
         context = self.context

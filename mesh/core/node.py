@@ -19,6 +19,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, ClassVar, Self, TypeVar, cast
 
+from msgspec import Struct
+
 from mesh.base.durations import to_seconds
 from mesh.base.errors import AnotherLoop, Closed, StorageInUse
 from mesh.base.loggers import enable_loggers
@@ -75,6 +77,21 @@ log = logging.getLogger("gossamer.node")
 
 E = TypeVar("E", bound=Extension)
 LookUp = Callable[[Env, str, Callable[[Hint], None]], Coroutine[None, None, None]]
+
+
+class JoinOptions(Struct, kw_only=True):
+    """How a node looks for its mesh. With the defaults it does not look at all."""
+
+    bootstrap: tuple[str, ...] = ()  # addresses of members
+    discoveries: Sequence[Discovery] = ()  # those that the program has passed
+    look_ups: Sequence[LookUp] = ()  # one for each registry
+    searches_lan: bool = False
+    may_be_alone: bool = True
+
+    @property
+    def has_seeds(self) -> bool:
+        """Whether the program has pointed the node to a mesh."""
+        return bool(self.bootstrap or self.discoveries or self.look_ups)
 
 
 class CoreNode(SharedState, Messenger, Membership):
@@ -146,13 +163,13 @@ class CoreNode(SharedState, Messenger, Membership):
         self._secret = secret
         self._open = open
         self._listen_at = listen
-        self._bootstrap = read_addresses(bootstrap)
         ways = [*discovery] if isinstance(discovery, Iterable) else [discovery]
-        self._own_discoveries = [_checked(way) for way in ways if not isinstance(way, int | None)]
-        self._discover = any(way for way in ways if isinstance(way, int))  # whether it searches the LAN
-        self._joins = bool(self._bootstrap or self._own_discoveries)  # it was pointed to a mesh; a registry counts too
-        self._look_ups: list[LookUp] = []  # one for each registry
-        self._may_be_alone = alone
+        self._join_options = JoinOptions(
+            bootstrap=read_addresses(bootstrap),
+            discoveries=[_checked(way) for way in ways if not isinstance(way, int | None)],
+            searches_lan=any(way for way in ways if isinstance(way, int)),
+            may_be_alone=alone,
+        )
         self._machine = machine
         self._is_keeper = keeper
         self._advertised: tuple[tuple[str, int], ...] = ()  # hosts and ports; 0 is the port at which it listens
@@ -280,7 +297,8 @@ class CoreNode(SharedState, Messenger, Membership):
         restore = open_mark(storage, env)
         is_copy = restore is not None and restore.is_copy
         if is_copy:
-            self._stay_alone()
+            # A restored copy must not search or announce itself, even if it has the arguments of its original.
+            self._join_options = JoinOptions()
         self._registry.hooks.spans = Spans(env.mono, env.now, env.rng("spans"), self._config.spans_bytes_max)
         runtime = Runtime(
             env,
@@ -295,7 +313,7 @@ class CoreNode(SharedState, Messenger, Membership):
             dropped=self._dropped,
             registry=self._registry,
             trust=trust,
-            may_be_alone=self._may_be_alone,
+            may_be_alone=self._join_options.may_be_alone,
             restore=restore,
             machine=self._machine or machine_from(_machine_ids(env), mesh.id),
             keeping=keeping,
@@ -316,7 +334,7 @@ class CoreNode(SharedState, Messenger, Membership):
         if not listener.addresses:
             raise OSError(errno.ENETDOWN, "no network interface of this machine is up, not even loopback (lo)")
         runtime.start(self._for_members(listener.addresses))
-        known = [] if is_copy else self._known_addresses.load(storage, has_new_seeds=self._joins)
+        known = [] if is_copy else self._known_addresses.load(storage, has_new_seeds=self._join_options.has_seeds)
         await self._start_discovery(opened, env, mesh, identity, runtime, known)
         # This second ``close`` runs first. It notifies the members before discovery stops, which is slow.
         opened.push_async_callback(runtime.close)
@@ -336,21 +354,23 @@ class CoreNode(SharedState, Messenger, Membership):
         env = runtime.env
         can_find_members = known or len(self._sources) > 1
         discovery_s = max(DISCOVERY_S, self._round_left_s()) if can_find_members else 0.0
-        wait_s = ADMISSION_S if self._bootstrap else discovery_s
+        wait_s = ADMISSION_S if self._join_options.bootstrap else discovery_s
         with contextlib.ExitStack() as look_ups:
             # Extensions start later, and a new replica has to learn before that whether it is one too many.
-            if self._look_ups and runtime.admission.is_new_replica and not is_copy:
+            if self._join_options.look_ups and runtime.admission.is_new_replica and not is_copy:
                 wait_s = ADMISSION_S
-                for look_up in self._look_ups:
+                for look_up in self._join_options.look_ups:
                     look_ups.callback(env.spawn(look_up(env, runtime.mesh.name, runtime.hint), "look-up").cancel)
             await runtime.admission.join(self.name, wait_s, may_restart=may_restart)
-        left_s = runtime.admission.arrival_left_s() if self._bootstrap else None
+        left_s = runtime.admission.arrival_left_s() if self._join_options.bootstrap else None
         if left_s is not None and left_s > 0:
             log.warning("no member has accepted this node's invitation yet; it expires in %.1f h", left_s / 3600)
 
     async def _wait_for_comparison(self, runtime: Runtime, known: Known) -> None:
         """Wait briefly until a peer has listed its logs, where it would be harmful to act before that."""
-        if (runtime.spaces.logs.has_log_of(runtime.identity.id) or runtime.trust) and (known or self._bootstrap):
+        if (runtime.spaces.logs.has_log_of(runtime.identity.id) or runtime.trust) and (
+            known or self._join_options.bootstrap
+        ):
             # A restored backup that wrote at once would sign a second history of its log, and lose both.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._config.startup_peer_wait_s):
@@ -364,8 +384,8 @@ class CoreNode(SharedState, Messenger, Membership):
     def _start_extensions(self, runtime: Runtime, exits: contextlib.AsyncExitStack, known: Known) -> None:
         search = Search(
             runtime,
-            discovers=self._discover or bool(known),
-            joins=self._joins or not self._may_be_alone,
+            discovers=self._join_options.searches_lan or bool(known),
+            joins=self._join_options.has_seeds or not self._join_options.may_be_alone,
             round_left_s=self._round_left_s,
         )
         exits.callback(search.close)
@@ -386,14 +406,6 @@ class CoreNode(SharedState, Messenger, Membership):
             exits.callback(self._context.spawn(release.run(), "release").cancel)
         runtime.facts.early = None
         runtime.delivery.begun.set()
-
-    def _stay_alone(self) -> None:
-        """Keep a restored copy from searching or announcing itself, even if it has the arguments of its original."""
-        self._bootstrap = read_addresses(())
-        self._own_discoveries = []
-        self._discover = False
-        self._joins = False
-        self._may_be_alone = True
 
     # -- stopping --------------------------------------------------------------------------------------------------
 
@@ -548,8 +560,8 @@ class CoreNode(SharedState, Messenger, Membership):
         runtime: Runtime,
         known: Known,
     ) -> None:
-        self._sources = [Bootstrap(self._bootstrap, known), *self._own_discoveries]
-        if self._discover:
+        self._sources = [Bootstrap(self._join_options.bootstrap, known), *self._join_options.discoveries]
+        if self._join_options.searches_lan:
             self._sources += env.discoveries()
         # A newly invited node knows the charter, and not yet the id of a mesh that began with a secret.
         ids = [mesh.id] if runtime.trust is None else [*dict.fromkeys((mesh.id, runtime.trust.id))]
@@ -607,7 +619,7 @@ class CoreNode(SharedState, Messenger, Membership):
 
     def _remember(self, runtime: Runtime) -> None:
         if self._data is not None:
-            self._known_addresses.store(runtime, self._bootstrap)
+            self._known_addresses.store(runtime, self._join_options.bootstrap)
 
     def _running(self, what: str) -> Runtime:
         if self._runtime is None:
@@ -652,7 +664,12 @@ class CoreNode(SharedState, Messenger, Membership):
 
     @property
     def _expects_members(self) -> bool:
-        return self._joins or self._secret is not None or self._is_invited or not self._may_be_alone
+        return (
+            self._join_options.has_seeds
+            or self._secret is not None
+            or self._is_invited
+            or not self._join_options.may_be_alone
+        )
 
     @property
     def join_state(self) -> JoinState:
