@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from mesh.core.metrics import Histogram, Labels, Metrics, Series
 
 if TYPE_CHECKING:
-    from mesh.extensions.agents.runner import Runner
+    from mesh.extensions.agents.agent import Agent
 
 AGENT = ("namespace", "agent")
 CAPABILITY = (*AGENT, "capability")
@@ -48,11 +48,22 @@ class CallMetrics:
         self.errors += has_failed
 
 
+class AgentLoad(Protocol):
+    """What the gauges read from the runner of an agent."""
+
+    agent: Agent
+    running: int  # calls in progress
+
+    @property
+    def is_available(self) -> bool:
+        """Whether the agent accepts work."""
+
+
 class AgentMetrics:
     """``runners`` returns the agents that run on this node."""
 
-    def __init__(self, metrics: Metrics, runners: Callable[[], Iterable[Runner]]) -> None:
-        def by_agent(read: Callable[[Runner], float]) -> Callable[[], dict[Labels, float]]:
+    def __init__(self, metrics: Metrics, runners: Callable[[], Iterable[AgentLoad]]) -> None:
+        def by_agent(read: Callable[[AgentLoad], float]) -> Callable[[], dict[Labels, float]]:
             return lambda: {(each.agent.namespace, each.agent.name): read(each) for each in runners()}
 
         self.calls_made = metrics.counter("agent_calls_total", "Calls of agents that this node has made.")
