@@ -13,24 +13,25 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable
-from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontext, suppress
 from datetime import timedelta
 from math import inf
 
 from crdt.core.errors import InvalidValue
 from crdt.types.counter import AMOUNT_MAX, whole
+from mesh.base import placement
 from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed, MeshError
 from mesh.core.extension import Context, wait_while
+from mesh.core.hand_over import Round, fate, hand_over
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.errors import QuotaExceeded
 from mesh.extensions.agents.waiting import without_slot
 from mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
-from mesh.extensions.quotas.hand_over import HandOver
 from mesh.extensions.quotas.ledger import UNITS_MAX, Ledger
-from mesh.extensions.quotas.names import LEDGERS, SHARE, SPACE, keys_in, node_of, period_of
-from mesh.extensions.quotas.reclaim import Reclaimer
+from mesh.extensions.quotas.names import INHERIT, LEDGERS, RELEASE, SHARE, SPACE, keys_in, node_of, period_of
+from mesh.extensions.quotas.reclaim import POLL_S, Reclaimer, covers, until
 from mesh.extensions.quotas.reservations import Reservations
 from mesh.extensions.quotas.usage import Usage
 from mesh.extensions.quotas.waiters import Waiters
@@ -44,6 +45,9 @@ VAIN_MAX = 3  # one call asks at most this many holders that do not answer, or t
 LATELY_S = 5.0  # guess: a node that refuses call after call asks all holders about this often
 AGAIN_S, AGAIN_MAX_S = 0.05, 2.0  # a caller that waits for units looks again after this long, doubled each time
 RESTORED_S = 3.0  # a restored node that reaches all members has compared its writes by then
+HAND_OVER_S = 5.0  # in all. Docker allows a stop 10 s
+HEIR_S = 2.0  # for one member to take the rights: three commits and two round trips
+HOLDS_S = 2.0  # guess: for running ``hold()`` blocks to end
 FOREVER_NS = 1 << 62
 
 log = logging.getLogger("gossamer.agents")
@@ -340,6 +344,113 @@ class Quota:
         if units := min(self._overdraft, self._usage.free(self.ledger.counter.rights, self._now())):
             self.ledger.repay(units)
             self._overdraft -= units
+
+
+class HandOver:
+    """Moves the rights of a node that stops to a member that stays. ``quotas`` lists all quotas of the mesh.
+
+    The stopping node sends ``INHERIT``. The heir fetches the rights with ``RELEASE``, and answers when they are on its
+    disk. So the heir knows that rights are in flight. If it begins to stop meanwhile, it waits and passes them on.
+    """
+
+    def __init__(self, context: Context, quotas: Callable[[], list[Quota]]) -> None:
+        self._context, self._quotas = context, quotas
+        self._space = context.space(SPACE)
+        self._incoming = 0
+        self._failed: set[NodeId] = set()  # heirs that did not take the rights
+        self._holds_end = 0.0
+        self.has_begun = False
+
+    @contextmanager
+    def expecting_rights(self) -> Iterator[None]:
+        """Rights may arrive during this block, so a hand-over waits for its end."""
+        self._incoming += 1
+        try:
+            yield
+        finally:
+            self._incoming -= 1
+
+    async def run(self, deadline: float) -> None:
+        """Hand over all rights but those of ``hold()`` blocks that do not end in time."""
+        self.has_begun = True
+        self._context.members.announce("stopping")
+        self._settled()
+        now = self._context.clock()
+        self._holds_end = now + HOLDS_S
+        await hand_over(self._context, self, min(deadline, now + HAND_OVER_S))
+
+    async def move(self) -> Round:
+        """Offer the rights to one heir, or wait for those that are about to become movable."""
+        heirs = [heir for heir in self._successors() if heir not in self._failed]
+        if not heirs:
+            return Round(0)
+        quotas = self._settled()
+        if movable := [quota for quota in quotas if quota.movable]:
+            if not await self._offer(heirs[0]):
+                self._failed.add(heirs[0])
+            return Round(len(movable))
+        awaited = self._incoming + sum(quota.reclaimer.is_running for quota in quotas)
+        if self._context.clock() < self._holds_end:
+            awaited += sum(quota.ledger.counter.rights > 0 for quota in quotas)
+        return Round(awaited, POLL_S)
+
+    def left_behind(self) -> list[str]:
+        context = self._context
+        if context.peers[context.id].has_disk:
+            is_missed = bool(self._successors())
+            outcome = fate(context)
+        else:
+            # The rights that remain end with this node. That is no loss if the whole mesh ends with it.
+            others = [peer for peer in context.peers.values() if peer.id != context.id]
+            lasting = [peer for peer in others if peer.has_disk or (peer.state != "left" and peer.status != "stopping")]
+            is_missed = bool(lasting) if others else context.joins
+            outcome = "they are lost, since it has no disk. Give it a data directory"
+        if not is_missed:
+            return []
+        return [
+            f"no member has taken its {units} units of the quota {quota.key!r}: {outcome}"
+            for quota in self._quotas()
+            if (units := quota.ledger.counter.rights)
+        ]
+
+    def _settled(self) -> list[Quota]:
+        quotas = self._quotas()
+        for each in quotas:
+            each.settle()
+        return quotas
+
+    def _successors(self) -> list[NodeId]:
+        peers = self._context.peers
+        return [peer.id for peer in placement.successors(peers[self._context.id], peers.values())]
+
+    async def _offer(self, heir: NodeId) -> bool:
+        """Whether ``heir`` took the rights."""
+        with suppress(MeshError):
+            return bool(await self._context.request(heir, INHERIT, None, timeout=HEIR_S))
+        return False
+
+    async def release(self, heir: str) -> dict[str, int]:
+        """Transfer what is movable to the actor ``heir``. Returns the clock that includes the transfers."""
+        for each in self._settled():
+            each.release(heir)
+        actor = self._space.actor
+        clock = {actor: self._space.clock.get(actor, 0)}
+        await self._space.flush()
+        return clock
+
+    async def inherit(self, sender: NodeId) -> None:
+        """Fetch the rights of ``sender``. Raises ``MeshError`` and ``TimeoutError``."""
+        self._settled()  # a quota that is first opened after they arrived would count them as used before the start
+        with self.expecting_rights():
+            async with asyncio.timeout(HEIR_S):
+                # A node that cannot write could not pass the rights on. Only a real write shows a full disk.
+                await self._context.store(SPACE).put("inherited_ms", self._context.now_ms())
+                clock = await self._context.request(sender, RELEASE, self._space.actor, timeout=HEIR_S)
+                if not clock:
+                    raise TimeoutError
+                await until(lambda: covers(self._space, clock))
+                self._settled()
+                await self._context.store(SPACE).update({})  # an empty commit: what arrived is on disk after it
 
 
 class Quotas:

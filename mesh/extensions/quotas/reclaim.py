@@ -8,23 +8,36 @@ claim: it yields to one with a smaller name, and waits for the others.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.extensions.quotas.events import QuotaReclaimed
-from mesh.extensions.quotas.hand_over import covers, until
 from mesh.extensions.quotas.ledger import Ledger
 from mesh.extensions.quotas.names import CLOCK, node_of
 from mesh.extensions.quotas.reservations import overdue
+from mesh.state.space import Space
 from mesh.transport.identity import NodeId
 
 RECLAIM_S = 4.0  # guess: for three commits and three round trips
 ANSWER_S = 1.0  # for one member to report its clock
 RETRY_S = 1.0  # after an attempt that failed; every attempt writes twice
 STAGGER_S = 1.0  # all members learn of a retirement at once, and one attempt is enough
+POLL_S = 0.01
+
+
+async def until(condition: Callable[[], object]) -> None:
+    """Return when ``condition()`` is true; the caller limits the time. A space has no event for its clock."""
+    while not condition():  # noqa: ASYNC110
+        await asyncio.sleep(POLL_S)
+
+
+def covers(space: Space, clock: Mapping[str, int]) -> bool:
+    """Whether this node has all writes up to ``clock``."""
+    own = space.clock
+    return all(own.get(actor, 0) >= seq for actor, seq in clock.items())
 
 
 class Reclaimer:

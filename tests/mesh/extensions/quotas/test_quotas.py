@@ -15,9 +15,8 @@ from hypothesis import strategies as st
 
 from crdt.core.errors import InvalidValue
 from mesh import Fact, Node, QuotaExceeded, QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
-from mesh.extensions.quotas.extension import CLOCK, INHERIT
-from mesh.extensions.quotas.hand_over import HAND_OVER_S, HOLDS_S
-from mesh.extensions.quotas.quota import Quota
+from mesh.extensions.quotas.names import CLOCK, INHERIT
+from mesh.extensions.quotas.quota import HAND_OVER_S, HOLDS_S, Quota
 from sim import World
 from sim.node import SimNode
 
