@@ -72,7 +72,6 @@ nav:
       - A cluster on a LAN: lan-cluster.md
       - The simulator: simulator.md
       - A task that survives its node: first-task.md
-      - Examples: examples.md
   - Guides:
       - Build:
           - Shared state: modelling.md
@@ -85,11 +84,10 @@ nav:
           - Locks, leaders and keys: consensus.md
           - Blobs: blobs.md
           - Spaces on some members: partial-spaces.md
-          - Private records: store.md
           - Clients: clients.md
           - Web apps: web-apps.md
           - Tables in a web app: web-tables.md
-          - Events and hooks: observing.md
+          - Events, hooks and logs: observing.md
           - Extensions: extensions.md
           - From Celery and Temporal: from-celery-and-temporal.md
       - Operate:
@@ -100,39 +98,32 @@ nav:
           - Export and import: export.md
           - Containers and Kubernetes: containers.md
           - Windows: windows.md
-          - Sites, NAT and proxies: sites.md
           - Tuning: tuning.md
           - Invitations: invitations.md
-          - Inviting replicas: inviting-replicas.md
           - Roles and grants: rights.md
           - Private namespaces: private-namespaces.md
           - The audit log: audit.md
           - Voters: voters.md
-          - Finished tasks: retention.md
+          - Finished tasks and the archive: archive.md
           - The live page: web.md
           - Metrics and alerts: metrics.md
           - Traces: traces.md
-          - Logs: logs.md
   - Integrations:
       - A2A: a2a.md
       - MCP: mcp.md
       - Running a gateway: gateways.md
       - Agents and tools elsewhere: imports.md
-      - pydantic-ai: pydantic-ai.md
-      - OpenAI Agents SDK: openai-agents.md
-      - LangGraph: langgraph.md
+      - Agent frameworks: frameworks.md
       - Yjs rooms: yjs.md
       - Bridges: bridges.md
       - RabbitMQ, Kafka and Redis: brokers.md
-      - The archive: archive.md
       - Registries: registries.md
       - Consensus on etcd: etcd.md
       - What all adapters share: adapters.md
   - Concepts:
-      - Joining a mesh: joining.md
-      - Choosing a level of consistency: consistency.md
+      - Joining, NAT and proxies: joining.md
+      - Consistency and private records: consistency.md
       - Replay: replay.md
-      - Clean-up: clean-up.md
       - Security: security.md
   - Reference:
       - Python API:
@@ -144,17 +135,8 @@ nav:
       - A2A and MCP in detail: reference/gateways.md
       - Command line: command-line.md
       - All commands: reference/commands.md
-      - Values:
-          - All types: values.md
-          - values/counter.md
-          - values/bounded-counter.md
-          - values/register.md
-          - values/multi-value.md
-          - values/set.md
-          - values/flag.md
-          - values/map.md
-          - values/list.md
-          - values/text.md
+      - Values: values.md
+      - Value types: value-types.md
       - Task states and limits: reference/task-limits.md
       - Guarantees: guarantees.md
       - Data loss and repeated effects: data-loss.md
@@ -162,13 +144,10 @@ nav:
       - Performance: performance.md
       - Glossary: glossary.md
       - Changes in behaviour: reference/changes.md
-      - Renamed: renamed.md
   - Contributing:
       - Contributing: contributing.md
       - Architecture: architecture.md
       - Design decisions: design.md
       - Wire format: wire.md
-      - Checkers: checkers.md
       - Dependencies: dependencies.md
-      - Other meshes: comparison-mesh.md
-      - Other CRDT libraries: comparison-values.md
+      - Other libraries: comparison.md

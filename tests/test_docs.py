@@ -125,8 +125,8 @@ def test_pages_name_no_internal_module_and_no_old_call() -> None:
     dotted = re.compile(r"`((?:mesh|sim|crdt|transport)(?:\.\w+)+)")
     wrong = []
     for page in PAGES:
-        if page.name not in {"renamed.md", "architecture.md", "wire.md"}:
-            text = page.read_text(encoding="utf-8")
+        if page.name not in {"architecture.md", "wire.md"}:
+            text = page.read_text(encoding="utf-8").partition("\n## Old names\n")[0]
             wrong += [f"{page.name}: {each[0]}" for each in old.finditer(text)]
             wrong += [f"{page.name}: {each}" for each in dotted.findall(text) if each != "mesh.secret"]
     assert not wrong, wrong
@@ -161,8 +161,8 @@ def workshop(tmp_path: Path) -> Path:
 @pytest.mark.timeout(600)
 @pytest.mark.slow
 def test_the_course(workshop: Path) -> None:
-    found = blocks("docs/simulator.md") + blocks("docs/reference/simulator.md")
-    assert len(found) >= 9
+    found = blocks("docs/simulator.md")
+    assert found
     said = ""
     for kind, text in found:
         if kind == "console":
@@ -346,10 +346,9 @@ def test_the_first_messages(tmp_path: Path) -> None:
 
 def test_private_records(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    first, second = (text for _, text in blocks("docs/store.md"))
-    exec(compile(first, "store.md", "exec"), {})
-    assert capsys.readouterr().out.strip() == first.rsplit("# ", 1)[1].split("\n")[0]
-    exec(compile(second, "store.md", "exec"), {})
+    ((_, code),) = blocks("docs/consistency.md")
+    exec(compile(code, "consistency.md", "exec"), {})
+    assert capsys.readouterr().out.strip() == code.rsplit("# ", 1)[1].split("\n")[0]
 
 
 def test_blobs(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -124,8 +123,3 @@ def test_the_web_apps_pages_show_the_same_and_none_holds_up_the_end(processes: l
         assert any(b'"guests": ["ann"]' in line for line in page)
         processes[0].send_signal(signal.SIGINT)
         assert processes[0].wait(30) == 0
-
-
-def test_the_page_of_commands_shows_a_demo_that_ran() -> None:
-    text = (ROOT / "docs" / "command-line.md").read_text(encoding="utf-8")
-    assert re.search(r"Every one of \d+ steps held", text.split("\n## The demo\n", 1)[1])

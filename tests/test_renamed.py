@@ -18,7 +18,7 @@ from mesh.base.state_config import StateConfig
 from mesh.messaging.config import MessagingConfig
 from sim import World
 
-DOCS = Path(__file__).resolve().parent.parent / "docs" / "renamed.md"
+DOCS = Path(__file__).resolve().parent.parent / "docs" / "reference" / "changes.md"
 LETTER = DeadLetter("1", NodeId(bytes(32)), "hi", "expired", 0, 7)
 
 

@@ -1,7 +1,8 @@
 """Old names of modules, methods and settings. They still work, with a ``DeprecationWarning``.
 
 This is the part of ``mesh/compat`` that ``crdt`` needs too, since it imports nothing of ``mesh``. Modules are listed in
-``OLD_PATHS``. For the rest there are ``Renamed`` and ``with_old_settings``. ``docs/renamed.md`` lists the names.
+``OLD_PATHS``. For the rest there are ``Renamed`` and ``with_old_settings``. The names are listed in
+``docs/reference/changes.md``.
 """
 
 from __future__ import annotations

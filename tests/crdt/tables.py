@@ -1,4 +1,4 @@
-"""The tables of ``docs/values``: rows in plain words, and what they mean.
+"""The tables of ``docs/value-types.md``: rows in plain words, and what they mean.
 
 A row is ``before | A writes | B writes | both show``. Both see what is before; then each writes; then they meet. Writes
 are in words, several behind each other with commas; ``–`` is nothing. A path goes before the word: keys and indices
@@ -26,10 +26,10 @@ from typing import Any
 
 from crdt import BoundExceeded, Change, Document, Map
 
-FOLDER = Path(__file__).parents[2] / "docs" / "values"
-TYPES = {
-    "counter": "counter", "bounded-counter": "bounded", "register": "register", "multi-value": "multi", "set": "set",
-    "flag": "flag", "map": "map", "list": "list", "text": "text",
+PAGE = Path(__file__).parents[2] / "docs" / "value-types.md"
+TYPES = {  # by the title of their section
+    "Counter": "counter", "Bounded counter": "bounded", "Register": "register", "Multi-value register": "multi",
+    "Set": "set", "Flag": "flag", "Map": "map", "List": "list", "Text": "text",
 }  # fmt: skip
 NOTHING = "–"
 KEY = "k"
@@ -39,7 +39,7 @@ KEY = "k"
 class Row:
     """One line of a table, and the type it speaks of."""
 
-    page: str
+    section: str
     kind: str
     cells: tuple[str, str, str, str]
 
@@ -48,37 +48,31 @@ class Row:
 class Price:
     """``| `words` | 9 |``: bytes of that write in a frame, behind one of its own kind."""
 
-    page: str
     kind: str
     words: str
     size: int
 
 
-def rows(page: str) -> list[Row]:
-    return [each for each in _lines(page) if isinstance(each, Row)]
-
-
-def prices(page: str) -> list[Price]:
-    return [each for each in _lines(page) if isinstance(each, Price)]
-
-
-def _lines(page: str) -> list[Row | Price]:
-    """The tables of a page; in one below ``remove_wins=True`` or ``disable_wins=True`` it is that kind."""
-    kind, found, table = TYPES[page], list[Row | Price](), ""
-    for line in (FOLDER / f"{page}.md").read_text(encoding="utf-8").splitlines():
-        cells = [each.strip() for each in line.strip("|").split("|")] if line.startswith("|") else []
-        if not cells:
-            table = ""
-            if wins := re.search(r"`(?:remove|disable)_wins=True`:$", line):
-                kind = TYPES[page] + ("-remove-wins" if "remove" in wins[0] else "-disable-wins")
-        elif not table:
-            table = cells[0]
-        elif table == "before" and not cells[0].startswith("-"):
-            before, a, b, both = (each.strip("`") for each in cells)
-            found.append(Row(page, kind, (before, a, b, both)))
-        elif table == "write" and not cells[0].startswith("-"):
-            found.append(Price(page, kind, cells[0].strip("`"), int(cells[1])))
+def rows(section: str) -> list[Row]:
+    """The merges of a section. Those below ``remove_wins=True`` or ``disable_wins=True`` are of that kind."""
+    kind = TYPES[section]
+    found = []
+    for line in _text_of(section).splitlines():
+        if wins := re.search(r"`(remove|disable)_wins=True`:$", line):
+            kind = f"{TYPES[section]}-{wins[1]}-wins"
+        elif line.startswith("| ") and not line.startswith("| before "):
+            before, a, b, both = (cell.strip() for cell in line.strip("|").split("|"))
+            found.append(Row(section, kind, (before, a, b, both)))
     return found
+
+
+def prices(section: str) -> list[Price]:
+    found = re.findall(rf"^\| {section} \| `(.*?)` \| (\d+) \|", _text_of("Cost"), re.M)
+    return [Price(TYPES[section], words, int(size)) for words, size in found]
+
+
+def _text_of(section: str) -> str:
+    return PAGE.read_text(encoding="utf-8").partition(f"\n## {section}\n")[2].partition("\n## ")[0]
 
 
 def play(row: Row) -> list[str]:

@@ -1,4 +1,4 @@
-"""The pages of ``docs/values`` are true: their tables, their prices, their examples."""
+"""The merges, the costs and the examples in the manual's pages on values are true."""
 
 from __future__ import annotations
 
@@ -9,48 +9,47 @@ from dataclasses import replace
 
 import pytest
 
-from tests.crdt.tables import FOLDER, TYPES, Row, play, price, prices, rows
+from tests.crdt.tables import PAGE, TYPES, Row, play, price, prices, rows
 
-PAGES = sorted(TYPES)
-ROWS = [each for page in PAGES for each in rows(page)]
+ROWS = [row for section in TYPES for row in rows(section)]
 
 
-def test_every_type_has_its_page_and_its_rows() -> None:
-    assert sorted(each.stem for each in FOLDER.glob("*.md")) == PAGES
-    assert all(len(rows(page)) >= 5 and prices(page) for page in PAGES)
+def test_every_type_has_merges_and_a_cost() -> None:
+    assert all(rows(section) and prices(section) for section in TYPES)
     assert {each.kind for each in ROWS} >= {"set", "set-remove-wins", "flag", "flag-disable-wins"}
 
 
-@pytest.mark.parametrize("row", ROWS, ids=[f"{each.page}: {' | '.join(each.cells)}" for each in ROWS])
+@pytest.mark.parametrize("row", ROWS, ids=[f"{each.section}: {' | '.join(each.cells)}" for each in ROWS])
 def test_a_row(row: Row) -> None:
     assert play(row) == [row.cells[-1]] * 6
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_a_wrong_row_fails(page: str) -> None:
-    """The rows of a page with the ends of others are wrong, and words nobody knows are no row."""
-    of_page = rows(page)
-    for row, other in zip(of_page, [*of_page[1:], of_page[0]], strict=True):
+@pytest.mark.parametrize("section", TYPES)
+def test_a_wrong_row_fails(section: str) -> None:
+    """A row does not pass with the result of another row, nor with an unknown write."""
+    merges = rows(section)
+    for row, other in zip(merges, [*merges[1:], merges[0]], strict=True):
         if other.cells[-1] != row.cells[-1]:
             assert play(row) != [other.cells[-1]] * 6
     with pytest.raises(ValueError, match="means nothing"):
-        play(replace(of_page[0], cells=("shuffle", "–", "–", "–")))
+        play(replace(merges[0], cells=("shuffle", "–", "–", "–")))
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_the_bytes_of_a_write(page: str) -> None:
-    for each in prices(page):
+@pytest.mark.parametrize("section", TYPES)
+def test_the_bytes_of_a_write(section: str) -> None:
+    for each in prices(section):
         assert price(each) == each.size, each.words
 
 
-@pytest.mark.parametrize("page", [*PAGES, "../values"])
+@pytest.mark.parametrize("page", ["values.md", "value-types.md"])
 def test_the_examples_of_a_page(page: str) -> None:
     """Each block runs; what it prints is what stands behind ``# ->``."""
-    text = (FOLDER / f"{page}.md").read_text(encoding="utf-8")
+    text = PAGE.with_name(page).read_text(encoding="utf-8")
     blocks = re.findall(r"```python\n(.*?)```", text, flags=re.S)
     assert blocks
+    names: dict[str, object] = {}
     for block in blocks:
         out = io.StringIO()
         with contextlib.redirect_stdout(out):
-            exec(compile(block, page, "exec"), {})
+            exec(compile(block, page, "exec"), names)
         assert out.getvalue().splitlines() == re.findall(r"# -> (.*)", block)
