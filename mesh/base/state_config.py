@@ -86,7 +86,7 @@ class StateConfig:
     # estimate.
     blob_cache_bytes_max: int = 32 << 20
     # Bytes of finished tasks on this node's disk; without `data=` at most 64 MiB. Beyond that, the oldest are removed
-    # before their `keep` is over, and `TasksEvicted` reports it. The default holds about 750,000 small tasks.
+    # before their `keep` is over, and `TasksEvicted` reports it. The default holds about 600,000 small tasks.
     finished_tasks_bytes_max: int = 1 << 30
     # Failed tasks on this node that can be retried; each takes about 2 KB of memory. Beyond that, the oldest can only
     # be read.
