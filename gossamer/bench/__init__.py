@@ -1,1 +1,1 @@
-"""Measurements: each figure beside a reference, alternated in one run, printed as ratios."""
+"""Benchmarks. Each measures gossamer and a reference in turns, so their ratio holds on a busy machine too."""

@@ -1,8 +1,8 @@
-"""``python -m gossamer.bench``: every figure, one bench after the other, each in a process of its own.
+"""``python -m gossamer.bench``: runs all benches in turn, each in a process of its own.
 
 ``python -m gossamer.bench NAME …`` runs some, as ``gossamer bench NAME …`` does; ``python -m gossamer.bench.NAME``
-takes arguments. With ``--json`` each figure is a JSON object on a line of standard output (``table.py``), and what is
-said about them is on standard error.
+takes arguments. With ``--json`` each figure is a JSON object on a line of standard output (``table.py``), and the
+notes go to standard error.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ REFERENCES = {  # module: distribution
 
 
 def run(names: Sequence[str], *, as_json: bool = False, is_large: bool = False) -> int:
-    """Run these; 0 when all of them did."""
+    """Run the named benches. Returns 0 if all of them succeed, else 1."""
     notes = sys.stderr if as_json else sys.stdout
     absent = [name for module, name in REFERENCES.items() if find_spec(module) is None]
     if sys.version_info < (3, 12):  # it cannot be installed there
@@ -77,10 +77,10 @@ def run(names: Sequence[str], *, as_json: bool = False, is_large: bool = False) 
 
 
 def main() -> int:
-    """0 when all of them ran, 1 when one did not, 2 when there is no such bench."""
-    options = [each for each in sys.argv[1:] if each.startswith("-")]
-    names = [each for each in sys.argv[1:] if not each.startswith("-")]
-    unknown = [each for each in names if each not in BENCHES] + [each for each in options if each not in OPTIONS]
+    """Return the exit code: 0 on success, 1 if a bench fails, 2 for an unknown name or option."""
+    options = [word for word in sys.argv[1:] if word.startswith("-")]
+    names = [word for word in sys.argv[1:] if not word.startswith("-")]
+    unknown = [word for word in names if word not in BENCHES] + [word for word in options if word not in OPTIONS]
     if unknown:
         print(f"no bench {', '.join(unknown)}; there are {', '.join(BENCHES)}", file=sys.stderr)
         return 2

@@ -21,20 +21,25 @@ from gossamer.bench.rivals import BODY_BYTES, plain
 from gossamer.bench.table import Line, show
 from mesh import Agent, Node
 
-ROUNDS, QUESTIONS, IN_FLIGHT = 15, 100, 64
-SLOWER_MAX, RATE_MIN = 1.5, 0.5  # of a call, compared with a request
-LATENCY, RATE = "call, p50", f"calls, {IN_FLIGHT} at once"
-REQUEST, RAY = "request", "Ray"
+ROUNDS = 15
+QUESTIONS = 100
+IN_FLIGHT = 64
+SLOWER_MAX = 1.5  # a call's latency, divided by a request's
+RATE_MIN = 0.5  # the rate of calls, divided by that of requests
+LATENCY = "call, p50"
+RATE = f"calls, {IN_FLIGHT} at once"
+REQUEST = "request"
+RAY = "Ray"
 
 
 class Called(Gossamer):
-    """An agent on the other node. ``calls``: by its capability; else the same by ``node.request``."""
+    """Calls an agent on the other node. If ``calls`` is false, it uses ``node.request`` instead."""
 
     command = "gossamer.bench.agents"
     calls = True
 
-    async def connect(self, told: dict[str, Any]) -> None:
-        await super().connect(told)
+    async def connect(self, report: dict[str, Any]) -> None:
+        await super().connect(report)
         async with asyncio.timeout(10):
             while not self.node.agents("echo"):  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
@@ -73,13 +78,13 @@ class Actor:
 
 
 class Ray:
-    """Calls of one actor, by Ray's blocking interface. ``processes``: how many others can run its tasks at once."""
+    """Calls one actor through Ray's blocking interface. ``processes`` is the number of workers for tasks."""
 
     def __init__(self, processes: int = 1) -> None:
         self._processes = processes
 
     def __enter__(self) -> Ray:
-        # It would report its use, and find its address with a public one: this measures one machine, and stays on it.
+        # By default Ray sends usage statistics, and finds its own address by way of a public one. Keep it local.
         os.environ |= {
             "RAY_USAGE_STATS_ENABLED": "0", "RAY_USAGE_STATS_REPORT_URL": "", "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
         }  # fmt: skip
@@ -97,7 +102,7 @@ class Ray:
         self._ray.shutdown()
 
     async def ask(self, count: int) -> float:
-        return await asyncio.to_thread(self._ask, count)  # our own nodes go on meanwhile
+        return await asyncio.to_thread(self._ask, count)  # our own nodes keep running meanwhile
 
     async def ask_many(self, count: int, in_flight: int) -> float:
         return await asyncio.to_thread(self._ask_many, count, in_flight)
@@ -111,7 +116,8 @@ class Ray:
         return sorted(times)[count // 2]
 
     def _ask_many(self, count: int, in_flight: int) -> float:
-        began, under_way = time.perf_counter(), deque[Any]()
+        began = time.perf_counter()
+        under_way = deque[Any]()
         for _ in range(count):
             if len(under_way) == in_flight:
                 self._ray.get(under_way.popleft())
@@ -121,22 +127,24 @@ class Ray:
 
 
 async def measure(side: Called | Ray, name: str, seen: Seen) -> None:
-    """One round."""
+    """Measure one round of latency and rate."""
     seen.add(LATENCY, name, await side.ask(QUESTIONS) * 1e3)
     seen.add(RATE, name, await side.ask_many(10 * IN_FLIGHT, IN_FLIGHT))
 
 
 async def main() -> None:
-    seen, has_ray = Seen(), find_spec("ray") is not None
+    seen = Seen()
+    has_ray = find_spec("ray") is not None
     with ExitStack() as stack:
         ray = stack.enter_context(Ray()) if has_ray else None
         side = Called()
         async with side:
-            await measure(side, "", Seen())  # what is loaded and filled once
+            await measure(side, "", Seen())  # to warm up
             if ray is not None:
                 await measure(ray, "", Seen())
             for _ in range(ROUNDS):
-                for side.calls, name in ((True, Gossamer.name), (False, REQUEST)):
+                for calls, name in ((True, Gossamer.name), (False, REQUEST)):
+                    side.calls = calls
                     await measure(side, name, seen)
                 if ray is not None:
                     await measure(ray, RAY, seen)

@@ -1,7 +1,7 @@
-"""A write on one of five nodes: how long until the last of the others reads it; beside Zenoh put to subscribers.
+"""How long a write on one of five nodes takes to reach all others, beside a put to Zenoh's subscribers.
 
-All nodes in one process (one core), linked over loopback; signed and over TLS on our side, in memory. A write goes as
-a change of shared state: sealed, verified, applied.
+All nodes run in one process, without disks, and are linked over loopback. Each write is a change of shared state, so it
+is signed, sent over TLS, verified and applied.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from gossamer.bench.rivals import Zenoh, free_zenoh_address, zenoh_session
 from gossamer.bench.table import Line, show
 from mesh import Node
 
-NODES, ROUNDS = 5, 200
+NODES = 5
+ROUNDS = 200
 
 
 async def ours() -> list[float]:
@@ -48,38 +49,42 @@ async def ours() -> list[float]:
 
 
 async def zenoh_s() -> list[float]:
-    """The same with Zenoh sessions in one process; empty where it is not installed."""
+    """Milliseconds from each put to its last subscriber. The list is empty if Zenoh is not installed."""
     if Zenoh.missing():
         return []
     loop = asyncio.get_running_loop()
-    arrived: asyncio.Queue[tuple[int, str, float]] = asyncio.Queue()  # which reader, what, when
+    arrived: asyncio.Queue[tuple[int, str, float]] = asyncio.Queue()  # reader, payload, time of arrival
     address = free_zenoh_address()
     sessions = [await asyncio.to_thread(zenoh_session, "listen", address)]
     sessions += [await asyncio.to_thread(zenoh_session, "connect", address) for _ in range(NODES - 1)]
 
-    def tell(reader: int, sample: Any) -> None:
+    def on_sample(reader: int, sample: Any) -> None:
         loop.call_soon_threadsafe(arrived.put_nowait, (reader, sample.payload.to_string(), time.perf_counter()))
 
     subscribers = [
-        session.declare_subscriber("bench/x", partial(tell, reader)) for reader, session in enumerate(sessions[1:])
+        session.declare_subscriber("bench/x", partial(on_sample, reader)) for reader, session in enumerate(sessions[1:])
     ]
     publisher = sessions[0].declare_publisher("bench/x")
     linked: set[int] = set()
-    async with asyncio.timeout(10):  # it has no event for "all subscriptions are known", so it is asked
+    async with asyncio.timeout(10):  # Zenoh has no event for "all subscriptions are known", so probe for it
         while len(linked) < len(subscribers):
             publisher.put("who hears this?")
             await asyncio.sleep(0.01)
             while not arrived.empty():
-                linked.add(arrived.get_nowait()[0])
+                reader, _, _ = arrived.get_nowait()
+                linked.add(reader)
     took = []
     for number in range(ROUNDS):
-        began, last, missing = time.perf_counter(), 0.0, len(subscribers)
+        began = time.perf_counter()
+        last = 0.0
+        missing = len(subscribers)
         publisher.put(str(number))
         async with asyncio.timeout(5):
             while missing:
                 _, what, at = await arrived.get()
-                if what == str(number):  # not an early question that came late
-                    missing, last = missing - 1, max(last, at)
+                if what == str(number):  # skip a probe that arrives late
+                    missing -= 1
+                    last = max(last, at)
         took.append((last - began) * 1000)
     for session in sessions:
         await asyncio.to_thread(session.close)
@@ -91,7 +96,7 @@ def p99(took: list[float]) -> float:
 
 
 async def main() -> None:
-    """Three times, in turns."""
+    """Measure both sides three times, in turns."""
     mine: list[float] = []
     theirs: list[float] = []
     for _ in range(3):

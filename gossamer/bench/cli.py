@@ -19,16 +19,16 @@ def command(names: tuple[str, ...], as_json: bool, large: bool) -> int:
 
     References that are not installed are named, with how to install them. Exit 1 if one of them failed.
     """
-    if unknown := [each for each in names if each not in BENCHES]:
+    if unknown := [name for name in names if name not in BENCHES]:
         raise click.UsageError(f"there is no bench {unknown[0]!r}; there are: {', '.join(BENCHES)}")
     if not HAS_UNIX_SIGNALS:
         raise Misused("`gossamer bench` cannot measure processes on Windows", "run it on Linux, or in WSL")
     return run(names or tuple(BENCHES), as_json=as_json, is_large=large)
 
 
-def _told() -> str:
+def _list_benches() -> str:
     width = max(map(len, BENCHES))
     return "\b\n" + "\n".join(f"{name:<{width}}  {what}" for name, what in BENCHES.items())
 
 
-command.epilog = _told()
+command.epilog = _list_benches()

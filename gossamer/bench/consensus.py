@@ -33,8 +33,14 @@ from gossamer.bench.nodes import ROOT, SECRET
 from gossamer.bench.table import Line, show
 
 COMMON: dict[str, Any] = {"secret": SECRET, "mesh": "bench-consensus", "listen": "127.0.0.1:0", "discovery": False}
-ROUNDS, KILLS, TURN_S = (1, 1, 1.0) if "--brief" in sys.argv else (7, 5, 2.0)
-SIZE, AT_ONCE, KEYS, VALUE = 3, 100, 1000, bytes(100)
+IS_BRIEF = "--brief" in sys.argv
+ROUNDS = 1 if IS_BRIEF else 7
+KILLS = 1 if IS_BRIEF else 5
+TURN_S = 1.0 if IS_BRIEF else 2.0
+SIZE = 3  # voters
+AT_ONCE = 100  # concurrent puts
+KEYS = 1000
+VALUE = bytes(100)
 RETRY_S = 0.02  # after a kill a new put begins this often, so that none waits for a timeout
 START_S = 60.0
 BARE = "etcd by bare HTTP"
@@ -54,7 +60,8 @@ class Voters:
     def __init__(self, folder: Path, node: Node) -> None:
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.names = [f"voter{number}" for number in range(SIZE)]
-        self._folder, self._node = folder, node
+        self._folder = folder
+        self._node = node
         (folder / "secret").touch(0o600)
         (folder / "secret").write_text(SECRET)
 
@@ -84,25 +91,27 @@ class Voters:
         async with asyncio.timeout(START_S):
             while True:
                 voters = await self._node.voters.list()
-                if not any(each.problem for each in voters) and any(each.leader for each in voters):
-                    return next(self.names.index(each.name) for each in voters if each.leader)
+                if not any(voter.problem for voter in voters) and any(voter.leader for voter in voters):
+                    return next(self.names.index(voter.name) for voter in voters if voter.leader)
                 await asyncio.sleep(0.1)
 
 
 @dataclass(frozen=True)
-class Side:
+class Cluster:
     servers: Servers
     put: Callable[[str, bytes], Awaitable[object]]
 
     def processor_s(self) -> float:
-        """Of the servers so far (Linux), and of this process."""
-        threads = (each for process in self.servers.processes.values() for each in _threads(process.pid))
+        """The processor time of the servers and of this process so far. Needs Linux."""
+        threads = (used_ns for process in self.servers.processes.values() for used_ns in _threads(process.pid))
         return time.process_time() + sum(threads) / 1e9
 
     async def turn(self, at_once: int) -> tuple[float, float, float]:
         """Puts a second, the median of their milliseconds, and the microseconds of processor time for one."""
-        numbers, took = count(), list[float]()
-        before, first = self.processor_s(), time.perf_counter()
+        numbers = count()
+        took: list[float] = []
+        before = self.processor_s()
+        first = time.perf_counter()
 
         async def write() -> None:
             while (began := time.perf_counter()) < first + TURN_S or not took:
@@ -115,7 +124,8 @@ class Side:
 
     async def failover(self) -> float:
         """Milliseconds from ``kill -9`` of the leader to the next commit. Then the killed one starts again."""
-        puts, leader = list[asyncio.Task[None]](), await self.servers.leader()
+        puts: list[asyncio.Task[None]] = []
+        leader = await self.servers.leader()
         committed: asyncio.Future[float] = asyncio.Future()
 
         async def write() -> None:
@@ -139,16 +149,16 @@ class Side:
 
 def _threads(pid: int) -> list[int]:
     """The nanoseconds that each thread of a process has run."""
-    return [int(each.read_text().split()[0]) for each in Path(f"/proc/{pid}/task").glob("*/schedstat")]
+    return [int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat")]
 
 
-async def start(stack: AsyncExitStack, folder: Path) -> dict[str, Side]:
+async def start(stack: AsyncExitStack, folder: Path) -> dict[str, Cluster]:
     node = await stack.enter_async_context(Node("writer", **COMMON))
     voters = stack.enter_context(Voters(folder, node))
     await node.wait_for_members(SIZE + 1, timeout=START_S)
     await node.voters.found(*voters.names, timeout=START_S)
     await voters.leader()
-    sides = {"we": Side(voters, node.kv("bench").put)}
+    sides = {"we": Cluster(voters, node.kv("bench").put)}
     if not etcd_cluster.missing():
         etcd = stack.enter_context(etcd_cluster.EtcdCluster(folder, SIZE))
         leader = await etcd.leader()
@@ -160,7 +170,7 @@ async def start(stack: AsyncExitStack, folder: Path) -> dict[str, Side]:
             body = msgspec.json.encode({"key": key.encode(), "value": value})
             await (await session.post(f"http://{etcd.addresses[leader]}/v3/kv/put", data=body)).read()
 
-        sides |= {"etcd": Side(etcd, other.kv("bench").put), BARE: Side(etcd, put_bare)}
+        sides |= {"etcd": Cluster(etcd, other.kv("bench").put), BARE: Cluster(etcd, put_bare)}
     return sides
 
 
@@ -173,7 +183,7 @@ async def main() -> None:
         for _, at_once, name in product(range(ROUNDS), (1, AT_ONCE), sides):
             for figure, value in zip(("rate", "ms", "cost"), await sides[name].turn(at_once), strict=True):
                 seen[f"{figure} {at_once}"][name].append(value)
-        for _, name in product(range(KILLS), (each for each in sides if each != BARE)):
+        for _, name in product(range(KILLS), (name for name in sides if name != BARE)):
             seen["failover"][name].append(await sides[name].failover())
 
     def line(what: str, figure: str, unit: str, times: float | None = None) -> Line:

@@ -1,10 +1,10 @@
-"""Documents beside pycrdt and loro, and beside what is promised of them.
+"""The speed and size of documents, beside pycrdt and loro.
 
     python -m gossamer.bench.crdt [rates|traces|together|states]… [--json]
 
-A table a part: what was seen, what is promised and whether it held, and how pycrdt and loro did the same (above 1x ours
-is the better one). Ratios can be trusted on a busy machine, figures by themselves only on a quiet one. Where a promise
-did not hold, a note says where our time went. A library that is not installed is left out. Traces of real editing are
+Each part prints a table of figures, targets and ratios. Above 1x, gossamer is better. Ratios hold on a busy machine,
+and absolute figures only on a quiet one. Where a target is missed, a note shows where the time went.
+A library that is not installed is left out. Traces of real editing are
 read from ``GOSSAMER_TRACES`` (see tests/crdt/traces/README.md), else from ``../shared/data/editing-traces``.
 """
 
@@ -40,8 +40,8 @@ from gossamer.bench.libraries import (
 )
 from gossamer.bench.table import Line, show
 
-# How many times as fast as pycrdt, at least, with default settings on both sides: what is measured, what it is called,
-# the target for a counter, and for all else.
+# Each row has a field of ``Spent``, its label, the target for counters, and the target for other types.
+# A target is a multiple of pycrdt's rate, with default settings on both sides.
 RATES = (
     ("unseen", "local", 2.0, 1.0),
     ("local", "local, its bytes read", 2.0, 1.0),
@@ -51,34 +51,35 @@ RATES = (
 
 
 def beside(best: dict[str, Spent], figure: Callable[[Spent], float]) -> dict[str, float]:
-    """The same of the others."""
-    return {who: figure(each) for who, each in best.items() if who != "gossamer"}
+    """Return ``figure`` for each of the other libraries."""
+    return {who: figure(result) for who, result in best.items() if who != "gossamer"}
 
 
 def explained(line: Line, work: Run | Callable[[], Any], stage: int | None = None) -> Line:
-    """With a note on where the time went, if it missed its target."""
+    """Return ``line``, with a profile as its note if it missed its target."""
     return replace(line, note=f"where the time goes: {profile(work, stage)}") if line.verdict == "missed" else line
 
 
 def rates() -> Iterator[Line]:
-    """One operation a transaction, default settings."""
+    """Measure rates with one operation in each transaction, and default settings."""
     for work in WORK:
         sides = runs(work)
-        best = in_turns(sides, 5 * ROUNDS)  # each takes some 30 ms, so one alone says little
+        best = in_turns(sides, 5 * ROUNDS)  # a round takes about 30 ms, so a single one is noisy
         mine = best["gossamer"]
         for stage, (way, what, counter, other) in enumerate(RATES):
-            others = beside(best, lambda each, way=way: OPERATIONS / getattr(each, way))  # type: ignore[misc]
+            others = beside(best, lambda result, way=way: OPERATIONS / getattr(result, way))  # type: ignore[misc]
             rate = OPERATIONS / getattr(mine, way)
-            times = {} if work.name.startswith("text") else {"pycrdt": counter if work.name == "counter" else other}
+            target = counter if work.name == "counter" else other
+            times = {} if work.name.startswith("text") else {"pycrdt": target}
             yield explained(
                 Line(f"{work.name}, {what}", [rate], "/s", beside=others, times=times), sides["gossamer"], stage
             )
         yield Line(f"{work.name}, frames of {FRAME}", [OPERATIONS / mine.framed], "/s")
-        yield Line(f"{work.name}, an operation", [mine.size], "B", beside=beside(best, lambda each: each.size))
+        yield Line(f"{work.name}, an operation", [mine.size], "B", beside=beside(best, lambda result: result.size))
 
 
 def traces(names: tuple[str, ...], replay: Any) -> Iterator[Line]:
-    """Real editing sessions."""
+    """Replay recorded editing sessions."""
     for name in names:
         both = sides(replay, trace(name))
         best = in_turns(both)
@@ -87,15 +88,15 @@ def traces(names: tuple[str, ...], replay: Any) -> Iterator[Line]:
         for stage, (way, (part, times)) in enumerate(ways.items()):
             line = Line(
                 f"{name}, {way}", [getattr(mine, part) * 1e3], "ms",
-                beside=beside(best, lambda each, part=part: getattr(each, part) * 1e3),  # type: ignore[misc]
+                beside=beside(best, lambda result, part=part: getattr(result, part) * 1e3),  # type: ignore[misc]
                 times={"pycrdt": times} if times else {},
             )  # fmt: skip
             yield explained(line, both["gossamer"], stage)
-        yield Line(f"{name}, an edit", [mine.size], "B", beside=beside(best, lambda each: each.size))
+        yield Line(f"{name}, an edit", [mine.size], "B", beside=beside(best, lambda result: result.size))
 
 
 def states() -> Iterator[Line]:
-    """Whole states, and how they grow."""
+    """Measure the size of whole documents, and the time to load and join them."""
     tracemalloc.start()
     appends()
     peak = tracemalloc.get_traced_memory()[1] / 1e6
@@ -108,8 +109,8 @@ def states() -> Iterator[Line]:
     doc = Document(ACTOR, lambda: WALL_MS, lambda change: sizes.append(change.size), keep_history=False)
     for at in range(0, 6400, 64):
         with doc.transaction():
-            for each in range(at, at + 64):
-                doc.set("s").add(f"k{each:05}")
+            for number in range(at, at + 64):
+                doc.set("s").add(f"k{number:05}")
     yield Line("set add of 7 B, 64 a transaction", [sum(sizes) / 6400], "B", at_most=9)
 
     for kind, write in DIFFERING.items():
@@ -136,7 +137,7 @@ def states() -> Iterator[Line]:
 
 
 def joins(kind: str, write: Callable[[Document, str, int], Any]) -> Iterator[Line]:
-    """Two documents that are nearly equal."""
+    """Measure the join of two documents that are nearly equal."""
     one, other, snapshot = differing(write)
     before = other_at(other.clock, one)
     changes = spent(lambda: other.apply(one.changes_since(other.clock)))
@@ -151,13 +152,13 @@ def joins(kind: str, write: Callable[[Document, str, int], Any]) -> Iterator[Lin
 
 
 def restart() -> Iterator[Line]:
-    """What a node does first."""
+    """Measure the load of a large document, as at the start of a node."""
     raw = many_keys()
     seconds = min(spent(lambda: Document.load(raw, actor="b", keep_history=False)) for _ in range(ROUNDS))
     yield Line("a document of 300,000 keys: load", [seconds], "s")
     tracemalloc.start()
     doc = Document.load(raw, actor="b", keep_history=False)
-    used = tracemalloc.get_traced_memory()[0]
+    used, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     yield Line("the same: memory a key", [used / len(doc.live_keys())], "B")
 
@@ -171,12 +172,13 @@ def appends() -> None:
 
 
 def differing(write: Callable[[Document, str, int], Any]) -> tuple[Document, Document, bytes]:
-    """Two documents of 100,000 elements, one of which has 100 more or others, and its snapshot."""
-    one, other = Document("a"), Document("b")
+    """Return two documents of 100,000 elements, and a snapshot of the first, which has 100 further writes."""
+    one = Document("a")
+    other = Document("b")
     for at in range(0, 100_000, 4000):
         with one.transaction():
-            for each in range(at, at + 4000):
-                write(one, f"key{each}", each)
+            for number in range(at, at + 4000):
+                write(one, f"key{number}", number)
     other.apply(one.changes_since({}))
     for at in range(100):
         write(one, f"key{at * 997}" if at % 2 else f"new{at}", -at)
@@ -191,19 +193,19 @@ DIFFERING: dict[str, Callable[[Document, str, int], Any]] = {
 
 
 def many_keys() -> bytes:
-    """A snapshot of 300,000 registers, as a program has them that keeps its records under keys."""
+    """Return a snapshot of 300,000 registers, as of a program that keeps each record under its own key."""
     doc = Document("a", keep_history=False)
     for at in range(0, 300_000, 4000):
         with doc.transaction():
-            for each in range(at, at + 4000):
-                doc.register(f"key{each}").set(each)
+            for number in range(at, at + 4000):
+                doc.register(f"key{number}").set(number)
     return doc.snapshot()
 
 
 def other_at(clock: Any, one: Document) -> bytes:
     """The snapshot of what ``one`` was at ``clock``."""
     doc = Document("x")
-    doc.apply([each for each in one.changes_since({}) if each.last <= clock.get(each.actor)])
+    doc.apply([change for change in one.changes_since({}) if change.last <= clock.get(change.actor)])
     return doc.snapshot()
 
 
@@ -223,10 +225,11 @@ def fill(doc: Document, kind: str) -> None:
 
 
 def churn() -> tuple[dict[int, int], dict[int, int]]:
-    """Bytes of a snapshot and of memory after so many rounds of writes and removals, collected as a node does it."""
+    """Write, remove and collect garbage. Returns the bytes of a snapshot and of memory, after 10 and 200 rounds."""
     tracemalloc.start()
     doc = Document("a", keep_history=False)
-    sizes, used = {}, {}
+    sizes = {}
+    used = {}
     for turn in range(1, 201):
         for key in range(50):
             doc.map("m")[f"k{key}"] = turn
@@ -250,18 +253,21 @@ def churn() -> tuple[dict[int, int], dict[int, int]]:
 
 
 def profile(work: Run | Callable[[], Any], stage: int | None = None, rows: int = 5) -> str:
-    """Where the time of ``work`` goes: the functions that take most by themselves, and their part of it. ``stage``:
-    look only at what is measured so many measurements in."""
+    """Name the functions in which ``work`` spends most time, each with its share.
+
+    With ``stage``, only that call of ``spent`` is profiled, counted from 0.
+    """
     profiler = cProfile.Profile()
     if stage is None:
         profiler.runcall(work)
     else:
-        libraries.spies = iter((*[None] * stage, profiler))
+        libraries.profilers = iter((*[None] * stage, profiler))
         work()
     timed: dict[Any, Any] = pstats.Stats(profiler).stats  # type: ignore[attr-defined]
-    whole = sum(each[2] for each in timed.values())
-    top = sorted(timed.items(), key=lambda each: -each[1][2])[:rows]
-    return ", ".join(f"{name.split(' of ')[0].strip('<>')} {own / whole:.0%}" for (_, _, name), (_, _, own, *_) in top)
+    own_times = [(name, own_s) for (_, _, name), (_, _, own_s, *_) in timed.items()]
+    total_s = sum(own_s for _, own_s in own_times)
+    top = sorted(own_times, key=lambda row: -row[1])[:rows]
+    return ", ".join(f"{name.split(' of ')[0].strip('<>')} {own_s / total_s:.0%}" for name, own_s in top)
 
 
 PARTS: dict[str, Callable[[], Iterator[Line]]] = {
@@ -273,9 +279,9 @@ PARTS: dict[str, Callable[[], Iterator[Line]]] = {
 
 
 def run(arguments: list[str]) -> None:
-    """Print it all, or only the named parts."""
-    parts = [each for each in arguments if each != "--json"] or list(PARTS)
-    if unknown := [each for each in parts if each not in PARTS]:
+    """Run the named parts, or all of them."""
+    parts = [part for part in arguments if part != "--json"] or list(PARTS)
+    if unknown := [part for part in parts if part not in PARTS]:
         raise SystemExit(f"no part {unknown[0]!r}: there are {', '.join(PARTS)}")
     for part in parts:
         try:

@@ -1,7 +1,7 @@
 """How long until a node that just started is seen by one that runs, with no address given; beside Zenoh's scouting.
 
-Both in one process, so that imports do not count: from a newcomer's first call to the older one's event. Ours includes
-mutual authentication and TLS; Zenoh's default has neither.
+Both run in one process, so imports do not count. The time runs from the newcomer's first call to the other's event.
+Ours includes mutual authentication and TLS; Zenoh's default has neither.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ async def zenoh_s(number: int) -> float | None:
         import zenoh
     except ImportError:
         return None
-    loop, seen = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    seen = asyncio.Event()
 
     def run() -> tuple[float, object]:
         began = time.perf_counter()
@@ -58,7 +59,7 @@ async def zenoh_s(number: int) -> float | None:
 
 
 async def main() -> None:
-    """In turns."""
+    """Measure both sides in turns."""
     mine: list[float] = []
     theirs: list[float] = []
     for number in range(ROUNDS):

@@ -1,5 +1,8 @@
-"""Real editing sessions (github.com/josephg/editing-traces), replayed one transaction at a time, bytes out, by ours,
-pycrdt and loro: by one writer, and by several who take in each other's updates as they did then."""
+"""Replays real editing sessions (github.com/josephg/editing-traces) with gossamer, pycrdt and loro.
+
+Each transaction is encoded as an update. Where a session has several writers, each applies the others' updates at the
+same points as in the recording.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +22,14 @@ FOLDER = Path(os.environ.get("GOSSAMER_TRACES", Path(__file__).parents[3] / "sha
 
 
 def trace(name: str) -> dict[str, Any]:
-    """Raises ``FileNotFoundError`` where the traces are not."""
+    """Load a recorded session. Raises ``FileNotFoundError`` if the traces are missing."""
     with gzip.open(FOLDER / f"{name}.json.gz") as file:
         read: dict[str, Any] = json.load(file)
-    # pycrdt counts bytes: one byte a code point for all
+    # pycrdt counts positions in bytes, so all libraries get ASCII.
     for txn in read["txns"]:
-        txn["patches"] = [(at, gone, ascii_only(new)) for at, gone, new in txn["patches"]]
-    read["startContent"], read["endContent"] = ascii_only(read.get("startContent", "")), ascii_only(read["endContent"])
+        txn["patches"] = [(at, deleted, ascii_only(new)) for at, deleted, new in txn["patches"]]
+    read["startContent"] = ascii_only(read.get("startContent", ""))
+    read["endContent"] = ascii_only(read["endContent"])
     return read
 
 
@@ -43,9 +47,9 @@ class Ours:
 
     def edit(self, patches: list[tuple[int, int, str]]) -> None:
         with self.doc.transaction():
-            for at, gone, new in patches:
-                if gone:
-                    self.text.delete(at, gone)
+            for at, deleted, new in patches:
+                if deleted:
+                    self.text.delete(at, deleted)
                 if new:
                     self.text.insert(at, new)
 
@@ -62,9 +66,9 @@ class Yrs:
 
     def edit(self, patches: list[tuple[int, int, str]]) -> None:
         with self.doc.transaction():
-            for at, gone, new in patches:
-                if gone:
-                    del self.text[at : at + gone]
+            for at, deleted, new in patches:
+                if deleted:
+                    del self.text[at : at + deleted]
                 if new:
                     self.text.insert(at, new)
 
@@ -80,9 +84,9 @@ class Rust:
         self.watch = self.doc.subscribe_local_update(lambda update: self.made.append(bytes(update)) or True)  # type: ignore[func-returns-value]
 
     def edit(self, patches: list[tuple[int, int, str]]) -> None:
-        for at, gone, new in patches:
-            if gone:
-                self.text.delete(at, gone)
+        for at, deleted, new in patches:
+            if deleted:
+                self.text.delete(at, deleted)
             if new:
                 self.text.insert(at, new)
         self.doc.commit()
@@ -95,7 +99,7 @@ class Rust:
 
 
 def sides(replay: Any, read: dict[str, Any]) -> dict[str, Run]:
-    """Each side that is installed."""
+    """Return the replay for each library that is installed."""
     found: dict[str, Run] = {"gossamer": lambda: replay(Ours, read)}
     if pycrdt is not None:
         found["pycrdt"] = lambda: replay(Yrs, read)
@@ -105,24 +109,25 @@ def sides(replay: Any, read: dict[str, Any]) -> dict[str, Run]:
 
 
 def alone(side: Any, read: dict[str, Any]) -> Spent:
-    """One writes all of it, another one takes it in."""
+    """Replay a session on one replica, and apply its updates to another."""
     writer, reader = side("a"), side("b")
     if read["startContent"]:
         writer.edit([(0, 0, read["startContent"])])
     edits = [txn["patches"] for txn in read["txns"]]
 
     def local() -> None:
-        for each in edits:
-            writer.edit(each)
+        for patches in edits:
+            writer.edit(patches)
 
     def remote() -> None:
-        for each in writer.made:
-            reader.take(each)
+        for update in writer.made:
+            reader.take(update)
 
-    seconds = spent(local), spent(remote)
-    for each in (writer, reader):
-        assert content(each) == read["endContent"]
-    return Spent(*seconds, sum(map(len, writer.made)) / len(edits))
+    local_s = spent(local)
+    remote_s = spent(remote)
+    for replica in (writer, reader):
+        assert content(replica) == read["endContent"]
+    return Spent(local_s, remote_s, sum(map(len, writer.made)) / len(edits))
 
 
 def content(side: Any) -> str:
@@ -130,7 +135,7 @@ def content(side: Any) -> str:
 
 
 def schedule(txns: list[dict[str, Any]]) -> list[tuple[int, int, list[int]]]:
-    """For each transaction its agent, and the others' transactions that agent has to take in before."""
+    """For each transaction: its index, its agent, and the others' transactions that the agent must apply first."""
     seen: list[dict[int, int]] = []  # by transaction: how many of each agent's it follows
     by_agent: dict[int, list[int]] = {}
     has: dict[int, dict[int, int]] = {}
@@ -155,7 +160,7 @@ def schedule(txns: list[dict[str, Any]]) -> list[tuple[int, int, list[int]]]:
 
 
 def together(side: Any, read: dict[str, Any]) -> Spent:
-    """Each writes its own part after exactly what it had seen; all replicas in one process."""
+    """Replay a session of several writers. Before each edit, a replica gets exactly what its writer had seen."""
     txns = read["txns"]
     plan = schedule(txns)
     replicas = {agent: side(chr(97 + agent)) for agent in sorted({txn["agent"] for txn in txns})}
@@ -165,8 +170,8 @@ def together(side: Any, read: dict[str, Any]) -> Spent:
         taken = dict.fromkeys(replicas, 0)
         for at, agent, needed in plan:
             me = replicas[agent]
-            for each in needed:
-                for update in made[each]:
+            for index in needed:
+                for update in made[index]:
                     me.take(update)
             me.edit(txns[at]["patches"])
             made.append(me.made[taken[agent] :])
@@ -174,13 +179,14 @@ def together(side: Any, read: dict[str, Any]) -> Spent:
 
     live = spent(work)
     for agent, me in replicas.items():
-        delivered = {each for at, who, needed in plan if who == agent for each in (*needed, at)}
+        delivered = {index for at, who, needed in plan if who == agent for index in (*needed, at)}
         for at in range(len(txns)):
             if at not in delivered:
                 for update in made[at]:
                     me.take(update)
     ends = {content(me) for me in replicas.values()}
     assert len(ends) == 1, "replicas that do not agree"
-    if ends != {read["endContent"]}:  # indices of the trace then meant another order: not an error, but worth a look
+    if ends != {read["endContent"]}:  # libraries may order concurrent inserts differently, so this is no error
         print(f"{side.__name__}: all replicas agree, on another text than the trace ends with", file=sys.stderr)
-    return Spent(live, live, sum(map(len, (u for each in made for u in each))) / len(txns))
+    size = sum(len(update) for updates in made for update in updates)
+    return Spent(live, live, size / len(txns))

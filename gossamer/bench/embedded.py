@@ -2,8 +2,8 @@
 
     python -m gossamer.bench.embedded [KIND …]
 
-Each case is a new process. Small writes go on, and all keys are watched. A step counts as far as this process computed
-meanwhile, in any thread, since a thread that holds the interpreter stops the loop too.
+Each case is a new process. Small writes continue, and all keys are watched. A step counts as far as this process
+computed meanwhile, in any thread, since a thread that holds the interpreter stops the loop too.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import sys
 import tempfile
 from collections.abc import Callable
 
-from gossamer.bench.large import Life, apart, live, node, replica_of
+from gossamer.bench.large import Phase, catch_up, in_new_process, node, replica_of
 from gossamer.bench.nodes import peer
 from gossamer.bench.table import Line, show
 from mesh import Space
@@ -44,13 +44,15 @@ async def fill(data: str, kind: str) -> dict[str, int]:
         return dict(space.clock)
 
 
-async def measure(kind: str) -> dict[str, Life]:
+async def measure(kind: str) -> dict[str, Phase]:
     """A new member joins, and restarts."""
     with tempfile.TemporaryDirectory() as here:
-        clock = await apart(fill, f"{here}/first", kind)
+        clock = await in_new_process(fill, f"{here}/first", kind)
         async with peer(f"{here}/first") as other:
             address = await other.ask(do="address")
-            return {what: await apart(live, f"{here}/second", address, clock) for what in ("join", "restart")}
+            return {
+                what: await in_new_process(catch_up, f"{here}/second", address, clock) for what in ("join", "restart")
+            }
 
 
 async def main(kinds: list[str]) -> None:
@@ -63,7 +65,7 @@ async def main(kinds: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    asked = [each for each in sys.argv[1:] if each != "--json"]
-    if unknown := [each for each in asked if each not in KINDS]:
+    asked = [kind for kind in sys.argv[1:] if kind != "--json"]
+    if unknown := [kind for kind in asked if kind not in KINDS]:
         sys.exit(f"no kind {', '.join(unknown)}; there are {', '.join(KINDS)}")
     asyncio.run(main(asked or list(KINDS)))

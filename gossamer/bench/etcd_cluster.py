@@ -25,11 +25,11 @@ def missing() -> str:
 
 
 def member_command(folder: Path, number: int, url: str, peers: Sequence[str]) -> list[str]:
-    """What starts a member that serves clients at ``url``. ``peers``: the URLs at which all members meet."""
+    """The command for a member that serves clients at ``url``. ``peers`` has the peer URLs of all members."""
     command = ["etcd", f"--name=m{number}", f"--data-dir={folder}/m{number}"]
     command += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
     command += [f"--listen-peer-urls={peers[number]}", f"--initial-advertise-peer-urls={peers[number]}"]
-    return [*command, "--initial-cluster=" + ",".join(f"m{at}={each}" for at, each in enumerate(peers))]
+    return [*command, "--initial-cluster=" + ",".join(f"m{at}={peer}" for at, peer in enumerate(peers))]
 
 
 class EtcdCluster:
@@ -43,8 +43,10 @@ class EtcdCluster:
         self.addresses = [f"127.0.0.1:{port}" for port in ports[:size]]
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self._peers = [f"http://127.0.0.1:{port}" for port in ports[size:]]
-        self._folder, self._flags, self._tls = folder, flags, tls
-        self._urls = [f"{'https' if tls else 'http'}://{each}" for each in self.addresses]
+        self._folder = folder
+        self._flags = flags
+        self._tls = tls
+        self._urls = [f"{'https' if tls else 'http'}://{address}" for address in self.addresses]
 
     def __enter__(self) -> Self:
         for number in range(len(self.addresses)):
@@ -65,14 +67,15 @@ class EtcdCluster:
             )
 
     def kill(self, number: int) -> None:
-        """As ``kill -9``."""
+        """End a member with ``SIGKILL``."""
         process = self.processes.pop(number)
         process.kill()
         process.wait()
 
     async def ask(self, path: str, number: int = 0, token: str = "", **body: Any) -> Any:
         """The answer of a member to a request for ``/v3/PATH``."""
-        url, headers = f"{self._urls[number]}/v3/{path}", {"Authorization": token} if token else {}
+        url = f"{self._urls[number]}/v3/{path}"
+        headers = {"Authorization": token} if token else {}
         async with aiohttp.ClientSession(raise_for_status=True) as session:
             reply = await session.post(url, json=body, headers=headers, ssl=self._tls or True)
             return await reply.json()
@@ -80,11 +83,11 @@ class EtcdCluster:
     async def leader(self) -> int:
         """Wait until all running members have the same leader, and return its number."""
         async with asyncio.timeout(START_S):
-            while all(each.poll() is None for each in self.processes.values()):
+            while all(process.poll() is None for process in self.processes.values()):
                 with suppress(aiohttp.ClientError, KeyError, ValueError):
                     found = {number: await self.ask("maintenance/status", number) for number in self.processes}
-                    (leader,) = {each["leader"] for each in found.values()}
-                    return {each["header"]["member_id"]: number for number, each in found.items()}[leader]
+                    (leader,) = {status["leader"] for status in found.values()}
+                    return {status["header"]["member_id"]: number for number, status in found.items()}[leader]
                 await asyncio.sleep(0.05)
-        logs = "".join(each.read_text()[-500:] for each in self._folder.glob("m*.log"))
+        logs = "".join(path.read_text()[-500:] for path in self._folder.glob("m*.log"))
         raise RuntimeError(f"a member of etcd has ended:\n{logs}")

@@ -1,7 +1,7 @@
 """How long ``flush`` takes while a space of 20 MB is folded: 100,000 registers of 200 bytes, all of them written anew.
 
-Reference: the same node a moment later, with nothing to fold. Small writes go on in both spaces all the time. What the
-node's threads waited for a core is taken off in a line of its own (Linux): that is the machine's other work, not ours.
+The reference is the same node a moment later, with nothing to fold. Small writes continue in both spaces. One figure
+leaves out the time that the node's threads waited for a core (Linux), since other programs cause that.
 """
 
 from __future__ import annotations
@@ -19,7 +19,9 @@ from typing import Any
 from gossamer.bench.table import Line, show
 from mesh import Node
 
-KEYS, VALUE_BYTES, TOGETHER = 100_000, 200, 500
+KEYS = 100_000
+VALUE_BYTES = 200
+TOGETHER = 500  # writes in one transaction
 PAUSE_S = 0.002  # between one flush and the next small write
 ROUNDS = 3
 
@@ -29,7 +31,7 @@ def _has_more(left: Iterator[int]) -> bool:
 
 
 async def rewrite(node: Node, mark: int, until: Callable[[], bool]) -> None:
-    """Write all registers anew, a few hundred at a time, or fewer if ``until`` holds before."""
+    """Overwrite all registers, a few hundred at a time. Stop early once ``until()`` is true."""
     space = node.space("large")
     for first in range(0, KEYS, TOGETHER):
         if until():
@@ -42,17 +44,19 @@ async def rewrite(node: Node, mark: int, until: Callable[[], bool]) -> None:
 
 def waited_ms() -> float:
     """How long the threads that a flush needs have waited for a core so far: the loop's, and the disk's."""
-    tasks = [each.native_id for each in threading.enumerate() if each.name in ("MainThread", "gossamer-disk")]
+    tasks = [thread.native_id for thread in threading.enumerate() if thread.name in ("MainThread", "gossamer-disk")]
     return sum(int(Path(f"/proc/self/task/{task}/schedstat").read_text().split()[1]) for task in tasks) / 1e6
 
 
-async def flushes(node: Node, goes_on: Callable[[], bool]) -> tuple[list[float], list[float]]:
+async def flushes(node: Node, should_continue: Callable[[], bool]) -> tuple[list[float], list[float]]:
     """Milliseconds that each flush of a small write took; and the same without waiting for a core."""
-    took, alone = [], []
-    while goes_on():
+    took = []
+    alone = []
+    while should_continue():
         node.space("large").counter("n").increment()
         node.counter("n").increment()
-        waited, began = waited_ms(), time.perf_counter()
+        waited = waited_ms()
+        began = time.perf_counter()
         await node.space("main").flush()
         took.append(1000 * (time.perf_counter() - began))
         alone.append(max(0.0, took[-1] - (waited_ms() - waited)))
@@ -71,11 +75,11 @@ async def main() -> None:
     with tempfile.TemporaryDirectory() as here:
         async with Node("folder", listen="127.0.0.1:0", discovery=False, data=here) as node:
             node.space("large")
-            inside: Any = node  # nothing that a node shows tells when it folds
+            inside: Any = node  # no public attribute shows when a node folds
             base = inside._runtime.spaces._replicas["large"].state.base
             await rewrite(node, 0, lambda: False)
             for mark in range(1, ROUNDS + 1):
-                while not base.is_free:  # noqa: ASYNC110 - nothing tells
+                while not base.is_free:  # noqa: ASYNC110 - no event reports it
                     await asyncio.sleep(PAUSE_S)
                 while base.is_free:
                     await rewrite(node, mark, lambda: not base.is_free)
@@ -83,13 +87,14 @@ async def main() -> None:
                 during.append(took)
                 with_a_core.append(had)
                 left = iter(range(len(took)))
-                alone.append((await flushes(node, partial(_has_more, left)))[0])
+                idle, _ = await flushes(node, partial(_has_more, left))
+                alone.append(idle)
     lines = [
-        Line("flush while folding, p50", [statistics.median(each) for each in during], "ms",
+        Line("flush while folding, p50", [statistics.median(times) for times in during], "ms",
              beside={"nothing to fold": statistics.median(map(statistics.median, alone))}),
-        Line("flush while folding, p99", [p99(each) for each in during], "ms",
+        Line("flush while folding, p99", [p99(times) for times in during], "ms",
              beside={"nothing to fold": statistics.median(map(p99, alone))}),
-        Line("the same without waiting for a core", [p99(each) for each in with_a_core], "ms", at_most=50),
+        Line("the same without waiting for a core", [p99(times) for times in with_a_core], "ms", at_most=50),
     ]  # fmt: skip
     size = KEYS * VALUE_BYTES / 1e6
     show("folding", lines, [f"medians of {ROUNDS} folds of {size:.0f} MB, {sum(map(len, during)):,} flushes meanwhile"])

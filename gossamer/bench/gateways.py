@@ -21,15 +21,17 @@ import aiohttp
 from gossamer.bench.table import Line, show
 from mesh import Agent, Node
 
-ROUNDS, CALLS = 5, 60
-TIMES = 0.83  # as good as the SDK's own server, at least: a call may cost 1.2 times as much
+ROUNDS = 5
+CALLS = 60
+TIMES = 0.83  # a call may cost 1.2 times as much as with the SDK's own server
 SDK = "a2a-sdk"
-HERE, THERE = "through a gateway", "… to an agent on another node"
+HERE = "through a gateway"
+THERE = "… to an agent on another node"
 KINDS = {"echo": "message", "work": "task"}
 
 
 def agent() -> Agent:
-    """Does the same as ``Echo``."""
+    """Return an agent that does the same as the SDK's executor ``Echo``."""
     echoes = Agent("echoes")
 
     @echoes.capability("echo")
@@ -61,7 +63,7 @@ async def serve_mesh(role: str, *bootstrap: str) -> None:
 
 
 async def serve_sdk() -> None:
-    """As its documentation shows it."""
+    """Run the SDK's own server, set up as in its documentation."""
     import uvicorn
     from a2a.helpers import new_text_message
     from a2a.server.agent_execution import AgentExecutor
@@ -99,9 +101,9 @@ async def serve_sdk() -> None:
     await serving
 
 
-async def answer_cost(told: dict[str, Any]) -> None:
-    """Say ``told``, then for each line read the processor time that was used so far."""
-    print(json.dumps(told), flush=True)
+async def answer_cost(endpoints: dict[str, Any]) -> None:
+    """Print ``endpoints``. Then answer each line of input with the processor time used so far."""
+    print(json.dumps(endpoints), flush=True)
     lines = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     while await lines.readline():
@@ -109,13 +111,13 @@ async def answer_cost(told: dict[str, Any]) -> None:
 
 
 class Server:
-    """One process."""
+    """A server in a process of its own."""
 
     def __init__(self, *arguments: str) -> None:
         command = [sys.executable, "-m", "gossamer.bench.gateways", *arguments]
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert self._process.stdout is not None
-        self.told = json.loads(self._process.stdout.readline())
+        self.endpoints = json.loads(self._process.stdout.readline())
 
     def __enter__(self) -> Server:
         return self
@@ -132,26 +134,28 @@ class Server:
 
 
 async def cost_ms(http: aiohttp.ClientSession, servers: list[Server], skill: str, number: int) -> float:
-    """Of one call, on average."""
-    before = sum(each.used_s() for each in servers)
+    """Return the mean processor time that ``servers`` spend on a call."""
+    before = sum(server.used_s() for server in servers)
     for at in range(CALLS):
         message = {
             "messageId": f"{number}-{at}", "role": "ROLE_USER", "parts": [{"text": "hello"}],
             "metadata": {"skill": skill},
         }  # fmt: skip
         body = {"jsonrpc": "2.0", "id": at, "method": "SendMessage", "params": {"message": message}}
-        url = f"{servers[0].told['url']}/"
+        url = f"{servers[0].endpoints['url']}/"
         async with http.post(url, json=body, headers={"A2A-Version": "1.0"}) as answer:
             found = await answer.json()
         assert KINDS[skill] in found["result"], found
-    return (sum(each.used_s() for each in servers) - before) * 1000 / CALLS
+    return (sum(server.used_s() for server in servers) - before) * 1000 / CALLS
 
 
 async def measure() -> list[Line]:
-    """All in turns."""
+    """Measure all servers in turns."""
     with ExitStack() as opened:
-        sdk, both, far = (opened.enter_context(Server(role)) for role in ("sdk", "both", "agent"))
-        near = opened.enter_context(Server("gateway", far.told["address"]))
+        sdk = opened.enter_context(Server("sdk"))
+        both = opened.enter_context(Server("both"))
+        far = opened.enter_context(Server("agent"))
+        near = opened.enter_context(Server("gateway", far.endpoints["address"]))
         sides = {SDK: [sdk], HERE: [both], THERE: [near, far]}
         seen: dict[tuple[str, str], list[float]] = {(side, skill): [] for side in sides for skill in KINDS}
         async with aiohttp.ClientSession() as http:

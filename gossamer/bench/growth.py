@@ -15,7 +15,7 @@ PROGRAM = "import sys; from gossamer.bench.growth import main; main(*map(int, sy
 
 
 class Cost(NamedTuple):
-    """Of one mesh, from its start on."""
+    """The cost of simulating one mesh, including its start."""
 
     cpu_s: float
     memory_mb: float  # at the end, above what the process had before
@@ -23,17 +23,18 @@ class Cost(NamedTuple):
 
 
 def main(nodes: int, seconds: int, writes: int = 1, apart: int = 0) -> None:
-    """Run ``nodes`` that write so often a second each, at once or evenly ``apart``, and print the cost."""
+    """Print the cost of ``nodes`` that each write ``writes`` times a second, all at once or evenly ``apart``."""
     from sim import World
 
     with World(seed=1) as world:  # imports, and the key of the mesh's secret
         world.spawn(1)
-    before, began = resident_mb(), time.process_time()
+    before = resident_mb()
+    began = time.process_time()
     with World(seed=7) as world:
         world.spawn(nodes)
         for _ in range(seconds):
-            for each in world.nodes * writes:
-                each.node.counter("n").increment()
+            for member in world.nodes * writes:
+                member.node.counter("n").increment()
                 if apart:
                     world.run_for(1 / (nodes * writes))
             if not apart:
@@ -43,8 +44,8 @@ def main(nodes: int, seconds: int, writes: int = 1, apart: int = 0) -> None:
 
 
 def cost(nodes: int, seconds: int, writes: int = 1, apart: bool = False) -> Cost:
-    """The same in a new process, so that its memory is this mesh's alone."""
-    path = os.pathsep.join(each or "." for each in sys.path)
+    """Run ``main`` in a new process, so that only this mesh's memory counts."""
+    path = os.pathsep.join(folder or "." for folder in sys.path)
     command = [sys.executable, "-c", PROGRAM, str(nodes), str(seconds), str(writes), str(int(apart))]
     done = subprocess.run(command, env={**os.environ, "PYTHONPATH": path}, capture_output=True, text=True, check=True)
     return Cost(*json.loads(done.stdout.splitlines()[-1]))

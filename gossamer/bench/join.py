@@ -1,6 +1,6 @@
-"""A late joiner with 20,000 operations to fetch: how long until it is equal, how many bytes an operation on the wire.
+"""How long a new node takes to fetch 20,000 operations, and how many bytes each takes on the wire.
 
-Reference: the bytes of the operations themselves, which no transfer can undercut without compressing.
+The reference is the size of the operations themselves, which no transfer can undercut without compression.
 """
 
 from __future__ import annotations
@@ -25,23 +25,24 @@ def loopback_bytes() -> int:
 
 
 def floor_bytes() -> float:
-    """Bytes an operation has by itself: its item, without frame, signature and transport."""
+    """The mean size of an operation, without frame, signature and transport."""
     made: list[Change] = []
     doc = Document("a" * 64, on_change=made.append, keep_history=False)
-    for each in range(OPERATIONS // 3):
+    for number in range(OPERATIONS // 3):
         doc.counter("hits").increment()
-        doc.set("tags").add(f"tag-{each}")
-        doc.map("lights")[f"light-{each % 1000}"] = each
+        doc.set("tags").add(f"tag-{number}")
+        doc.map("lights")[f"light-{number % 1000}"] = number
     return sum(len(change.item()) for change in made) / len(made)
 
 
 async def join() -> tuple[float, float, float]:
-    """Seconds from the joiner's start of contact to equal digests, bytes an operation, seconds to get that far."""
+    """Return the seconds from first contact to equal state, the bytes per operation, and the seconds before contact."""
     with tempfile.TemporaryDirectory() as here:
         async with Node("writer", secret=SECRET, listen="127.0.0.1:0", discovery=False, data=here) as node:
             write(node, OPERATIONS)
             await node.space("main").flush()
-            before, began = loopback_bytes(), time.perf_counter()
+            before = loopback_bytes()
+            began = time.perf_counter()
             async with peer(None, tuple(node.addresses)) as other:
                 await other.ask(do="members", count=2)
                 met = time.perf_counter()

@@ -2,7 +2,7 @@
 
     python -m gossamer.bench.tables --large [RECORDS]
 
-Each life of a node or a peer is a new process. Times are its processor time, with that of its threads and of the
+Each run of a node or a peer is a new process. Times are its processor time, with that of its threads and of the
 processes that it starts. Imports are not counted. gossamer and SQLite keep two indexes, and Loro has none.
 """
 
@@ -81,7 +81,7 @@ def _processor_s() -> float:
     return time.process_time() + children.ru_utime + children.ru_stime
 
 
-# -- the lives of a node -----------------------------------------------------------------------------------------------
+# -- the runs of a node ------------------------------------------------------------------------------------------------
 
 
 def _node(data: str, *addresses: str) -> Node:
@@ -94,7 +94,7 @@ def _sales(node: Node) -> Table[Sale]:
 
 
 async def _empty_node_mb(folder: str) -> float:
-    """Also imports what a node needs."""
+    """Return the memory of a process with an empty node. This also imports all that a node needs."""
     with tempfile.TemporaryDirectory(dir=folder) as data:
         async with _node(data) as node:
             _sales(node).select(order="-at", limit=SELECTED)
@@ -169,9 +169,10 @@ def _edited(number: int, records: int) -> str:
 
 
 async def _join(data: str, address: str, records: int, is_return: bool) -> Seen:
-    """The time is that until the first read. The index is built after that."""
+    """Join, and measure the time until the first read. The index is built after that."""
     await _empty_node_mb(str(Path(data).parent))
-    id, note = (_edited(EDITS - 1, records), "Edit") if is_return else (_id(records - 1), "Sale")
+    id = _edited(EDITS - 1, records) if is_return else _id(records - 1)
+    note = "Edit" if is_return else "Sale"
     began = _processor_s()
     async with _node(data, address) as node, Steps() as steps:
         notes = node.space().map("sales").map(id)
@@ -261,16 +262,17 @@ async def _ask(seen: Seen) -> None:
 
 
 @contextmanager
-def _process(life: Callable[..., Any], *arguments: object) -> Iterator[Callable[[], Seen]]:
-    """Run ``life`` in a new process. The block gets a function that lets it continue to its next answer."""
-    command = [sys.executable, "-m", __name__, life.__name__, pickle.dumps(arguments).hex()]
+def _process(work: Callable[..., Any], *arguments: object) -> Iterator[Callable[[], Seen]]:
+    """Run ``work`` in a new process. The block gets a function that lets it continue to its next answer."""
+    command = [sys.executable, "-m", __name__, work.__name__, pickle.dumps(arguments).hex()]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0, cwd=ROOT) as process:
         assert process.stdin is not None and process.stdout is not None
-        stdin, stdout = process.stdin, process.stdout
+        stdin = process.stdin
+        stdout = process.stdout
         answers: list[Seen] = []
 
         def next_answer() -> Seen:
-            if answers and life is _serve:
+            if answers and work is _serve:
                 stdin.write(b"\n")
             answers.append(Seen(*pickle.load(stdout)))
             return answers[-1]
@@ -278,13 +280,13 @@ def _process(life: Callable[..., Any], *arguments: object) -> Iterator[Callable[
         yield next_answer
 
 
-def _run(life: Callable[..., Any], *arguments: object) -> Seen:
-    with _process(life, *arguments) as answer:
+def _run(work: Callable[..., Any], *arguments: object) -> Seen:
+    with _process(work, *arguments) as answer:
         return answer()
 
 
 def _start(data: Path, records: int) -> Seen:
-    """On a copy, so that each round finds what the load has left."""
+    """Measure a start on a copy of ``data``, so that each round finds what the load has left."""
     copy = data.with_name("copy")
     shutil.copytree(data, copy)
     try:
@@ -299,7 +301,8 @@ def measure(records: int) -> list[Line]:
 
 
 def _measure(folder: Path, records: int) -> Iterator[Line]:
-    loro_file, sqlite_file = str(folder / "sales.loro"), str(folder / "sales.db")
+    loro_file = str(folder / "sales.loro")
+    sqlite_file = str(folder / "sales.db")
     tenth = records // 10
     smaller = f"{tenth:,} records"
     loads = {"SQLite": _run(_sqlite_load, sqlite_file, records)}
@@ -318,8 +321,8 @@ def _measure(folder: Path, records: int) -> Iterator[Line]:
 
     starts: dict[object, list[Seen]] = {}
     for _ in range(ROUNDS):
-        for key, directory in directories.items():
-            starts.setdefault(key, []).append(_start(directory, key[0]))
+        for (size, killed), directory in directories.items():
+            starts.setdefault((size, killed), []).append(_start(directory, size))
         starts.setdefault("SQLite", []).append(_run(_sqlite_open, sqlite_file, records))
         if export is not None:
             starts.setdefault("Loro", []).append(_run(_loro_open, loro_file, records))

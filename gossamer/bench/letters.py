@@ -20,12 +20,14 @@ from mesh import Node
 from mesh.transport.identity import NodeId
 
 ROOT = Path(__file__).parents[2]
-LETTERS, WAITING, FLOOD = 10_000, 512, 300_000
-SLOW_S = 0.0005  # what the slow reader does with each message
+LETTERS = 10_000  # durable messages in a round
+WAITING = 512  # concurrent senders
+FLOOD = 300_000  # messages for the slow reader
+SLOW_S = 0.0005  # the slow reader's time for each message
 
 
 async def serve(address: str, data: str) -> None:
-    """The other end: counts letters in a space, and reads slowly what is published."""
+    """Run the receiver. It counts durable messages in a space, and reads published ones slowly."""
     async with Node(
         "other", secret=SECRET, listen="127.0.0.1:0", bootstrap=[address], discovery=False, data=data
     ) as node:  # fmt: skip
@@ -47,14 +49,15 @@ async def serve(address: str, data: str) -> None:
 
 
 async def write(node: Node, to: NodeId) -> tuple[float, float]:
-    """Letters a second: on the disk here, and handled there, which is seen here in the counter they raise."""
+    """Return the rates at which durable messages are stored here, and handled by the receiver."""
     numbers = iter(range(LETTERS))
 
     async def worker() -> None:
         for number in numbers:
             await node.send(to, number, durable=True)
 
-    before, began = node.counter("letters").value, time.perf_counter()
+    before = node.counter("letters").value
+    began = time.perf_counter()
     await asyncio.gather(*(worker() for _ in range(WAITING)))
     stored = time.perf_counter() - began
     async with asyncio.timeout(60):
@@ -64,19 +67,20 @@ async def write(node: Node, to: NodeId) -> tuple[float, float]:
 
 
 async def flood(node: Node, other: asyncio.subprocess.Process) -> dict[str, Any]:
-    """As fast as it goes, to a reader far too slow; each message is accounted for."""
+    """Publish at full speed to the slow reader, and check that each message was read or counted as dropped."""
     assert other.stdout is not None
     for _ in range(FLOOD):
         await node.publish("bench", bytes(98))
     await node.publish("bench", "end")
-    told: dict[str, Any] = json.loads(await other.stdout.readline())
-    if told["read"] + told["dropped"] != FLOOD:
-        raise AssertionError(f"sent {FLOOD} is not read {told['read']} + dropped {told['dropped']}")
-    return told
+    report: dict[str, Any] = json.loads(await other.stdout.readline())
+    if report["read"] + report["dropped"] != FLOOD:
+        raise AssertionError(f"sent {FLOOD} is not read {report['read']} + dropped {report['dropped']}")
+    return report
 
 
 async def main() -> None:
-    stored, handled = [], []
+    stored = []
+    handled = []
     with tempfile.TemporaryDirectory() as here, tempfile.TemporaryDirectory() as there:
         async with Node("node", secret=SECRET, listen="127.0.0.1:0", discovery=False, data=here) as node:
             other = await asyncio.create_subprocess_exec(
@@ -87,22 +91,24 @@ async def main() -> None:
                 assert other.stdout is not None
                 await other.stdout.readline()
                 members = await node.wait_for_members(2, timeout=10)
-                to = next(each.id for each in members if each.id != node.id)
+                to = next(member.id for member in members if member.id != node.id)
                 for _ in range(3):
                     on_disk, counted = await write(node, to)
                     stored.append(on_disk)
                     handled.append(counted)
-                told = await flood(node, other)
+                report = await flood(node, other)
             finally:
                 other.kill()
                 await other.wait()
     lines = [
         Line("durable, on the disk here", stored, "/s"),
         Line("durable, handled there", handled, "/s", at_least=5_000),
-        Line("flood, slow reader: memory there", [told["peak_mb"]], "MB", at_most=150),
+        Line("flood, slow reader: memory there", [report["peak_mb"]], "MB", at_most=150),
         Line("flood, slow reader: memory here", [peak_mb()], "MB", at_most=150),
     ]
-    account = f"the flood: {FLOOD:,} sent = {told['read']:,} read + {told['dropped']:,} dropped and counted, exactly"
+    account = (
+        f"the flood: {FLOOD:,} sent = {report['read']:,} read + {report['dropped']:,} dropped and counted, exactly"
+    )
     show("letters", lines, [f"{WAITING} at a time; medians of {len(stored)} rounds of {LETTERS:,}", account])
 
 

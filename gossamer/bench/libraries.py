@@ -1,6 +1,8 @@
-"""The same work done by ours, pycrdt and loro, each with its default settings: one transaction an operation, and a
-second replica takes the bytes of each in, one update at a time. All without an observer, and all with one: a writer's
-gets the bytes, a reader's looks at what changed. CPU time, sides in turns, the best of ``ROUNDS``."""
+"""The same operations in gossamer, pycrdt and loro, each with its default settings.
+
+Each operation is one transaction, and a second replica applies the updates one at a time. Both are measured with and
+without an observer. The libraries take turns, and the least processor time of ``ROUNDS`` counts.
+"""
 
 from __future__ import annotations
 
@@ -35,15 +37,14 @@ except ImportError:
 
 
 class Spent(NamedTuple):
-    """Seconds to write with an observer, and to take in without one; bytes an operation. ``unseen``: seconds to write
-    without an observer; ``watched``: to take in with one; ``framed``: to take in from frames."""
+    """The processor seconds of each stage, and the size of an update."""
 
-    local: float
-    remote: float
-    size: float
-    unseen: float = 0.0
-    watched: float = 0.0
-    framed: float = 0.0
+    local: float  # to write, with an observer that gets the bytes
+    remote: float  # to apply the updates, without an observer
+    size: float  # bytes per operation
+    unseen: float = 0.0  # to write without an observer
+    watched: float = 0.0  # to apply the updates, with an observer
+    framed: float = 0.0  # to apply them from frames
 
 
 Run = Callable[[], Spent]
@@ -51,7 +52,7 @@ Write = Callable[[Any, int], None]
 
 
 class Work(NamedTuple):
-    """One kind of operation, as each side says it: how to open the place, and what to do there."""
+    """One kind of operation in each library: how to open the value, and how to write to it."""
 
     name: str
     ours: tuple[Callable[[Document], Any], Write]
@@ -100,10 +101,10 @@ WORK = (
 
 
 def spent(work: Callable[[], Any]) -> float:
-    """CPU seconds. What was made before is no garbage to look for."""
+    """Return the processor seconds of ``work``. Older objects are frozen, so that collections skip them."""
     gc.collect()
     gc.freeze()
-    profiler = next(spies, None)
+    profiler = next(profilers, None)
     if profiler is not None:
         profiler.enable()
     began = time.process_time()
@@ -115,11 +116,11 @@ def spent(work: Callable[[], Any]) -> float:
     return took
 
 
-spies: Iterator[Any] = iter(())  # for the next calls of ``spent``: who looks on, or nobody
+profilers: Iterator[Any] = iter(())  # a profiler or None for each of the next calls of ``spent``
 
 
 def written(work: tuple[Any, Write], count: int) -> float:
-    """Seconds to write so many times at a place."""
+    """Return the seconds that ``count`` writes take."""
     place, write = work
 
     def local() -> None:
@@ -130,11 +131,11 @@ def written(work: tuple[Any, Write], count: int) -> float:
 
 
 def taken(take: Callable[[bytes], Any], made: list[bytes]) -> float:
-    """Seconds to take in these updates."""
+    """Return the seconds that it takes to apply the updates ``made``."""
 
     def remote() -> None:
-        for each in made:
-            take(each)
+        for update in made:
+            take(update)
 
     return spent(remote)
 
@@ -145,14 +146,16 @@ def ours(work: Work, count: int = OPERATIONS) -> Spent:
     unseen = written((open_(Document(ACTOR)), write), count)
     doc = Document(ACTOR, on_change=lambda change: made.append(change.encode()))
     local = written((open_(doc), write), count)
-    twin, watched, other = Document("b"), Document("c"), Document("d")
-    is_one_value = work.name in ("map put", "counter")  # of what has many elements nobody reads all each time
+    twin = Document("b")
+    watched = Document("c")
+    other = Document("d")
+    is_one_value = work.name in ("map put", "counter")  # a program would not read a whole collection at each event
 
     def look(update: bytes) -> None:
         for event in watched.apply([Change.decode(update)]):
             seen.append((event.key, event.path, event.type, event.value if is_one_value else None))
 
-    def take() -> None:  # the others need no function around their call either
+    def take() -> None:  # not ``taken``: it would need a wrapper, which the other libraries do not pay for
         for update in made:
             twin.apply([Change.decode(update)])
 
@@ -161,16 +164,16 @@ def ours(work: Work, count: int = OPERATIONS) -> Spent:
     looked = taken(look, made)
     assert twin.digest() == watched.digest() == doc.digest()
     assert len(seen) == count
-    changes = [Change.decode(each) for each in made]
+    changes = [Change.decode(update) for update in made]
     frames = []
     for at in range(0, count, FRAME):
         part = changes[at : at + FRAME]
-        body = b"\xdc" + len(part).to_bytes(2, "big") + b"".join(each.item() for each in part)
+        body = b"\xdc" + len(part).to_bytes(2, "big") + b"".join(change.item() for change in part)
         frames.append((part[0].seq, part[0].hlc, body, len(part)))
 
     def framed() -> None:
-        for each in frames:
-            other.apply(Change.from_items(ACTOR, *each))
+        for frame in frames:
+            other.apply(Change.from_items(ACTOR, *frame))
 
     return Spent(local, remote, sum(map(len, made)) / count, unseen, looked, spent(framed))
 
@@ -189,10 +192,12 @@ def with_pycrdt(work: Work, count: int = OPERATIONS) -> Spent:
     watch = doc.observe(lambda event: made.append(event.update))
     local = written((place, write), count)
     doc.unobserve(watch)
-    (twin, _), (watched, place) = new(), new()
+    twin, _ = new()
+    watched, place = new()
     seen: list[Any] = []
     watch = place.observe(lambda event: seen.append(event.keys if kind == "Map" else event.delta))
-    remote, looked = taken(twin.apply_update, made), taken(watched.apply_update, made)
+    remote = taken(twin.apply_update, made)
+    looked = taken(watched.apply_update, made)
     place.unobserve(watch)
     assert len(seen) == count
     return Spent(local, remote, sum(map(len, made)) / count, unseen, looked)
@@ -217,17 +222,19 @@ def with_loro(work: Work, count: int = OPERATIONS) -> Spent:
     watch = doc.subscribe_local_update(lambda update: made.append(bytes(update)) or True)  # type: ignore[func-returns-value]
     local = written(place, count)
     del watch
-    (twin, _), (watched, _) = new(), new()
+    twin, _ = new()
+    watched, _ = new()
     seen: list[Any] = []
-    watch = watched.subscribe_root(lambda event: seen.append([each.diff for each in event.events]))
-    remote, looked = taken(twin.import_, made), taken(watched.import_, made)
+    watch = watched.subscribe_root(lambda event: seen.append([change.diff for change in event.events]))
+    remote = taken(twin.import_, made)
+    looked = taken(watched.import_, made)
     del watch
     assert len(seen) == count
     return Spent(local, remote, sum(map(len, made)) / count, unseen, looked)
 
 
 def runs(work: Work) -> dict[str, Run]:
-    """Each side that is installed."""
+    """Return the measurement for each library that is installed."""
     found: dict[str, Run] = {"gossamer": lambda: ours(work)}
     if pycrdt is not None:
         found["pycrdt"] = lambda: with_pycrdt(work)
@@ -237,7 +244,7 @@ def runs(work: Work) -> dict[str, Run]:
 
 
 def in_turns(sides: dict[str, Run], rounds: int = ROUNDS) -> dict[str, Spent]:
-    """The least each side spent."""
+    """Run the libraries in turns, and return the lowest figures of each."""
     best: dict[str, Spent] = {}
     for _ in range(rounds):
         for name, run in sides.items():

@@ -6,12 +6,12 @@ from pathlib import Path
 
 
 def peak_mb() -> float:
-    """Of this process since its program was started (Linux; ``ru_maxrss`` would count who started it, too)."""
+    """The peak memory of this process, on Linux. ``ru_maxrss`` would include the parent's from before ``exec``."""
     return _status_mb("VmHWM:")
 
 
 def resident_mb() -> float:
-    """Of this process now (Linux)."""
+    """The current memory of this process, on Linux."""
     return _status_mb("VmRSS:")
 
 

@@ -1,10 +1,10 @@
 """Messages from one process to another, beside Zenoh, ZeroMQ, NATS and bare aiohttp, all in turns in one run.
 
 Ours are signed, verified, over TLS and handed to an ``async for``; none of the others signs, and none encrypts here.
-A million messages of 100 bytes as fast as they go, each accounted for; one way at three rates; questions and answers.
+It measures a million messages of 100 bytes at full speed, the one-way latency at three rates, and requests.
 ``python -m gossamer.bench messages [--json] [COUNT]``; rounds are few, so compare within one run only.
 
-One way times are from publishing to reading, by the clock both processes share, whatever a burst before it did.
+One-way latency is the time from publishing to reading, by the clock that both processes share.
 """
 
 from __future__ import annotations
@@ -21,24 +21,29 @@ from typing import Any
 
 from gossamer.bench.memory import peak_mb
 from gossamer.bench.nodes import SECRET
-from gossamer.bench.rivals import BODY_BYTES, RIVALS, Awaiting, Side, Tally, plain
+from gossamer.bench.rivals import BODY_BYTES, RIVALS, Awaiting, Library, Tally, plain
 from gossamer.bench.table import Line, show
 from mesh import Node, NodeConfig
 from mesh.messaging.config import MessagingConfig
 
-COUNT, ROUNDS = 1_000_000, 3
-RIVALS_COUNT = 200_000  # what the others are timed with: seconds each all the same
+COUNT = 1_000_000
+ROUNDS = 3
+RIVALS_COUNT = 200_000  # messages for each other library, which still take seconds
 SINGLE_COUNT = 20_000
 BATCH = 1_000
-RATES, OFFER_S = (1_000, 10_000, 50_000), 2.0
-QUESTIONS, IN_FLIGHT = 1_000, 64
+RATES = (1_000, 10_000, 50_000)
+OFFER_S = 2.0  # for each rate
+QUESTIONS = 1_000
+IN_FLIGHT = 64
 TOPIC = "bench.messages"
 
 
 class Gossamer(Awaiting):
     """Two nodes, linked over loopback."""
 
-    name, module, command = "gossamer", "mesh", "gossamer.bench.messages"
+    name = "gossamer"
+    module = "mesh"
+    command = "gossamer.bench.messages"
     config = NodeConfig()
 
     async def prepare(self) -> None:
@@ -47,9 +52,9 @@ class Gossamer(Awaiting):
         self.given = self.node.addresses[0]
         self.put = partial(self.node.publish, TOPIC)
 
-    async def connect(self, told: dict[str, Any]) -> None:
+    async def connect(self, report: dict[str, Any]) -> None:
         members = await self.node.wait_for_members(2, timeout=10)
-        self.to = next(each.id for each in members if each.id != self.node.id)
+        self.to = next(member.id for member in members if member.id != self.node.id)
 
     async def close(self) -> None:
         await self.node.stop()
@@ -58,15 +63,16 @@ class Gossamer(Awaiting):
         await self.node.request(self.to, "echo", plain())
 
     async def stream(self, count: int) -> dict[str, Any]:
-        told = await super().stream(count)
-        reported = told["dropped"] + sum(self.node.dropped.values())
-        if count != told["got"] + reported:
-            raise AssertionError(f"sent {count} is not delivered {told['got']} + reported {reported}")
-        return told
+        report = await super().stream(count)
+        reported = report["dropped"] + sum(self.node.dropped.values())
+        if count != report["got"] + reported:
+            raise AssertionError(f"sent {count} is not delivered {report['got']} + reported {reported}")
+        return report
 
     async def urgent(self, rate: int) -> dict[str, Any]:
-        """The same as ``offer``, where nothing waits for company."""
-        usual, self.put = self.put, partial(self.node.publish, TOPIC, priority="high")
+        """Like ``offer``, but with high priority, so that no message waits for a batch."""
+        usual = self.put
+        self.put = partial(self.node.publish, TOPIC, priority="high")
         try:
             return await self.offer(rate, OFFER_S)
         finally:
@@ -74,7 +80,7 @@ class Gossamer(Awaiting):
 
 
 class Single(Gossamer):
-    """The same without batches: a frame, a signature and a check for each message."""
+    """Two nodes without batching: each message has its own frame and signature."""
 
     name = "gossamer, one message a frame"
     config = NodeConfig(messaging=MessagingConfig(seal_items=1))
@@ -99,7 +105,7 @@ def on_uvloop(work: Coroutine[Any, Any, Any]) -> Any:
 
 
 class Batched(Gossamer):
-    """With ``publish_many`` and ``batches``."""
+    """Two nodes that use ``publish_many`` and ``batches``."""
 
     name = "gossamer, in batches"
 
@@ -132,22 +138,25 @@ async def serve(address: str, *, in_batches: bool) -> None:
                     tally.take(message.body, more)
 
 
-class Bare(Side):
-    """aiohttp's WebSocket alone, one message a frame: what we are made of."""
+class Bare(Library):
+    """aiohttp's WebSocket alone, with one message in each frame."""
 
-    name, module, command = "bare aiohttp", "aiohttp", "gossamer.bench.messages"
+    name = "bare aiohttp"
+    module = "aiohttp"
+    command = "gossamer.bench.messages"
 
-    async def connect(self, told: dict[str, Any]) -> None:
+    async def connect(self, report: dict[str, Any]) -> None:
         import aiohttp
 
         self._session = aiohttp.ClientSession()
-        self._socket = await self._session.ws_connect(told["address"], compress=0)
+        self._socket = await self._session.ws_connect(report["address"], compress=0)
 
     async def close(self) -> None:
         await self._session.close()
 
     async def publish(self, count: int) -> None:
-        body, send = plain(), self._socket.send_bytes
+        body = plain()
+        send = self._socket.send_bytes
         for _ in range(count):
             await send(body)
 
@@ -182,7 +191,7 @@ async def bare(count: int) -> float:
 
 
 class Seen:
-    """Figures by what they are and whose, a round after the other."""
+    """The values of all rounds, by figure and library."""
 
     def __init__(self) -> None:
         self._rounds: dict[str, dict[str, list[float]]] = {}
@@ -196,7 +205,7 @@ class Seen:
         return Line(what, by_name[ours], unit, beside=others, **target)
 
     def ratio(self, what: str, name: str) -> list[float]:
-        """Ours to another's, round by round."""
+        """Return gossamer's value divided by that of ``name``, for each round."""
         by_name = self._rounds[what]
         return [ours / theirs for ours, theirs in zip(by_name[Gossamer.name], by_name[name], strict=True)]
 
@@ -204,42 +213,42 @@ class Seen:
 async def measure(side: Any, seen: Seen, count: int) -> None:
     """One round of one library."""
     async with side:
-        told = await side.stream(count)
-        seen.add("topic", side.name, told["got"] / told["took_s"])
-        seen.add("CPU to publish one", side.name, told["put_cpu_s"] / count * 1e6)
-        seen.add("CPU to read one", side.name, told["cpu_s"] / count * 1e6)
+        report = await side.stream(count)
+        seen.add("topic", side.name, report["got"] / report["took_s"])
+        seen.add("CPU to publish one", side.name, report["put_cpu_s"] / count * 1e6)
+        seen.add("CPU to read one", side.name, report["cpu_s"] / count * 1e6)
         if isinstance(side, Gossamer):
-            seen.add("reader's peak memory", side.name, told["peak_mb"])
+            seen.add("reader's peak memory", side.name, report["peak_mb"])
         if isinstance(side, Bare | Single | Batched):
             return
         for rate in RATES:
-            told = await side.offer(rate, OFFER_S)
-            seen.add(f"one way, {rate:,}/s, p50", side.name, told["p50"])
-            seen.add(f"one way, {rate:,}/s, p99", side.name, told["p99"])
+            report = await side.offer(rate, OFFER_S)
+            seen.add(f"one way, {rate:,}/s, p50", side.name, report["p50"])
+            seen.add(f"one way, {rate:,}/s, p99", side.name, report["p99"])
         if isinstance(side, Gossamer):
             seen.add("one way, urgent, p50", side.name, (await side.urgent(RATES[0]))["p50"])
         seen.add("question and answer, p50", side.name, await side.ask(QUESTIONS) * 1e3)
         seen.add(f"answers, {IN_FLIGHT} in flight", side.name, await side.ask_many(10 * QUESTIONS, IN_FLIGHT))
 
 
-async def crowded(sides: list[type[Side]], seen: Seen, count: int) -> None:
+async def crowded(sides: list[type[Library]], seen: Seen, count: int) -> None:
     """One round while other processes keep every core busy."""
     spin = (sys.executable, "-c", "while True: pass")
     spinners = [await asyncio.create_subprocess_exec(*spin) for _ in range(os.cpu_count() or 1)]
     try:
         for kind in sides:
             async with kind() as side:
-                told = await side.stream(count)
-                seen.add("topic, all cores busy", side.name, told["got"] / told["took_s"])
+                report = await side.stream(count)
+                seen.add("topic, all cores busy", side.name, report["got"] / report["took_s"])
     finally:
-        for each in spinners:
-            each.kill()
-            await each.wait()
+        for spinner in spinners:
+            spinner.kill()
+            await spinner.wait()
 
 
 async def main(count: int) -> None:
     seen = Seen()
-    others: list[type[Side]] = [Bare, *(each for each in RIVALS if not each.missing())]
+    others: list[type[Library]] = [Bare, *(rival for rival in RIVALS if not rival.missing())]
     for _ in range(ROUNDS):
         await measure(Gossamer(), seen, count)
         await measure(Batched(), seen, count)
@@ -274,7 +283,7 @@ async def main(count: int) -> None:
         f"medians of {ROUNDS} rounds in turns; {count:,} messages of {BODY_BYTES + 2} bytes each round, and each time "
         "sent == delivered + reported, exactly",
         "gossamer signs, verifies and encrypts; none of the others signs, none encrypts here",
-        *(each.missing() for each in RIVALS if each.missing()),
+        *(rival.missing() for rival in RIVALS if rival.missing()),
     ]
     show("messages", lines, notes)
 
@@ -288,4 +297,5 @@ if __name__ == "__main__":
         case [Bare.name, _]:
             asyncio.run(serve_bare())
         case options:
-            asyncio.run(main(next((int(each) for each in options if each.isdigit()), COUNT)))
+            counts = [int(option) for option in options if option.isdigit()]
+            asyncio.run(main(counts[0] if counts else COUNT))

@@ -58,13 +58,13 @@ def code_without_metrics(function: Any) -> CodeType:
     if not remover.removed:
         raise LookupError(f"{function.__qualname__} records no metric: update RECORDING")
     module: CodeType = compile(tree, "<bench>", "exec")
-    codes: list[CodeType] = [each for each in module.co_consts if isinstance(each, CodeType)]
-    return next(each for each in codes if each.co_name == function.__name__)
+    codes: list[CodeType] = [code for code in module.co_consts if isinstance(code, CodeType)]
+    return next(code for code in codes if code.co_name == function.__name__)
 
 
 @contextmanager
 def _running(codes: list[CodeType]) -> Iterator[None]:
-    own = [each.__code__ for each in RECORDING]
+    own = [function.__code__ for function in RECORDING]
     for function, code in zip(RECORDING, codes, strict=True):
         function.__code__ = code
     try:
@@ -75,14 +75,14 @@ def _running(codes: list[CodeType]) -> Iterator[None]:
 
 
 async def compare(what: str, work: Work, times: int, turns: int, operations: int = 1) -> Line:
-    """A turn runs ``work``, which does that many ``operations``, a number of ``times``."""
+    """Compare ``work`` with and without metrics. A turn calls it ``times`` times, and a call does ``operations``."""
 
     async def turn(codes: list[CodeType]) -> float:
         with _running(codes):
             return await processor_time(work, times) / operations
 
     bare = partial(turn, [*map(code_without_metrics, RECORDING)])
-    ours = partial(turn, [each.__code__ for each in RECORDING])
+    ours = partial(turn, [function.__code__ for function in RECORDING])
     await ours()
     return await added(what, bare, ours, turns, at_most=5, baseline="without metrics")
 
@@ -111,5 +111,5 @@ async def measure(turns: int) -> list[Line]:
 
 
 if __name__ == "__main__":
-    given = [each for each in sys.argv[1:] if each != "--json"]
+    given = [argument for argument in sys.argv[1:] if argument != "--json"]
     show("metrics", asyncio.run(measure(int(given[0]) if given else TURNS)))

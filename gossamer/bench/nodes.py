@@ -24,7 +24,7 @@ class Peer:
         self._process = process
 
     async def ask(self, **question: Any) -> Any:
-        """Its answer, decoded."""
+        """Send a question, and return the decoded answer."""
         assert self._process.stdin is not None and self._process.stdout is not None
         self._process.stdin.write(json.dumps(question).encode() + b"\n")
         line = await self._process.stdout.readline()
@@ -33,7 +33,7 @@ class Peer:
 
 @asynccontextmanager
 async def peer(data: str | None = None, bootstrap: tuple[str, ...] = ()) -> AsyncIterator[Peer]:
-    """A second process with a node that joins at ``bootstrap``; ended with the block."""
+    """Run a node in a second process until the block ends. It joins at ``bootstrap``."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "gossamer.bench.nodes", json.dumps({"data": data, "bootstrap": bootstrap}),
         stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, cwd=ROOT,
@@ -70,7 +70,7 @@ async def _serve(options: dict[str, Any]) -> None:
                         await asyncio.sleep(0.002)
                     answer = True
                 case "doubts":  # how often a member was suspected, or down without having left
-                    answer = sum(getattr(each, "cause", "") != "left" for each in doubts)
+                    answer = sum(getattr(fact, "cause", "") != "left" for fact in doubts)
                 case "memory":
                     answer = resident_mb()
                 case "digest":

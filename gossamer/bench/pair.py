@@ -22,7 +22,8 @@ class Pair:
     """``here`` sends and calls; ``there`` receives and answers."""
 
     def __init__(self, here: Node, there: Node) -> None:
-        self.here, self.there = here, there
+        self.here = here
+        self.there = there
         self._arrived = asyncio.Semaphore(0)
         agent = Agent("echo")
 

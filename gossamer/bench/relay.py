@@ -1,7 +1,7 @@
-"""What a member on the way costs, and what a crowd does: three processes in a row, then 30 nodes in one.
+"""The cost of relaying through a member, and the duplicates of a broadcast among 30 nodes.
 
-A, B and C, where A and C have no link: what A publishes is read at B and, one hop later, at C; what A asks C goes over
-B, sealed. B's processor time beside C's is what relaying costs. ``python -m gossamer.bench relay [--json]``.
+A, B and C are three processes, and A has no link to C. So B relays A's messages and requests to C. The cost of that is
+the processor time that B needs more than C. ``python -m gossamer.bench relay [--json]``.
 """
 
 from __future__ import annotations
@@ -28,14 +28,19 @@ from mesh.transport.frame import parse
 from mesh.transport.identity import NodeId
 
 ROOT = Path(__file__).parents[2]
-ROUNDS, RATE, OFFER_S, QUESTIONS = 3, 1_000, 2.0, 500
+ROUNDS = 3
+RATE = 1_000  # messages a second
+OFFER_S = 2.0
+QUESTIONS = 500
 BULK = 200_000
-CROWD, CROWD_RATE, CROWD_S = 30, 300, 5.0
+CROWD = 30  # nodes in one process
+CROWD_RATE = 300
+CROWD_S = 5.0
 TOPIC = "bench.relay"
 
 
 async def serve(name: str, address: str, cut: str) -> None:
-    """B, or C that refuses A."""
+    """Run B or C. For C, ``cut`` is the id of A, whose links it refuses."""
     async with Node(name, secret=SECRET, listen="127.0.0.1:0", bootstrap=[address], discovery=False) as node:
         if cut:
             node.chaos_cut([NodeId.parse(cut)])
@@ -58,13 +63,13 @@ async def other(*words: str) -> AsyncIterator[tuple[asyncio.subprocess.Process, 
         sys.executable, "-m", "gossamer.bench.relay", "--serve", *words, stdout=asyncio.subprocess.PIPE, cwd=ROOT
     )
     try:
-        yield process, await told(process)
+        yield process, await read_report(process)
     finally:
         process.kill()
         await process.wait()
 
 
-async def told(process: asyncio.subprocess.Process) -> dict[str, Any]:
+async def read_report(process: asyncio.subprocess.Process) -> dict[str, Any]:
     assert process.stdout is not None
     async with asyncio.timeout(60):
         answer: dict[str, Any] = json.loads(await process.stdout.readline())
@@ -82,7 +87,7 @@ async def ask(node: Node, to: NodeId) -> float:
 
 
 async def row() -> dict[str, float]:
-    """Three in a row, once."""
+    """Measure one round with A, B and C."""
     async with contextlib.AsyncExitStack() as stack:
         node = await stack.enter_async_context(Node("a", secret=SECRET, listen="127.0.0.1:0", discovery=False))
         b, near = await stack.enter_async_context(other("b", node.addresses[0], ""))
@@ -93,24 +98,29 @@ async def row() -> dict[str, float]:
             await node.publish(TOPIC, stamped())
             await asyncio.sleep(0.01)
         await node.publish(TOPIC, bytes((END,)))
-        await told(b), await told(c)
+        await read_report(b)
+        await read_report(c)
 
-        began, sent = time.monotonic(), 0
+        began = time.monotonic()
+        sent = 0
         while (passed := time.monotonic() - began) < OFFER_S:
             while sent < passed * RATE:
                 await node.publish(TOPIC, stamped(), priority="high")
                 sent += 1
             await asyncio.sleep(0.001)
         await node.publish(TOPIC, bytes((END,)))
-        at_b, at_c = await told(b), await told(c)
+        at_b = await read_report(b)
+        at_c = await read_report(c)
         assert at_b["got"] == at_c["got"] == sent
 
         for _ in range(BULK):
             await node.publish(TOPIC, plain())
         await node.publish(TOPIC, bytes((END,)))
-        bulk_b, bulk_c = await told(b), await told(c)
+        bulk_b = await read_report(b)
+        bulk_c = await read_report(c)
         assert bulk_b["got"] == bulk_c["got"] == BULK
-        direct, relayed = await ask(node, NodeId.parse(near["id"])), await ask(node, NodeId.parse(far["id"]))
+        direct = await ask(node, NodeId.parse(near["id"]))
+        relayed = await ask(node, NodeId.parse(far["id"]))
         return {
             "one way": at_c["p50"] - at_b["p50"],
             "question": (relayed - direct) / 2,  # there and back
@@ -120,7 +130,7 @@ async def row() -> dict[str, float]:
 
 
 async def crowd() -> tuple[int, float, float]:
-    """Messages that some node did not read; how often each node received one, at most and on average."""
+    """Return the number of missed messages, and the highest and mean number of copies that a node received."""
     received: Counter[NodeId] = Counter()
     receive = Topics.receive
 
@@ -134,7 +144,7 @@ async def crowd() -> tuple[int, float, float]:
         for number in range(CROWD):
             node = Node(
                 f"n{number}", secret=SECRET, listen="127.0.0.1:0", discovery=False,
-                bootstrap=[each.addresses[0] for each in nodes[-3:]],
+                bootstrap=[earlier.addresses[0] for earlier in nodes[-3:]],
             )  # fmt: skip
             nodes.append(await stack.enter_async_context(node))
         for node in nodes:
@@ -142,8 +152,9 @@ async def crowd() -> tuple[int, float, float]:
         readers = [await stack.enter_async_context(node.subscribe("**")) for node in nodes]
 
         async def publish(rate: int, seconds: float) -> int:
-            """Each turn's messages in a frame of their own."""
-            began, sent = time.monotonic(), 0
+            """Publish at ``rate``, with a frame for each burst. Returns the number of messages."""
+            began = time.monotonic()
+            sent = 0
             while (passed := time.monotonic() - began) < seconds:
                 while sent < passed * rate:
                     await nodes[0].publish(TOPIC, sent, priority="high")
@@ -160,11 +171,11 @@ async def crowd() -> tuple[int, float, float]:
                         got += 1
             return count - got
 
-        warm = await publish(CROWD_RATE, 2.0)  # the tree finds itself
-        missing = sum(await asyncio.gather(*(read(each, warm) for each in readers)))
+        warm = await publish(CROWD_RATE, 2.0)  # lets the broadcast tree form
+        missing = sum(await asyncio.gather(*(read(reader, warm) for reader in readers)))
         received.clear()
         sent = await publish(CROWD_RATE, CROWD_S)
-        missing += sum(await asyncio.gather(*(read(each, sent) for each in readers)))
+        missing += sum(await asyncio.gather(*(read(reader, sent) for reader in readers)))
         copies = [received[node.id] / sent for node in nodes[1:]]
         return missing, max(copies), statistics.mean(copies)
 
@@ -172,7 +183,7 @@ async def crowd() -> tuple[int, float, float]:
 async def main() -> None:
     rounds = [await row() for _ in range(ROUNDS)]
     missing, most, mean = await crowd()
-    hop = {what: [each[what] for each in rounds] for what in rounds[0]}
+    hop = {what: [figures[what] for figures in rounds] for what in rounds[0]}
     lines = [
         Line("a hop adds, one way, p50", hop["one way"], "ms", at_most=0.3),
         Line("a hop adds, a question, p50", hop["question"], "ms", at_most=0.3),

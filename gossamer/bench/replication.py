@@ -1,7 +1,7 @@
-"""Two nodes, 50,000 counter, set and map operations: how fast are they on the other side, signed, over TLS, with disk?
+"""How fast 50,000 counter, set and map operations reach another node, signed and over TLS.
 
-References: as many messages of 100 bytes over bare aiohttp, one a frame, neither signed nor stored nor over TLS; and
-how many operations in frames of 256 one core could verify, were there nothing else to do.
+One reference is as many messages of 100 bytes over bare aiohttp, without signatures, storage or TLS. The other is the
+rate at which one core can verify operations in frames of 256.
 """
 
 from __future__ import annotations
@@ -22,13 +22,15 @@ OPERATIONS = 50_000
 
 
 def write(node: Node, count: int) -> None:
-    """``count`` operations of an even mixture, one transaction each, in a loop as a program would."""
+    """Write an even mixture of ``count`` operations, each in its own transaction."""
     space = node.space("main")
-    hits, tags, lights = space.counter("hits"), space.set("tags"), space.map("lights")
-    for each in range(count // 3):
+    hits = space.counter("hits")
+    tags = space.set("tags")
+    lights = space.map("lights")
+    for number in range(count // 3):
         hits.increment()
-        tags.add(f"tag-{each}")
-        lights[f"light-{each % 1000}"] = each
+        tags.add(f"tag-{number}")
+        lights[f"light-{number % 1000}"] = number
     for _ in range(count - count // 3 * 3):
         hits.increment()
 
@@ -55,7 +57,7 @@ async def replicate(disk: bool) -> float:
 
 
 def verified() -> float:
-    """Operations a second that one core could verify in frames of 256, were there nothing else to do."""
+    """Operations a second that one core can verify in frames of 256, if it does nothing else."""
     public, secret = ED25519.keypair(b"1" * 32)
     message = b"x" * 160
     signature = ED25519.sign(secret, message)
@@ -66,8 +68,10 @@ def verified() -> float:
 
 
 async def main() -> None:
-    """Three times, in turns."""
-    memory, disk, plain = [], [], []
+    """Measure each case three times, in turns."""
+    memory = []
+    disk = []
+    plain = []
     for _ in range(3):
         memory.append(await replicate(False))
         disk.append(await replicate(True))

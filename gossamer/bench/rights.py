@@ -21,8 +21,9 @@ COUNT = 20  # operations in a turn, or bursts
 
 
 def works(pair: Pair) -> dict[str, Work]:
-    """What can be measured between two nodes."""
-    here, there = pair.here, pair.there
+    """Return the operations to measure, by their labels."""
+    here = pair.here
+    there = pair.there
     changes = aiter(there.space().watch())
 
     async def write(count: int) -> None:
@@ -42,21 +43,24 @@ def works(pair: Pair) -> dict[str, Work]:
 
 
 async def compare(what: str, secret: Work, invited: Work, turns: int) -> Line:
-    bare, ours = (partial(processor_time, each, COUNT) for each in (secret, invited))
+    bare = partial(processor_time, secret, COUNT)
+    ours = partial(processor_time, invited, COUNT)
     return await added(what, bare, ours, turns, at_most=10, baseline="with a secret")
 
 
 async def measure(turns: int) -> list[Line]:
     admin, _ = AdminKey.create("default", os.urandom)
-    phrase, now_ms = os.urandom(16).hex(), time.time_ns() // 1_000_000
+    phrase = os.urandom(16).hex()
+    now_ms = time.time_ns() // 1_000_000
     async with (
         running_pair(lambda name: {"secret": phrase}) as one,
         running_pair(lambda name: {"invite": admin.invite(name, "writer", now_ms, os.urandom).text}) as other,
     ):
-        secret, invited = works(one), works(other)
+        secret = works(one)
+        invited = works(other)
         return [await compare(what, secret[what], invited[what], turns) for what in secret]
 
 
 if __name__ == "__main__":
-    given = [each for each in sys.argv[1:] if each != "--json"]
+    given = [argument for argument in sys.argv[1:] if argument != "--json"]
     show("rights", asyncio.run(measure(int(given[0]) if given else TURNS)))

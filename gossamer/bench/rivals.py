@@ -21,7 +21,10 @@ from pathlib import Path
 from typing import Any, Self
 
 ROOT = Path(__file__).parents[2]
-PLAIN, STAMPED, END = 1, 2, 3  # first byte of a body: only counted; carries when it was sent; tell what came
+# The first byte of a body:
+PLAIN = 1  # it is only counted
+STAMPED = 2  # it carries the time at which it was sent
+END = 3  # it asks the receiver for a report
 BODY_BYTES = 98  # 100 as MessagePack
 ANSWER_S = 120.0
 
@@ -31,19 +34,20 @@ def plain() -> bytes:
 
 
 def stamped() -> bytes:
-    """Carries the clock that all processes of one machine share."""
+    """Return a body with the current time, by the clock that all processes of one machine share."""
     return bytes((STAMPED,)) + time.monotonic_ns().to_bytes(8, "big") + bytes(BODY_BYTES - 9)
 
 
 class Tally:
-    """What the other process got since it told last."""
+    """What the receiver has got since its last report."""
 
     def __init__(self) -> None:
-        self.got, self.times = 0, list[int]()
+        self.got = 0
+        self.times: list[int] = []  # one-way latencies in nanoseconds
         self._cpu = time.process_time()
 
     def take(self, body: bytes, more: Callable[[], dict[str, Any]] = dict) -> None:
-        """Count it; at the end tell what came, in one line, and begin anew."""
+        """Count a message. For ``END``, print a report and reset the counts."""
         if body[0] == PLAIN:
             self.got += 1
         elif body[0] == STAMPED:
@@ -51,21 +55,21 @@ class Tally:
             self.times.append(time.monotonic_ns() - int.from_bytes(body[1:9], "big"))
         else:
             self.times.sort()
-            told: dict[str, Any] = {"got": self.got, "cpu_s": time.process_time() - self._cpu, **more()}
+            report: dict[str, Any] = {"got": self.got, "cpu_s": time.process_time() - self._cpu, **more()}
             if times := self.times:
-                told |= {"p50": times[len(times) // 2] / 1e6, "p99": times[len(times) * 99 // 100] / 1e6}
-            print(json.dumps(told), flush=True)
+                report |= {"p50": times[len(times) // 2] / 1e6, "p99": times[len(times) * 99 // 100] / 1e6}
+            print(json.dumps(report), flush=True)
             self.__init__()  # type: ignore[misc]
 
 
-class Side(ABC):
-    """One library: this process publishes; its ``other`` process is told what is ``given``, reads and answers."""
+class Library(ABC):
+    """A library under test. This process publishes, and the process ``other`` receives and answers."""
 
     name = ""
     module = ""  # what must be installed, and how
     install = "pip install 'gossamer[bench]'"
     command = "gossamer.bench.rivals"
-    given = ""  # what the other process is told
+    given = ""  # the argument for the other process
 
     def __init__(self) -> None:
         self.other: asyncio.subprocess.Process
@@ -75,8 +79,8 @@ class Side(ABC):
         """Why it cannot run here; empty if it can."""
         return "" if importlib.util.find_spec(cls.module) else f"{cls.name} is not installed: {cls.install}"
 
-    async def told(self) -> dict[str, Any]:
-        """The next line of the other process."""
+    async def read_report(self) -> dict[str, Any]:
+        """Read the next line of JSON from the other process."""
         assert self.other.stdout is not None
         async with asyncio.timeout(ANSWER_S):
             line = await self.other.stdout.readline()
@@ -88,7 +92,7 @@ class Side(ABC):
         self.other = await asyncio.create_subprocess_exec(
             sys.executable, "-m", self.command, self.name, self.given, stdout=asyncio.subprocess.PIPE, cwd=ROOT
         )
-        await self.connect(await self.told())
+        await self.connect(await self.read_report())
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -97,53 +101,54 @@ class Side(ABC):
         await self.close()
 
     async def prepare(self) -> None:  # noqa: B027 (most have nothing to prepare)
-        """Before the other process starts."""
+        """Set up what has to exist before the other process starts."""
 
     @abstractmethod
-    async def connect(self, told: dict[str, Any]) -> None:
-        """To the other process, by the first line that it ``told``."""
+    async def connect(self, report: dict[str, Any]) -> None:
+        """Connect to the other process. ``report`` is the first line that it printed."""
 
     @abstractmethod
     async def close(self) -> None:
-        """Give back what ``prepare`` and ``connect`` took."""
+        """Close what ``prepare`` and ``connect`` have opened."""
 
     async def stream(self, count: int) -> dict[str, Any]:
-        """Publish as fast as it goes: what the other got, in how many seconds from the first to its telling."""
-        began, cpu = time.perf_counter(), time.process_time()
+        """Publish at full speed. Returns the receiver's report, with the total time and the sender's processor time."""
+        began = time.perf_counter()
+        cpu = time.process_time()
         await self.publish(count)
         cpu = time.process_time() - cpu
         await self.put_end()
-        return {**await self.told(), "took_s": time.perf_counter() - began, "put_cpu_s": cpu}
+        return {**await self.read_report(), "took_s": time.perf_counter() - began, "put_cpu_s": cpu}
 
     @abstractmethod
     async def publish(self, count: int) -> None:
-        """So many plain ones, as fast as it goes."""
+        """Publish ``count`` plain messages at full speed."""
 
     @abstractmethod
     async def put_end(self) -> None:
-        """Let the other tell what it got."""
+        """Ask the other process for a report."""
 
 
-class Asking(Side):
-    """One that also answers questions, and publishes at a given rate. Its two kinds differ in how a call waits."""
+class Asking(Library):
+    """A library that also has requests, and can publish at a given rate."""
 
     put: Callable[[bytes], Any]
 
     @abstractmethod
     async def offer(self, rate: int, seconds: float) -> dict[str, Any]:
-        """``rate`` messages a second, in bursts a millisecond apart: how long they took, p50 and p99 in ms."""
+        """Publish ``rate`` messages a second, in bursts 1 ms apart. The report has p50 and p99 in milliseconds."""
 
     @abstractmethod
     async def ask(self, count: int) -> float:
-        """Median seconds of a question and its answer, one at a time."""
+        """Send requests one at a time, and return their median seconds."""
 
     @abstractmethod
     async def ask_many(self, count: int, in_flight: int) -> float:
-        """Answers a second."""
+        """Send requests ``in_flight`` at a time, and return the answers per second."""
 
 
 class Blocking(Asking):
-    """Those whose calls block; nothing else runs on this process's loop meanwhile."""
+    """A library whose calls block. Nothing else runs on this process's loop meanwhile."""
 
     async def publish(self, count: int) -> None:
         body = plain()
@@ -154,18 +159,19 @@ class Blocking(Asking):
         self.put(bytes((END,)))
 
     async def offer(self, rate: int, seconds: float) -> dict[str, Any]:
-        began, sent = time.monotonic(), 0
+        began = time.monotonic()
+        sent = 0
         while (passed := time.monotonic() - began) < seconds:
             while sent < passed * rate:
                 self.put(stamped())
                 sent += 1
             time.sleep(0.001)  # noqa: ASYNC251
         await self.put_end()
-        return await self.told()
+        return await self.read_report()
 
     @abstractmethod
     def ask_once(self) -> None:
-        """A question and its answer."""
+        """Send one request, and wait for its answer."""
 
     async def ask(self, count: int) -> float:
         times = []
@@ -177,14 +183,15 @@ class Blocking(Asking):
 
 
 class Zenoh(Blocking):
-    name, module = "zenoh", "zenoh"
+    name = "zenoh"
+    module = "zenoh"
 
-    async def connect(self, told: dict[str, Any]) -> None:
-        self._session = zenoh_session("connect", told["address"])
+    async def connect(self, report: dict[str, Any]) -> None:
+        self._session = zenoh_session("connect", report["address"])
         import zenoh
 
         self.put = self._session.declare_publisher("bench/topic", congestion_control=zenoh.CongestionControl.BLOCK).put
-        await asyncio.sleep(0.5)  # it does not say when the other's subscription is known here
+        await asyncio.sleep(0.5)  # for the other's subscription to arrive
 
     async def close(self) -> None:
         self._session.close()
@@ -193,19 +200,20 @@ class Zenoh(Blocking):
         next(iter(self._session.get("bench/ask", payload=plain()))).ok.payload.to_bytes()
 
     async def ask_many(self, count: int, in_flight: int) -> float:
-        room = threading.Semaphore(in_flight)
+        slots = threading.Semaphore(in_flight)
         began = time.perf_counter()
         for _ in range(count):
-            room.acquire()
-            self._session.get("bench/ask", lambda reply: room.release(), payload=plain())
+            slots.acquire()
+            self._session.get("bench/ask", lambda reply: slots.release(), payload=plain())
         for _ in range(in_flight):
-            room.acquire()
+            slots.acquire()
         return count / (time.perf_counter() - began)
 
     @staticmethod
     def serve(given: str) -> None:
         address = free_zenoh_address()
-        session, tally = zenoh_session("listen", address), Tally()
+        session = zenoh_session("listen", address)
+        tally = Tally()
         kept = (
             session.declare_subscriber("bench/topic", lambda sample: tally.take(sample.payload.to_bytes())),
             session.declare_queryable("bench/ask", lambda query: query.reply("bench/ask", query.payload.to_bytes())),
@@ -231,16 +239,18 @@ def zenoh_session(how: str, address: str) -> Any:
 
 
 class ZeroMQ(Blocking):
-    name, module = "pyzmq", "zmq"
+    name = "pyzmq"
+    module = "zmq"
 
-    async def connect(self, told: dict[str, Any]) -> None:
+    async def connect(self, report: dict[str, Any]) -> None:
         import zmq
 
         self._context = zmq.Context()
-        self._publisher, self._dealer = self._context.socket(zmq.XPUB), self._context.socket(zmq.DEALER)
+        self._publisher = self._context.socket(zmq.XPUB)
+        self._dealer = self._context.socket(zmq.DEALER)
         self._publisher.setsockopt(zmq.XPUB_NODROP, 1)  # else it drops in silence past 1000 messages
-        self._publisher.connect(told["topic"])
-        self._dealer.connect(told["ask"])
+        self._publisher.connect(report["topic"])
+        self._dealer.connect(report["ask"])
         self._publisher.recv()  # the other's subscription
         self.put = self._publisher.send
 
@@ -266,10 +276,12 @@ class ZeroMQ(Blocking):
     def serve(given: str) -> None:
         import zmq
 
-        context, tally = zmq.Context(), Tally()
-        subscriber, router = context.socket(zmq.SUB), context.socket(zmq.ROUTER)
+        context = zmq.Context()
+        tally = Tally()
+        subscriber = context.socket(zmq.SUB)
+        router = context.socket(zmq.ROUTER)
         subscriber.subscribe(b"")
-        ports = [each.bind_to_random_port("tcp://127.0.0.1") for each in (subscriber, router)]
+        ports = [endpoint.bind_to_random_port("tcp://127.0.0.1") for endpoint in (subscriber, router)]
 
         def answer() -> None:
             while True:
@@ -283,10 +295,11 @@ class ZeroMQ(Blocking):
 
 
 class Awaiting(Asking):
-    """Those with an asyncio client."""
+    """A library with an asyncio client."""
 
     async def publish(self, count: int) -> None:
-        body, put = plain(), self.put
+        body = plain()
+        put = self.put
         for _ in range(count):
             await put(body)
 
@@ -294,18 +307,19 @@ class Awaiting(Asking):
         await self.put(bytes((END,)))
 
     async def offer(self, rate: int, seconds: float) -> dict[str, Any]:
-        began, sent = time.monotonic(), 0
+        began = time.monotonic()
+        sent = 0
         while (passed := time.monotonic() - began) < seconds:
             while sent < passed * rate:
                 await self.put(stamped())
                 sent += 1
             await asyncio.sleep(0.001)
         await self.put_end()
-        return await self.told()
+        return await self.read_report()
 
     @abstractmethod
     async def ask_once(self) -> None:
-        """A question and its answer."""
+        """Send one request, and wait for its answer."""
 
     async def ask(self, count: int) -> float:
         times = []
@@ -326,7 +340,8 @@ class Awaiting(Asking):
 
 
 class Nats(Awaiting):
-    name, module = "nats", "nats"
+    name = "nats"
+    module = "nats"
 
     @classmethod
     def missing(cls) -> str:
@@ -341,7 +356,7 @@ class Nats(Awaiting):
         )
         self.given = f"nats://127.0.0.1:{port}"
 
-    async def connect(self, told: dict[str, Any]) -> None:
+    async def connect(self, report: dict[str, Any]) -> None:
         import nats
 
         self._client = await nats.connect(self.given)
@@ -365,7 +380,8 @@ class Nats(Awaiting):
         async def run() -> None:
             import nats
 
-            client, tally = await nats.connect(given, connect_timeout=10), Tally()
+            client = await nats.connect(given, connect_timeout=10)
+            tally = Tally()
 
             async def take(message: Any) -> None:
                 tally.take(message.data)
@@ -385,4 +401,4 @@ class Nats(Awaiting):
 RIVALS: tuple[type[Asking], ...] = (Zenoh, ZeroMQ, Nats)
 
 if __name__ == "__main__":
-    {each.name: each for each in RIVALS}[sys.argv[1]].serve(sys.argv[2])  # type: ignore[attr-defined]
+    {rival.name: rival for rival in RIVALS}[sys.argv[1]].serve(sys.argv[2])  # type: ignore[attr-defined]

@@ -11,14 +11,13 @@ from mesh import Space
 
 
 class Shape(NamedTuple):
-    """``write`` adds item number so-and-so; ``items`` of them are about 100 MB, and ``together`` fit a transaction.
-    ``remove`` takes out that item, or a part of it."""
+    """How to fill a space with one kind of data."""
 
     what: str
-    items: int
-    together: int
-    write: Callable[[Space, int], object]
-    remove: Callable[[Space, int], object]
+    items: int  # the number that makes about 100 MB
+    together: int  # items in one transaction
+    write: Callable[[Space, int], object]  # adds the item with this number
+    remove: Callable[[Space, int], object]  # removes that item, or a part of it
 
 
 def _text(number: int, size: int) -> str:
@@ -26,7 +25,7 @@ def _text(number: int, size: int) -> str:
 
 
 def _line(number: int, size: int) -> str:
-    """It has one letter beyond Latin-1, so Python keeps it at two bytes a letter."""
+    """Return a line with one character beyond Latin-1, so that Python stores two bytes for each character."""
     return _text(number, size - 2) + "…\n"
 
 

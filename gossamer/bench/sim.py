@@ -1,8 +1,8 @@
-"""How much of the world's time a CPU second simulates: a story under all faults, and quiet meshes of several sizes.
+"""The simulator's speed in simulated seconds per CPU second, under faults and in meshes of several sizes.
 
-CPU time, not wall time. Beside each: a bare heap that pops and pushes as many timers, and stock asyncio that rings as
-many; what is above those is the mesh itself, every byte of which runs. The clock is the thread's: once a story has set
-a timer on CPU time (``step_timeout``), Linux moves that of the process in steps of several milliseconds.
+The references are a bare heap and stock asyncio, each with the same number of timers. The rest of the time is the
+mesh's own code. The clock is the thread's: once a scenario has set a timer on CPU time (``step_timeout``), Linux
+advances the clock of the process in steps of several milliseconds.
 """
 
 from __future__ import annotations
@@ -29,10 +29,13 @@ from sim.clients.workload import Workload
 from sim.scenario import find
 from sim.scenarios.split import everybody_sees_everybody
 
-STORY, SEEDS = "chaos", range(1, 17)
-NAMES, EXAMPLES = [f"n{number}" for number in range(1, 6)], 100
-GROWN, GROWN_S = (10, 100), 10  # nodes of the usual size and of ten times that, and simulated seconds
-# Nodes, simulated seconds, writes of each a second, whether one after another: the target in s.
+SCENARIO = "chaos"
+SEEDS = range(1, 17)
+NAMES = [f"n{number}" for number in range(1, 6)]
+EXAMPLES = 100
+GROWN = (10, 100)  # nodes: a usual size, and ten times that
+GROWN_S = 10  # simulated seconds
+# Targets in seconds, by nodes, simulated seconds, writes per node and second, and whether the writes are spread out.
 LARGE = {(100, 60, 1, False): 60.0, (100, 60, 1, True): 60.0, (1000, 60, 0, False): 120.0}
 SIZES = {5: (30, None), 12: (20, 15.0), 30: (8, None)}  # nodes: seconds of the world's time, and the target
 
@@ -55,7 +58,7 @@ def bare_heap(events: int) -> None:
 
 
 def stock_asyncio(events: int) -> None:
-    """Ring ``events`` timers of asyncio's own loop, each armed by the one before, all due at once."""
+    """Run ``events`` timers on asyncio's own loop. Each sets the next one, without a delay."""
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
@@ -74,42 +77,44 @@ def stock_asyncio(events: int) -> None:
 
 
 def beside(events: int, seconds: float) -> dict[str, float]:
-    """What the references would simulate in a CPU second, had they as many events and nothing in them."""
+    """Return the speeds of the references for the same number of empty events."""
     return {
         "bare heap": seconds / cpu(lambda: bare_heap(events)),
         "asyncio's timers": seconds / cpu(lambda: stock_asyncio(events)),
     }
 
 
-def told() -> list[Line]:
-    """The story, seed after seed."""
-    story = find(STORY)
-    story.run(0)  # imports, and the key of the mesh's secret
-    rounds, speeds = [], []
-    seconds = events = 0.0
+def under_faults() -> list[Line]:
+    """Measure the scenario with each seed."""
+    scenario = find(SCENARIO)
+    scenario.run(0)  # imports, and the key of the mesh's secret
+    rounds = []
+    speeds = []
+    seconds = 0.0
+    events = 0.0
     for seed in SEEDS:
         began = time.thread_time()
-        outcome = story.run(seed)
+        outcome = scenario.run(seed)
         took = time.thread_time() - began
         rounds.append(1 / took)
         speeds.append(outcome.seconds / took)
         seconds += outcome.seconds
         events += outcome.stats["steps"]
     return [
-        Line(f"{STORY}: seeds", rounds, "/s", at_least=4.0),
-        Line(f"{STORY}: simulated seconds", speeds, "/s", beside=beside(int(events), seconds)),
-        Line(f"{STORY}: events a simulated second", [events / seconds], ""),
+        Line(f"{SCENARIO}: seeds", rounds, "/s", at_least=4.0),
+        Line(f"{SCENARIO}: simulated seconds", speeds, "/s", beside=beside(int(events), seconds)),
+        Line(f"{SCENARIO}: events a simulated second", [events / seconds], ""),
     ]
 
 
 def hypothesised(seconds: float, faults_max: int) -> Line:
-    """100 examples that Hypothesis draws: five nodes, two writes a second each, faults, and then all is demanded."""
+    """Time 100 examples from Hypothesis. Five nodes write under faults, and must then converge."""
 
     @settings(
         max_examples=EXAMPLES, deadline=None, derandomize=True, database=None, suppress_health_check=list(HealthCheck)
     )
     @given(seed=st.integers(0, 1000), faults=schedules(NAMES, seconds, faults_max=faults_max))
-    def story(seed: int, faults: list[Planned]) -> None:
+    def scenario(seed: int, faults: list[Planned]) -> None:
         with World(seed) as world:
             world.spawn(names=NAMES)
             world.run_until(everybody_sees_everybody)
@@ -124,22 +129,25 @@ def hypothesised(seconds: float, faults_max: int) -> Line:
             workload.check_end()
 
     what = f"{EXAMPLES} Hypothesis examples, up to {faults_max} faults in {seconds:g} s"
-    return Line(what, [cpu(story)], "s", at_most=25.0)
+    return Line(what, [cpu(scenario)], "s", at_most=25.0)
 
 
 def written(nodes: int, seconds: int, at_least: float | None = None) -> list[Line]:
-    """``nodes`` that write once a second each, without faults."""
+    """Measure ``nodes`` that each write once a second, without faults."""
     with World(seed=7) as world:
         world.spawn(nodes)
         world.run_for(3.0)
-        before, frames, speeds = world.loop.steps, world.network.frames["sent"], []
+        before = world.loop.steps
+        frames_before = world.network.frames["sent"]
+        speeds = []
         for _ in range(seconds):
             began = time.thread_time()
-            for each in world.nodes:
-                each.node.counter("n").increment()
+            for member in world.nodes:
+                member.node.counter("n").increment()
             world.run_for(1.0)
             speeds.append(1 / (time.thread_time() - began))
-        events, frames = world.loop.steps - before, world.network.frames["sent"] - frames
+        events = world.loop.steps - before
+        frames = world.network.frames["sent"] - frames_before
     return [
         Line(f"{nodes} nodes: simulated seconds", speeds, "/s", at_least=at_least, beside=beside(events, seconds)),
         Line(f"{nodes} nodes: events a simulated second", [events / seconds], ""),
@@ -189,19 +197,19 @@ def grown() -> list[Line]:
 
 
 def large() -> list[Line]:
-    """Worlds of many nodes, with their start."""
+    """Measure worlds of many nodes, including their start."""
     lines = []
     for (nodes, seconds, writes, apart), at_most in LARGE.items():
-        each = cost(nodes, seconds, writes, apart)
+        used = cost(nodes, seconds, writes, apart)
         what = f"{nodes} nodes, {writes} writes a second each{', apart' * apart}: start and {seconds} simulated seconds"
-        lines.append(Line(what, [each.cpu_s], "s", at_most=at_most, note=f"{each.memory_mb:.0f} MB"))
+        lines.append(Line(what, [used.cpu_s], "s", at_most=at_most, note=f"{used.memory_mb:.0f} MB"))
     return lines
 
 
 def main() -> None:
-    """All of it."""
+    """Measure and print all figures."""
     logging.getLogger("gossamer").setLevel(logging.CRITICAL)
-    lines = [*told(), hypothesised(5.0, 3), hypothesised(10.0, 5), skipped()]
+    lines = [*under_faults(), hypothesised(5.0, 3), hypothesised(10.0, 5), skipped()]
     for nodes, (seconds, at_least) in SIZES.items():
         lines += written(nodes, seconds, at_least)
     lines += http_echo() + grown() + large()

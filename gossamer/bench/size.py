@@ -31,8 +31,12 @@ NODES_LEAST = 10
 ROUTINE = {"probe", "probe ack", "shuffle", "digest"}  # what idle nodes send
 ROUND_S = 0.2
 
-IDLE, FIRST, REPEATED = "idle, per node and second", "first call", "repeated call"
-PARTIAL, TOPIC, EVERYWHERE = "write, replicas=3, two users", "topic, two subscribers", "write to all nodes"
+IDLE = "idle, per node and second"
+FIRST = "first call"
+REPEATED = "repeated call"
+PARTIAL = "write, replicas=3, two users"
+TOPIC = "topic, two subscribers"
+EVERYWHERE = "write to all nodes"
 FRAMES_MAX = {FIRST: FIRST_CALL_FRAMES, REPEATED: REPEATED_CALL_FRAMES, PARTIAL: 20}
 
 
@@ -43,16 +47,19 @@ def optimum(what: str, nodes: int) -> int | None:
 
 def _cost(world: World, action: Callable[[], object]) -> Cost:
     """What all nodes send because of ``action``: the median of three, after two that open links and build trees."""
-    costs, sent = [], list[bytes]()
+    costs = []
+    sent: list[bytes] = []
     describe = Describer({}).describe
-    world.trace.is_kept, world.network.overhear = True, lambda text, raw: sent.append(raw)
+    world.trace.is_kept = True
+    world.network.overhear = lambda text, raw: sent.append(raw)
     for _ in range(5):
         sent.clear()
         action()
         world.run_for(ROUND_S)
         sizes = [len(raw) for raw in sent if not ROUTINE.issuperset(describe(raw, "", "").words.split(", "))]
         costs.append(Cost(len(sizes), sum(sizes)))
-    world.trace.is_kept, world.network.overhear = False, None
+    world.trace.is_kept = False
+    world.network.overhear = None
     return median_low(costs[2:])
 
 
@@ -65,15 +72,15 @@ def measure(world: World) -> Iterator[tuple[str, Cost]]:
 
     async def read(reader: SimNode) -> None:
         async with reader.node.subscribe("news") as messages:
-            async for each in messages:
-                received.append(each.body)
+            async for message in messages:
+                received.append(message.body)
 
-    for each in readers:
-        world.start_in(each, read(each))
-    for name in map("orders{}".format, range(10)):  # one of which the two users are no keepers
-        spaces = [each.node.space(name, replicas=3) for each in (writer, readers[0])]
+    for reader in readers:
+        world.start_in(reader, read(reader))
+    for name in map("orders{}".format, range(10)):  # find a space whose keepers include neither user
+        spaces = [member.node.space(name, replicas=3) for member in (writer, readers[0])]
         world.run_for(2.0)
-        if sum(name in each.inside.spaces.names for each in world.nodes) == 5:
+        if sum(name in member.inside.spaces.names for member in world.nodes) == 5:
             break
     yield PARTIAL, _cost(world, spaces[0].counter("n").increment)
     yield TOPIC, _cost(world, lambda: world.run_in(writer, writer.node.publish("news", 1)))
@@ -83,11 +90,12 @@ def measure(world: World) -> Iterator[tuple[str, Cost]]:
 
 def write_plots(costs: dict[str, dict[int, Cost]], folder: Path) -> None:
     """``costs`` are by what was measured, and by the number of nodes."""
-    frames, sizes = [], []
+    frames = []
+    sizes = []
     for what, row in costs.items():
         best = {nodes: least for nodes in row if (least := optimum(what, nodes))}
-        frames.append(Panel(what, {nodes: each.frames for nodes, each in row.items()}, best))
-        sizes.append(Panel(what, {nodes: each.bytes for nodes, each in row.items()}, {}))
+        frames.append(Panel(what, {nodes: cost.frames for nodes, cost in row.items()}, best))
+        sizes.append(Panel(what, {nodes: cost.bytes for nodes, cost in row.items()}, {}))
     (folder / "size-frames.svg").write_text(plot("Frames (dashed: the optimum)", frames), encoding="utf-8")
     (folder / "size-bytes.svg").write_text(plot("Bytes", sizes), encoding="utf-8")
 
@@ -112,7 +120,8 @@ def main() -> None:
             settle(world)
             for what, cost in measure(world):
                 costs.setdefault(what, {})[nodes] = cost
-                title, least = f"{nodes} nodes: {what}", optimum(what, nodes)
+                title = f"{nodes} nodes: {what}"
+                least = optimum(what, nodes)
                 beside = {"optimum": least} if least else {}
                 lines.append(Line(title, [cost.frames], "frames", at_most=FRAMES_MAX.get(what), beside=beside))
                 lines.append(Line(title, [cost.bytes], "B"))

@@ -6,8 +6,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from html import escape
 from typing import NamedTuple
 
-COLUMNS, WIDTH, HEIGHT, HEAD = 3, 250, 180, 30
-MARGIN, BASE, BAR = 15, 150, 100  # in a panel: the space at each side, the line of zero, and the tallest bar
+COLUMNS = 3
+WIDTH = 250  # of a panel
+HEIGHT = 180
+HEAD = 30  # the height of the title
+MARGIN = 15  # at each side of a panel
+BASE = 150  # from the top of a panel to its zero line
+BAR = 100  # the height of the tallest bar
 
 
 class Panel(NamedTuple):
@@ -20,7 +25,9 @@ class Panel(NamedTuple):
 
 def plot(title: str, panels: Sequence[Panel]) -> str:
     """Each panel has its own scale, from zero."""
-    width, height = COLUMNS * WIDTH, HEAD + -(-len(panels) // COLUMNS) * HEIGHT
+    rows = (len(panels) + COLUMNS - 1) // COLUMNS
+    width = COLUMNS * WIDTH
+    height = HEAD + rows * HEIGHT
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" role="img"'
         ' font-family="sans-serif" font-size="12" text-anchor="middle" fill="#222">',
@@ -38,7 +45,8 @@ def _bars(panel: Panel) -> Iterator[str]:
     step = (WIDTH - 2 * MARGIN) // len(panel.seen)
     yield f'<text x="{WIDTH // 2}" y="22" font-weight="bold">{escape(panel.title)}</text>'
     for number, (nodes, value) in enumerate(panel.seen.items()):
-        x, least = MARGIN + number * step + step // 2, panel.optimum.get(nodes, 0)
+        x = MARGIN + number * step + step // 2
+        least = panel.optimum.get(nodes, 0)
         yield f'<path d="M{x} {BASE}v{-value * scale:.1f}" stroke="#7fb0dc" stroke-width="{step // 2}"/>'
         if least:
             line = f"M{x - step // 3} {BASE - least * scale:.1f}h{step // 3 * 2}"

@@ -15,12 +15,12 @@ PAUSE_S = 0.01  # between two small writes
 
 
 class Steps:
-    """The longest steps of the event loop while the block runs, in milliseconds: as the clock says, and of these what
-    this process computed, on the loop or in a thread that holds the interpreter. ``own``: the processor time of
-    the loop's thread alone."""
+    """Measures the longest step of the event loop while the block runs, in milliseconds."""
 
     def __init__(self) -> None:
-        self.whole = self.longest = self.own = 0.0
+        self.whole = 0.0  # wall time
+        self.longest = 0.0  # the part of it in which any thread of this process computed
+        self.own = 0.0  # processor time of the loop's thread
 
     async def __aenter__(self) -> Steps:
         self._watch = asyncio.create_task(self._run())
@@ -30,10 +30,13 @@ class Steps:
         self._watch.cancel()
 
     async def _run(self) -> None:
-        while True:  # nothing here may read a file: each time another thread would go first, for 5 ms
-            began, busy, own = time.perf_counter(), time.process_time(), time.thread_time()
+        while True:  # read no file here: that releases the GIL, and another thread may keep it for 5 ms
+            began = time.perf_counter()
+            busy = time.process_time()
+            own = time.thread_time()
             await asyncio.sleep(LOOK_S)
-            took, busy = time.perf_counter() - began - LOOK_S, time.process_time() - busy
+            took = time.perf_counter() - began - LOOK_S
+            busy = time.process_time() - busy
             self.whole = max(self.whole, 1e3 * took)
             self.longest = max(self.longest, 1e3 * min(took, busy))
             self.own = max(self.own, 1e3 * (time.thread_time() - own))
@@ -43,7 +46,9 @@ class Flushes:
     """Small writes to ``space`` while the block runs. Then ``p99`` is that of their flushes, in ms."""
 
     def __init__(self, space: Space) -> None:
-        self._space, self._took, self._is_over = space, list[float](), False
+        self._space = space
+        self._took: list[float] = []  # milliseconds of each flush
+        self._is_over = False
 
     async def __aenter__(self) -> Flushes:
         self._writing = asyncio.create_task(self._run())

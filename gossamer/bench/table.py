@@ -1,4 +1,4 @@
-"""What a bench saw, a line each, with its target and whether it was met: a table for people, JSON for programs."""
+"""Prints the figures of a bench with their targets: as a table for people, or as JSON for programs."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from dataclasses import asdict, dataclass, field
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One figure: the median of its rounds. ``beside``: the same of others, in turns with it in the same run.
+    """One figure: the median of its rounds. ``beside`` has the figures of the references in the same run.
 
-    Targets: ``at_least`` or ``at_most`` of itself, and ``times``: so many times as good as these others, at least.
+    ``at_least`` and ``at_most`` are absolute targets. ``times`` has the lowest acceptable ratio to each reference.
     """
 
     what: str
     rounds: Sequence[float]
-    unit: str  # "/s", "ms", "MB", … more is better of what ends in "/s", and worse of the rest
+    unit: str  # such as "/s", "ms" or "MB"; higher is better only if it ends in "/s"
     at_least: float | None = None
     at_most: float | None = None
     beside: Mapping[str, float] = field(default_factory=dict)
@@ -31,7 +31,7 @@ class Line:
 
     @property
     def ratios(self) -> dict[str, float]:
-        """How many times as good as each of those beside it."""
+        """The ratio to each reference. Above 1, this figure is the better one."""
         if self.unit.endswith("/s"):
             return {who: self.seen / value for who, value in self.beside.items() if value}
         return {who: value / self.seen for who, value in self.beside.items() if self.seen}
@@ -44,23 +44,26 @@ class Line:
 
     @property
     def verdict(self) -> str:
-        """Whether it was "met" or "missed"; empty where there is no target, or nobody here to compare with."""
+        """Either "met" or "missed". It is empty if there is no target, or if its reference did not run."""
         held = [self.ratios[who] >= times for who, times in self.times.items() if who in self.ratios]
         if self.at_least is not None:
             held.append(self.seen >= self.at_least)
         if self.at_most is not None:
             held.append(self.seen <= self.at_most)
-        return "" if not held else "met" if all(held) else "missed"
+        if not held:
+            return ""
+        return "met" if all(held) else "missed"
 
 
 def show(bench: str, lines: Iterable[Line], notes: Iterable[str] = ()) -> None:
-    """Print them, as JSON lines if the command line has ``--json``."""
+    """Print the figures: as lines of JSON if the command line has ``--json``, else as a table."""
     if "--json" in sys.argv:
         for line in lines:
-            told = {"bench": bench, **asdict(line), "seen": line.seen, "ratios": line.ratios, "verdict": line.verdict}
-            print(json.dumps(told), flush=True)
+            record = {"bench": bench, **asdict(line), "seen": line.seen, "ratios": line.ratios, "verdict": line.verdict}
+            print(json.dumps(record), flush=True)
         return
-    rows, remarks = [("", "seen", "target", "", "beside")], {}
+    rows = [("", "seen", "target", "", "beside")]
+    remarks = {}
     for line in lines:
         ratios = line.ratios
         beside = "   ".join(

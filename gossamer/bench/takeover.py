@@ -16,7 +16,9 @@ from gossamer.bench.nodes import ROOT, SECRET
 from gossamer.bench.table import Line, show
 from mesh import Agent, Node
 
-ROUNDS, AGENTS, CALLERS = 3, 10, 8
+ROUNDS = 3
+AGENTS = 10
+CALLERS = 8
 WORK_S = 0.05  # of each call
 COMMON: dict[str, Any] = {"secret": SECRET, "mesh": "bench-takeover", "listen": "127.0.0.1:0", "discovery": False}
 
@@ -49,14 +51,15 @@ class Other:
     """Another process with a node and agents."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
-        self.process, self.id = process, ""
+        self.process = process
+        self.id = ""
 
     async def line(self) -> Any:
         assert self.process.stdout is not None
         return json.loads(await self.process.stdout.readline())
 
     async def add(self, name: str) -> int:
-        """Start an agent there; when that was, in ns."""
+        """Add an agent in that process, and return the time of that in nanoseconds."""
         assert self.process.stdin is not None
         self.process.stdin.write(f"{name}\n".encode())
         return int(await self.line())
@@ -72,9 +75,9 @@ async def start(address: str) -> Other:
     return other
 
 
-async def until(is_so: Any) -> int:
-    """When ``is_so`` first held, in ns."""
-    while not is_so():  # noqa: ASYNC110
+async def until(condition: Any) -> int:
+    """Wait until ``condition()`` is true, and return the time in nanoseconds."""
+    while not condition():  # noqa: ASYNC110
         await asyncio.sleep(0.001)
     return time.monotonic_ns()
 
@@ -82,24 +85,27 @@ async def until(is_so: Any) -> int:
 async def found(node: Node, other: Other, number: int) -> float:
     """Milliseconds from adding an agent there to having it in the list here."""
     name = f"{number} of {other.id[:16]}"  # those of a killed node stay in the list for a while
-    seen = asyncio.ensure_future(until(lambda: any(each.name == name for each in node.agents("work"))))
-    return (-await other.add(name) + await seen) / 1e6
+    seen = asyncio.ensure_future(until(lambda: any(agent.name == name for agent in node.agents("work"))))
+    added_ns = await other.add(name)
+    seen_ns = await seen
+    return (seen_ns - added_ns) / 1e6
 
 
 async def killed(node: Node, other: Other) -> tuple[float, Counter[str]]:
     """Milliseconds from ``kill -9`` until no call goes there, and what became of all calls."""
-    ended, is_over = Counter[str](), False
+    ended = Counter[str]()
+    is_over = False
 
     async def call() -> None:
         while not is_over:
             try:
                 await node.call("work", 1, timeout=20.0)
                 ended["answered"] += 1
-            except Exception as wrong:  # noqa: BLE001 - it is what is counted
-                ended[type(wrong).__name__] += 1
+            except Exception as error:  # noqa: BLE001 - all errors are counted
+                ended[type(error).__name__] += 1
 
     def is_passed_over() -> bool:
-        return all(each["reason"] for each in node.explain_call("work") if each["node"] == other.id)
+        return all(provider["reason"] for provider in node.explain_call("work") if provider["node"] == other.id)
 
     calls = [asyncio.ensure_future(call()) for _ in range(CALLERS)]
     while ended["answered"] < 4 * CALLERS:  # noqa: ASYNC110
@@ -114,13 +120,15 @@ async def killed(node: Node, other: Other) -> tuple[float, Counter[str]]:
 
 
 async def main() -> None:
-    finds, takeovers, ended = [], [], Counter[str]()
+    finds = []
+    takeovers = []
+    ended = Counter[str]()
     async with Node("caller", **COMMON) as node:
         stays = await start(node.addresses[0])
         try:
             for _ in range(ROUNDS):
                 other = await start(node.addresses[0])
-                await until(lambda other=other: any(str(each.node.id) == other.id for each in node.agents("work")))
+                await until(lambda other=other: any(str(agent.node.id) == other.id for agent in node.agents("work")))
                 finds += [await found(node, other, number) for number in range(AGENTS)]
                 took, calls = await killed(node, other)
                 takeovers.append(took)
@@ -136,8 +144,8 @@ async def main() -> None:
         Line("the slowest of them", [max(takeovers)], "ms", at_most=1000),
         Line("failed calls", [ended.total()], "", at_most=0, note=str(dict(ended)) if ended else ""),
     ]
-    said = f"{ROUNDS} kills with {CALLERS} calls under way, {answered} answered"
-    show("takeover", lines, [f"{len(finds)} agents, {said}"])
+    summary = f"{ROUNDS} kills with {CALLERS} calls under way, {answered} answered"
+    show("takeover", lines, [f"{len(finds)} agents, {summary}"])
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
 A short task returns the number that it was given, and runs beside Ray's tasks. A task of three steps runs beside DBOS
 and Temporal. All take short turns, since the machine may have other work. Then one of the three is ended, and the
-others continue for a minute: on their disks is what finished tasks take, and no log that waits for the third.
+others continue for a minute. That shows that their disks grow only by the finished tasks while a member is offline.
 
 ``python -m gossamer.bench.tasks [--json] [--brief]``. With ``--brief`` it only shows that everything runs.
 """
@@ -32,17 +32,22 @@ from gossamer.bench.turns import FIGURES, STEPS, turn
 from mesh import Agent, Node, StateConfig, TaskContext
 
 COMMON: dict[str, Any] = {"secret": SECRET, "mesh": "bench-tasks", "listen": "127.0.0.1:0", "discovery": False}
-ROUNDS, TASKS, TURN_S, AWAY_S = (1, 300, 0.5, 2.0) if "--brief" in sys.argv else (7, 1500, 2.0, 60.0)
+IS_BRIEF = "--brief" in sys.argv
+ROUNDS = 1 if IS_BRIEF else 7
+TASKS = 300 if IS_BRIEF else 1500
+TURN_S = 0.5 if IS_BRIEF else 2.0
+AWAY_S = 2.0 if IS_BRIEF else 60.0
 IN_FLIGHT = 300
 CONCURRENCIES = (10, 100)  # of tasks with steps: each engine is shown with the one at which it is fastest
-RATE_TIMES, SPEED_TIMES = 5.0, 2.0  # targets beside each other engine
+RATE_TIMES = 5.0  # the target for throughput, as a ratio to each other engine
+SPEED_TIMES = 2.0  # the same for latency
 RATE_MIN = 1000
 KEPT_BYTES_MAX = 1500  # what a finished task may take on disk
 SETUPS = "DBOS and Temporal are in their quick-start set-ups"
 
 
 def worker() -> Agent:
-    """What runs the tasks on each node."""
+    """Return the agent that runs the tasks on each node."""
     agent = Agent("worker")
 
     @agent.task("echo")
@@ -103,7 +108,8 @@ class Engine:
     """Another engine for durable tasks, in a process of its own."""
 
     def __init__(self, name: str, data: str) -> None:
-        self._name, self._command = name, [sys.executable, "-m", f"gossamer.bench.{name.lower()}_steps", data]
+        self._name = name
+        self._command = [sys.executable, "-m", f"gossamer.bench.{name.lower()}_steps", data]
 
     async def __aenter__(self) -> Engine:
         pipe = asyncio.subprocess.PIPE
@@ -116,7 +122,7 @@ class Engine:
         await self._process.wait()
 
     async def turn(self, in_flight: int, seconds: float) -> tuple[float, float]:
-        """As ``turns.turn``."""
+        """Run ``turns.turn`` in the engine's process, and return its figures."""
         assert self._process.stdin is not None and self._process.stdout is not None
         self._process.stdin.write(f"{in_flight} {seconds}\n".encode())
         while line := (await self._process.stdout.readline()).decode():
@@ -127,7 +133,7 @@ class Engine:
 
 
 def absent_engines() -> dict[str, str]:
-    """Those that cannot run here, each with how to install it."""
+    """Return the engines that are not installed, each with the way to install it."""
     absent = {} if find_spec("dbos") else {"DBOS": "pip install dbos"}
     if find_spec("temporalio") is None or shutil.which("temporal") is None:
         absent["Temporal"] = "pip install temporalio, and put `temporal` (conda-forge's temporalio-cli) on PATH"
@@ -142,7 +148,7 @@ async def compare_steps(node: Node, data: str) -> tuple[list[Line], list[str]]:
         return result
 
     absent = absent_engines()
-    others = [each for each in ("DBOS", "Temporal") if each not in absent]
+    others = [name for name in ("DBOS", "Temporal") if name not in absent]
     seen = defaultdict[tuple[str, int], list[tuple[float, float]]](list)
     async with AsyncExitStack() as stack:
         turns: dict[str, Callable[[int, float], Awaitable[tuple[float, float]]]] = {"we": partial(turn, run)}
@@ -174,27 +180,28 @@ async def compare_steps(node: Node, data: str) -> tuple[list[Line], list[str]]:
 
 
 async def submit(node: Node, numbers: Any) -> int:
-    """Submit a task for each number, so many at a time, and check the results; how many there were."""
+    """Run a task for each number, ``IN_FLIGHT`` at a time, and check the results. Returns their count."""
     count = 0
 
-    async def go_on() -> None:
+    async def submit_in_turn() -> None:
         nonlocal count
         for number in numbers:
             if await (await node.submit("echo", number)) != number:
                 raise AssertionError(f"the task {number} has another result")
             count += 1
 
-    await asyncio.gather(*(go_on() for _ in range(IN_FLIGHT)))
+    await asyncio.gather(*(submit_in_turn() for _ in range(IN_FLIGHT)))
     return count
 
 
 class RayTasks(Ray):
-    """The same with Ray's tasks, which are on no disk."""
+    """Runs short tasks in Ray, which does not store them on disk."""
 
     def rate(self, count: int) -> float:
-        """How many a second."""
+        """Run ``count`` tasks, and return the tasks per second."""
         echo = self._ray.remote(lambda number: number)
-        began, under_way = time.perf_counter(), deque[Any]()
+        began = time.perf_counter()
+        under_way = deque[Any]()
         for number in range(count):
             if len(under_way) == IN_FLIGHT:
                 self._ray.get(under_way.popleft())
@@ -204,7 +211,7 @@ class RayTasks(Ray):
 
 
 def until(end: float) -> Any:
-    """Numbers, as long as the time has not come."""
+    """Yield 1, 2, 3 and so on until the time ``end``."""
     number = 0
     while time.perf_counter() < end:
         number += 1
@@ -212,12 +219,14 @@ def until(end: float) -> Any:
 
 
 def disk_mb(data: Path) -> float:
-    """What a data directory has."""
-    return sum(each.stat().st_size for each in data.rglob("*") if each.is_file()) / 1e6
+    """Return the size of a data directory."""
+    return sum(path.stat().st_size for path in data.rglob("*") if path.is_file()) / 1e6
 
 
 async def main() -> None:
-    rates, costs, theirs = list[float](), list[float](), list[float]()
+    rates: list[float] = []
+    costs: list[float] = []
+    theirs: list[float] = []
     ray = RayTasks(3) if find_spec("ray") is not None else None
     with tempfile.TemporaryDirectory() as data, ExitStack() as stack:
         if ray is not None:

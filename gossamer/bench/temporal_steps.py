@@ -52,7 +52,8 @@ async def connect(server: subprocess.Popen[bytes], address: str) -> Client:
 
 
 async def serve(server: subprocess.Popen[bytes], address: str) -> None:
-    client, ids = await connect(server, address), count()
+    client = await connect(server, address)
+    ids = count()
 
     async def run(number: int) -> int:
         result: int = await client.execute_workflow(Steps.run, number, id=f"steps-{next(ids)}", task_queue=QUEUE)

@@ -19,11 +19,14 @@ FIGURES = "figures "  # begins a line of standard output with the figures of a t
 async def turn(run: Run, in_flight: int, seconds: float) -> tuple[float, float]:
     """Begin tasks for ``seconds``, ``in_flight`` at a time, and wait for all. Returns how many ended each second, and
     the median of the milliseconds from a submission to its result."""
-    numbers, took, first = count(), list[float](), time.perf_counter()
+    numbers = count()
+    took: list[float] = []
+    first = time.perf_counter()
 
     async def submit() -> None:
         while (began := time.perf_counter()) < first + seconds or not took:
-            if await run(number := next(numbers)) != number + len(STEPS):
+            number = next(numbers)
+            if await run(number) != number + len(STEPS):
                 raise AssertionError(f"the task {number} has another result")
             took.append(time.perf_counter() - began)
 
