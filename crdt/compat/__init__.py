@@ -25,7 +25,7 @@ else:
 
 T = TypeVar("T")
 
-INSIDE = frozenset({"gossamer", "mesh", "crdt", "sim", "dataclasses"})  # where no program is warned
+INSIDE = frozenset({"gossamer", "mesh", "crdt", "sim", "dataclasses"})  # a warning points at the first caller outside
 
 
 def moved(old_package: str, new_package: str, modules: str) -> dict[str, str]:
@@ -48,6 +48,8 @@ OLD_PATHS = {
     "crdt.sets": "crdt.types.add_wins_set",
     "crdt.strict": "crdt.types.remove_wins_set",
     "crdt.transaction": "crdt.engine.writer",
+    "crdt.types.number": "crdt.types.handle",
+    "crdt.types.reading": "crdt.types.text",
 }
 
 
@@ -60,7 +62,7 @@ def present_path(module: str) -> str:
 
 
 class _Alias(Loader):
-    """Loads an old path as the very module of the new one, so that both have the same classes."""
+    """Makes an old path import the same module object as the new one, so that both have the same classes."""
 
     def __init__(self, new: str, *, warns: bool) -> None:
         self._new = new
@@ -81,10 +83,10 @@ class _Alias(Loader):
 
 
 def alias_spec(old: str, new: str, *, warns: bool) -> ModuleSpec | None:
-    """What makes the import of ``old`` give the module ``new``. None if there is no such module."""
+    """Return a spec with which importing ``old`` gives the module ``new``, or None if that does not exist."""
     try:
         found = find_spec(new)
-    except ModuleNotFoundError:  # of a package above it
+    except ModuleNotFoundError:  # its parent package is missing
         return None
     if found is None:
         return None
@@ -92,22 +94,24 @@ def alias_spec(old: str, new: str, *, warns: bool) -> ModuleSpec | None:
     return ModuleSpec(old, _Alias(new, warns=warns), origin=found.origin, is_package=is_package)
 
 
-class _Finder:
-    """It comes last, so Python asks it only for modules that no other finder knows."""
+class _OldPathFinder:
+    """Resolves ``OLD_PATHS``. It comes last, so Python asks it only for modules that no other finder knows."""
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         new = present_path(name)
         return None if new == name else alias_spec(name, new, warns=True)
 
 
-sys.meta_path.append(_Finder())
+sys.meta_path.append(_OldPathFinder())
 
 
 def warn_renamed(old: str, new: str) -> None:
     """Warn at the line of the program that uses the old name."""
-    frame, depth = sys._getframe(1), 2
+    frame = sys._getframe(1)
+    depth = 2
     while frame.f_back is not None and frame.f_globals.get("__name__", "").partition(".")[0] in INSIDE:
-        frame, depth = frame.f_back, depth + 1
+        frame = frame.f_back
+        depth += 1
     warnings.warn(f"{old} is now {new}", DeprecationWarning, stacklevel=depth)
 
 
@@ -115,7 +119,8 @@ class Renamed:
     """The old name of an attribute or method: ``lost = Renamed("rejected_writes")`` in the class."""
 
     def __init__(self, new: str, old: str = "") -> None:
-        self._new, self._old = new, old
+        self._new = new
+        self._old = old
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._old = name
@@ -126,7 +131,7 @@ class Renamed:
 
 
 def with_old_settings(**names: str) -> Callable[[type[T]], type[T]]:
-    """Let a dataclass of settings accept and have them under old names too: ``old="new"``."""
+    """Let a dataclass accept and expose its settings under their old names too, given as ``old="new"``."""
 
     def decorate(cls: type[T]) -> type[T]:
         create: Any = cls.__init__

@@ -21,10 +21,9 @@ from crdt.sequence.nested import REVIVED, mark_of
 from crdt.types.add_wins_set import Set
 from crdt.types.bounded import Bounded
 from crdt.types.counter import AMOUNT_MAX
-from crdt.types.handle import HANDLES, Handle
+from crdt.types.handle import HANDLES, Handle, Number
 from crdt.types.list import List
 from crdt.types.map import MapStore, delete
-from crdt.types.number import Number
 from crdt.types.objects import Map, Objects
 from crdt.types.register import RegisterStore
 from crdt.types.text import CHUNK, Text
@@ -172,7 +171,7 @@ def _write_text(text: Text, wanted: str) -> None:
 
 
 def _write_list(handle: List, current: list[Content], wanted: list[Content]) -> None:
-    """Keep the elements that both have, and edit in place where as many lie between them."""
+    """Keep the common elements. Between them, edit in place if the counts match, and replace otherwise."""
     runs = common_runs([*map(fingerprint, current)], [*map(fingerprint, wanted)])
     consumed = 0  # of ``current``
     done = 0  # of ``wanted``: the list begins with these

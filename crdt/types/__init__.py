@@ -1,1 +1,1 @@
-"""The value types, one file each."""
+"""The value types, one file each. To add one, read ``flag`` and then ``counter``."""

@@ -1,4 +1,8 @@
-"""Add-wins sets."""
+"""The add-wins set, also known as the observed-remove set.
+
+Each addition is stored with its dot, and a removal deletes only the dots that its author had seen. So a concurrent
+addition survives. Elements are stored as canonical bytes (``raw``), so that lists and dicts can be elements too.
+"""
 
 from __future__ import annotations
 
@@ -27,16 +31,16 @@ from crdt.core.value import Value, check_packed, pack, unpack
 from crdt.types import set_elements
 from crdt.types.map import empty
 from crdt.types.placeholders import default_of
-from crdt.types.set_algebra import Algebra
-from crdt.types.set_elements import Cells, put_back
+from crdt.types.set_algebra import SetAlgebra
+from crdt.types.set_elements import Cells, set_cell
 
 
 class Put(Op, tag=6):
-    """Add an element (``present``) or remove it, and take the place of the dots of it that were seen."""
+    """Add or remove an element. Either replaces the additions that the author had seen."""
 
     element: bytes
-    present: bool
-    seen: tuple[int, ...]
+    present: bool  # True to add, False to remove
+    seen: tuple[int, ...]  # the dots that it replaces, encoded by ``Owner.seen``
 
     def perform(self, store: SetStore, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         raw = self.element
@@ -46,8 +50,8 @@ class Put(Op, tag=6):
             if self.present:
                 added[raw] = dot
             return not added
-        left = survivors(cell, dot, resolve(self.seen, refs))
-        put_back(added, raw, with_dot(left, dot) if self.present else left)
+        concurrent = survivors(cell, dot, resolve(self.seen, refs))
+        set_cell(added, raw, with_dot(concurrent, dot) if self.present else concurrent)
         return not added
 
     def check(self, needs: Needs) -> None:
@@ -60,10 +64,10 @@ class Put(Op, tag=6):
 
 @register(Put)
 class SetStore(Store):
-    """Add-wins: a remove removes the adds it saw, so an add nobody had seen stays. No tombstones.
+    """The dots of the surviving additions of each element. It needs no tombstones.
 
-    Join   per element of the dots: each kept unless the other side saw it and has it no more.
-    Cost   add, discard, ``in`` O(1); join and value O(n). An element is its canonical bytes and mostly one int.
+    Join   a dot stays unless the other side has seen it and no longer has it.
+    Cost   add, discard and ``in`` O(1); join and value O(n). An element takes its bytes and usually one int.
     Source Bieniusa et al. 2012, arXiv:1210.3368 (the optimised OR-set).
     """
 
@@ -74,14 +78,14 @@ class SetStore(Store):
         self.added: Cells = {}
 
     def members(self) -> Sequence[bytes]:
-        """Elements that are in."""
-        return self.added  # type: ignore[return-value]  # which iterates them, and makes a set at once
+        """Return the present elements, for iteration and ``len``."""
+        return self.added  # type: ignore[return-value]  # the dict does both without a copy
 
     def has(self, raw: bytes) -> bool:
         return raw in self.added
 
     def at(self, raw: bytes) -> Iterator[Dot]:
-        """The dots of one element."""
+        """Yield the dots of one element."""
         yield from dots_of(self.added.get(raw, ()))
 
     def is_live(self) -> bool:
@@ -95,11 +99,15 @@ class SetStore(Store):
 
     def mark(self, names: ActorTable) -> Any:
         members: Any = self.members()
-        return members.copy().keys() if type(members) is dict else dict.fromkeys(members).keys()  # a copy costs least
+        if type(members) is dict:
+            return members.copy().keys()  # copying a dict is cheaper than building a set
+        return dict.fromkeys(members).keys()
 
     def shows(self, mark: Any, names: ActorTable) -> bool:
         members: Any = self.members()
-        return bool(mark == (members if type(members) is dict else dict.fromkeys(members)).keys())
+        if type(members) is not dict:
+            members = dict.fromkeys(members)
+        return bool(mark == members.keys())
 
     def size(self) -> int:
         return len(self.added)
@@ -118,22 +126,22 @@ class SetStore(Store):
         return set_elements.freeze(self.added, names)
 
     def thaw(self, plain: bytes, names: Thaw, depth: int) -> None:
-        here = names.existing
-        self.added = set_elements.thaw(plain, names, None if here is None else here.added)
+        existing = names.existing
+        self.added = set_elements.thaw(plain, names, None if existing is None else existing.added)
 
     def copy(self) -> SetStore:
-        twin = type(self)()
-        twin.added = dict(self.added)
-        return twin
+        clone = type(self)()
+        clone.added = dict(self.added)
+        return clone
 
     def memento(self, op: Any, dot: Dot, refs: Sequence[int]) -> Any:
         return op.element, self.added.get(op.element)
 
     def restore(self, memento: Any) -> None:
-        put_back(self.added, *memento)
+        set_cell(self.added, *memento)
 
 
-class Set(Algebra):
+class Set(SetAlgebra):
     """A shared set with the methods and operators of Python's ``set``. Of a concurrent add and remove, the add wins."""
 
     __slots__ = ()
@@ -173,6 +181,8 @@ class Set(Algebra):
 
     def clear(self) -> None:
         """Remove all elements, as one change."""
+        # Deleting the whole object takes only one operation, but it loses to concurrent additions. So a remove-wins
+        # set must remove each element.
         if self._store is not SetStore or not empty(self._doc, self._path, self._store):
             super().clear()
 

@@ -1,11 +1,13 @@
-"""Bounded counter: never below zero, whatever replicas do at the same time. A replica can only spend rights that it
-holds.
+"""The bounded counter, which stays at or above zero without coordination.
+
+Checking the value before a decrement is not enough, since two replicas may both take the last unit. So the value is
+divided into *rights*. Each right belongs to one actor, and only that actor may spend it or transfer it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -15,11 +17,11 @@ from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import BoundExceeded, InvalidBytes, InvalidValue
 from crdt.core.path import Step, below
 from crdt.types.counter import AMOUNT_MAX, whole
-from crdt.types.counter_rows import NOTHING, ForgetRows, Row, RowStore, Sums, narrow, wide
+from crdt.types.counter_rows import NOTHING, ForgetRows, Row, RowStore, Sums, decode_total, encode_total
+from crdt.types.handle import Number
 from crdt.types.map import MapStore
-from crdt.types.number import Number
 
-GRANT_MAX = AMOUNT_MAX << 1  # an amount, and what makes up for a debt; a larger one takes several
+GRANT_MAX = AMOUNT_MAX << 1  # a grant also repays its author's debt; a larger debt takes several grants
 
 
 class Grant(Op, tag=2):
@@ -37,14 +39,15 @@ class Grant(Op, tag=2):
 
 
 class Transfer(Op, tag=3):
-    """Hand ``amount`` rights of the author over to the actor ``to`` refers to."""
+    """Give ``amount`` of the author's rights to another actor."""
 
     amount: int
-    to: int
+    to: int  # a reference, from ``Owner.refer``
 
     def perform(self, store: BoundedStore, dot: Dot, refs: Sequence[int], stamp: int) -> None:
-        row, to = store.latest(dot), refs[self.to]
-        row.sent = {**row.sent, to: row.sent.get(to, 0) + self.amount}
+        row = store.latest(dot)
+        receiver = refs[self.to]
+        row.sent = {**row.sent, receiver: row.sent.get(receiver, 0) + self.amount}
 
     def check(self, needs: Needs) -> None:
         super().check(needs)
@@ -53,7 +56,7 @@ class Transfer(Op, tag=3):
 
 
 class Regrant(Grant, tag=33):
-    """The same, after a removal of all its author did before: a new row takes the place of the old one."""
+    """A grant that begins a new row, because the author's old one is spent."""
 
     def perform(self, store: BoundedStore, dot: Dot, refs: Sequence[int], stamp: int) -> None:
         store.begin(dot)
@@ -61,7 +64,7 @@ class Regrant(Grant, tag=33):
 
 
 class Retransfer(Transfer, tag=34):
-    """A transfer, as ``Regrant`` is a grant."""
+    """A transfer that begins a new row, because the author's old one is spent."""
 
     def perform(self, store: BoundedStore, dot: Dot, refs: Sequence[int], stamp: int) -> None:
         store.begin(dot)
@@ -69,25 +72,26 @@ class Retransfer(Transfer, tag=34):
 
 
 class Inherit(Transfer, tag=35):
-    """Take ``amount`` rights from ``to``, a former log of the same writer. The row has it as a negative transfer."""
+    """Take ``amount`` rights from ``to``, a former log of the same writer. It is stored as a negative transfer."""
 
     def perform(self, store: BoundedStore, dot: Dot, refs: Sequence[int], stamp: int) -> None:
-        row, former = store.latest(dot), refs[self.to]
+        row = store.latest(dot)
+        former = refs[self.to]
         row.sent = {**row.sent, former: row.sent.get(former, 0) - self.amount}
 
 
 class ForgetBounded(ForgetRows, tag=43):
-    """Forget rows of a bounded counter that count no more."""
+    """Discard the spent rows of a bounded counter."""
 
 
 @register(Grant, Transfer, Regrant, Retransfer, Inherit, ForgetBounded)
 class BoundedStore(RowStore):
-    """Escrow: an increment grants rights to its maker, a decrement spends rights its maker holds, rights move.
+    """An escrow: an increment grants rights to its author, and a decrement spends rights of its author.
 
-    Law    an actor alone changes its row, and only as far as its own rights go; so no row of rights, and no sum of
-           them, is ever below zero. A lost log takes its rights along.
-    Join   see ``counter_rows``: a counter whose rows are rights. A removal saw rows, which count no more. A decrement
-           made beside it may then exceed what its maker has left: that reads as 0, and the next grant makes up for it.
+    Law    an actor spends and transfers only the rights that it holds, so concurrent decrements cannot overdraw the
+           counter. If a log is lost, its rights are lost with it.
+    Join   as in ``RowStore``. A removal cancels the rights that it saw, so a concurrent decrement can leave its author
+           in debt. A debt reads as 0, and that actor's next grant repays it.
     Cost   O(actors + transfers) for everything.
     Source Balegas et al. 2015 (bounded counter CRDT), doi:10.1109/SRDS.2015.32.
     """
@@ -97,23 +101,22 @@ class BoundedStore(RowStore):
     _forget = ForgetBounded
 
     def latest(self, dot: Dot) -> Row:
-        """The row of the author of ``dot``, which is the latest of its operations here."""
+        """Record ``dot`` as the latest operation of its author, and return that actor's row."""
         row = self.table.get(dot & INDEX_MASK) or self.begin(dot)
         row.last = dot >> INDEX_BITS
         return row
 
     def rights(self) -> dict[int, int]:
-        """Rights by actor number, debts too."""
+        """Return the rights by actor number. A debt is negative."""
         held: dict[int, int] = {}
         for index, row in self.table.items():
             if row.is_spent:
                 continue
-            _, base, base_sent = row.base
-            held[index] = held.get(index, 0) + row.total - base
-            for to, total in row.sent.items():
-                moved = total - base_sent.get(to, 0)
+            held[index] = held.get(index, 0) + row.total - row.base.total
+            for receiver, total in row.sent.items():
+                moved = total - row.base.sent.get(receiver, 0)
                 held[index] -= moved
-                held[to] = held.get(to, 0) + moved
+                held[receiver] = held.get(receiver, 0) + moved
         return held
 
     def value(self, names: ActorTable) -> int:
@@ -124,30 +127,32 @@ class BoundedStore(RowStore):
         plain = []
         for index in sorted(self.table, key=ranks.__getitem__):
             row = self.table[index]
-            sums, base = row.sums(), row.base
-            if live:
-                if row.is_spent:
-                    continue
-                left = {to: total - base[2].get(to, 0) for to, total in row.sent.items()}
-                sums = row.last, row.total - base[1], {to: moved for to, moved in left.items() if moved}
+            if not live:
+                sums = row.sums()
+                base = row.base
+                length = row.last - row.first
+            elif row.is_spent:
+                continue
+            else:
+                sums = _sums_since_removal(row)
                 base = NOTHING
-            length = 0 if live else row.last - row.first
+                length = 0
             plain.append((ranks[index], length, _freeze_sums(sums, ranks), _freeze_sums(base, ranks)))
         return plain
 
     def thaw(self, plain: bytes, names: Thaw, depth: int) -> None:
         for rank, length, sums, base in _rows_decode(plain):
             index = names.index(rank)
-            if index in self.table or not 0 <= length < sums[0]:
+            if index in self.table or not 0 <= length < sums.seq:
                 raise InvalidBytes("a bounded counter's row twice, or of no allowed shape")
             last, total, sent = _thaw_sums(rank, sums, names)
-            seen = _thaw_sums(rank, base, names) if base[0] else NOTHING
+            seen = _thaw_sums(rank, base, names) if base.seq else NOTHING
             self.table[index] = Row(last - length, last, total, sent, seen)
 
     def mentions(self) -> Iterator[int]:
         for row in self.table.values():
             yield from row.sent
-            yield from row.base[2]
+            yield from row.base.sent
 
 
 class Bounded(Number):
@@ -162,6 +167,7 @@ class Bounded(Number):
     def increment(self, amount: int = 1) -> None:
         """Add ``amount``, which must not be negative. This actor receives the rights to subtract it."""
         whole(amount)
+        # A debt reads as 0, so the grant must repay it for the value to rise by ``amount``.
         debt = min(0, self._held())
         self._grant(min(amount - debt, GRANT_MAX))
 
@@ -186,7 +192,7 @@ class Bounded(Number):
         if to == self._doc.actor:
             raise InvalidValue("rights are transferred to another actor")
         self._require(amount)
-        self._doc.seen(())
+        self._doc.seen(())  # drops the references of the previous operation
         transfer = Retransfer if self._is_spent() else Transfer
         self._doc.write(transfer(self._wire, amount, self._doc.refer(to)))
 
@@ -198,7 +204,8 @@ class Bounded(Number):
     @property
     def holders(self) -> dict[str, int]:
         """The rights of each actor, including this one."""
-        store, actors = self._doc.find(self._path, BoundedStore), self._doc.actors
+        store = self._doc.find(self._path, BoundedStore)
+        actors = self._doc.actors
         held = {} if store is None else store.rights()
         return {actors.names[index]: held[index] for index in actors.ordered(held) if held[index] > 0}
 
@@ -209,7 +216,8 @@ class Bounded(Number):
         return 0 if store is None else store.value(self._doc.actors)
 
     def _grant(self, amount: int) -> None:
-        self._doc.write((Regrant if self._is_spent() else Grant)(self._wire, amount))
+        grant = Regrant if self._is_spent() else Grant
+        self._doc.write(grant(self._wire, amount))
 
     def _is_spent(self) -> bool:
         store = self._doc.find(self._path, BoundedStore)
@@ -229,9 +237,12 @@ class Bounded(Number):
 
 
 def inherit(counter: Bounded, former: str) -> None:
-    """Take all rights of an actor that writes no more, and whose operations are all here."""
+    """Take all rights of the actor ``former``.
+
+    It must never write again, and this replica must have all its operations. Otherwise a right could be spent twice.
+    """
     if counter._is_spent():
-        counter._grant(0)
+        counter._grant(0)  # begins a new row, which ``Inherit`` cannot do
     while amount := min(counter.holders.get(former, 0), AMOUNT_MAX):
         counter._doc.seen(())
         counter._doc.write(Inherit(counter._wire, amount, counter._doc.refer(former)))
@@ -249,27 +260,39 @@ def bounded_paths(place: Store, above: tuple[Step, ...]) -> Iterator[tuple[Step,
             yield from bounded_paths(store, below(above, step))
 
 
+class _FrozenSums(NamedTuple):
+    seq: int
+    total: int | bytes
+    transfers: list[int | bytes]  # a flat list of pairs: the receiver's rank and the amount
+
+
+def _sums_since_removal(row: Row) -> Sums:
+    sent = {}
+    for receiver, total in row.sent.items():
+        moved = total - row.base.sent.get(receiver, 0)
+        if moved:
+            sent[receiver] = moved
+    return Sums(row.last, row.total - row.base.total, sent)
+
+
 def _freeze_sums(sums: Sums, ranks: dict[int, int]) -> tuple[Any, ...]:
-    seq, total, sent = sums
-    return (
-        seq,
-        wide(total),
-        [each for to in sorted(sent, key=ranks.__getitem__) for each in (ranks[to], wide(sent[to]))],
-    )
+    transfers: list[int | bytes] = []
+    for receiver in sorted(sums.sent, key=ranks.__getitem__):
+        transfers += (ranks[receiver], encode_total(sums.sent[receiver]))
+    return sums.seq, encode_total(sums.total), transfers
 
 
-def _thaw_sums(rank: int, plain: tuple[int, int | bytes, list[int | bytes]], names: Thaw) -> Sums:
-    seq, own, moved = plain
-    if len(moved) % 2:
+def _thaw_sums(rank: int, plain: _FrozenSums, names: Thaw) -> Sums:
+    seq, total, transfers = plain
+    if len(transfers) % 2:
         raise InvalidBytes("half a transfer")
     sent = {}
-    for at in range(0, len(moved), 2):
-        to = moved[at]
-        if type(to) is not int:
+    for at in range(0, len(transfers), 2):
+        receiver, amount = transfers[at : at + 2]
+        if type(receiver) is not int:
             raise InvalidBytes("a transfer to nobody")
-        sent[names.index(to)] = narrow(moved[at + 1])
-    return names.dot(rank, seq) >> INDEX_BITS, narrow(own), sent
+        sent[names.index(receiver)] = decode_total(amount)
+    return Sums(names.dot(rank, seq) >> INDEX_BITS, decode_total(total), sent)
 
 
-_SumsPlain = tuple[int, int | bytes, list[int | bytes]]
-_rows_decode = msgspec.msgpack.Decoder(list[tuple[int, int, _SumsPlain, _SumsPlain]]).decode
+_rows_decode = msgspec.msgpack.Decoder(list[tuple[int, int, _FrozenSums, _FrozenSums]]).decode

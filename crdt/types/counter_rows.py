@@ -1,9 +1,16 @@
-"""The state that counters have in common: one row per actor, and the part of it that was removed."""
+"""The state that the counter and the bounded counter share: one row of running totals for each actor.
+
+A removal cannot simply delete a row, because a concurrent increment must survive it, and the row has only the sum. So
+it records the totals that it saw as the row's *baseline*. Only what was added beyond the baseline counts.
+
+A row is *spent* when its baseline includes its last operation. An actor that finds its row spent begins a new one. So
+once all replicas have seen the removal, no operation will continue the old row, and garbage collection discards it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, ClassVar, TypeAlias
+from typing import Any, ClassVar, NamedTuple
 
 import msgspec
 
@@ -12,43 +19,56 @@ from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
 from crdt.core.path import Path
 
-Sums: TypeAlias = tuple[int, int, Mapping[int, int]]  # as of which operation; the total; handed over, by receiver
-NOTHING: Sums = (0, 0, {})
+
+class Sums(NamedTuple):
+    """The totals of a row as they were after the operation ``seq``."""
+
+    seq: int
+    total: int
+    sent: Mapping[int, int]
+
+
+NOTHING = Sums(0, 0, {})
 
 
 class Row(msgspec.Struct, gc=False, eq=False):
-    """What one actor did to a counter. Only the actor's own operations change it. It holds only numbers, so the
-    garbage collector need not track it."""
+    """What one actor did to a counter. It holds only numbers, so Python's garbage collector need not track it."""
 
-    first: int  # seq of its first operation: which row it is
-    last: int  # seq of its latest
-    total: int  # added less taken away
-    sent: Mapping[int, int]  # handed over, by receiver: of a bounded counter only
-    base: Sums  # what the latest removal saw of it
+    first: int  # the sequence number of its first operation, which distinguishes it from the actor's earlier rows
+    last: int  # that of its latest operation
+    total: int  # increments minus decrements
+    # The rights that a bounded counter has transferred, by receiver. Copies and baselines share this mapping, so it is
+    # replaced instead of changed.
+    sent: Mapping[int, int]
+    base: Sums  # the baseline
 
     @property
     def is_spent(self) -> bool:
-        """Whether nothing of it counts any more."""
-        return self.last <= self.base[0]
+        """Whether all its operations have been removed."""
+        return self.last <= self.base.seq
 
     def sums(self) -> Sums:
-        """It as it is now."""
-        return self.last, self.total, self.sent
+        return Sums(self.last, self.total, self.sent)
+
+    def advance_base(self, seen: Sums) -> None:
+        """Record what a removal saw. The one that saw most wins, so removals may arrive in any order."""
+        if (seen.seq, seen.total) > (self.base.seq, self.base.total):
+            self.base = seen
 
     def copy(self) -> Row:
         return Row(self.first, self.last, self.total, self.sent, self.base)
 
 
 class ForgetRows(Op):
-    """Forget rows that count no more, for good: who (0 for oneself, else a reference, plus 1), seq, who, seq, …"""
+    """Discard spent rows. Garbage collection writes this operation."""
 
     shows: ClassVar[bool] = False
-    rows: list[int]
+    rows: list[int]  # the actor and last sequence number of each, encoded by ``write_limits``
 
     def perform(self, store: RowStore, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         spent = store.spent()
         for index, seq in read_limits(self.rows, dot, refs).items():
-            if spent.get(index) == seq:
+            if spent.get(index) == seq:  # otherwise the actor has written since, or the row is already discarded
                 del store.table[index]
         return not store.table
 
@@ -58,12 +78,10 @@ class ForgetRows(Op):
 
 
 class RowStore(Store):
-    """A row an actor. It is *spent* once a removal saw all of it. Its actor then goes on in a new row, so that what the
-    old and the new one hold is never taken for each other; and once everybody has seen that removal, and so nobody can
-    name the old one with effect, it is forgotten (``garbage``).
+    """The latest row of each actor.
 
-    Join   per actor the later row; of one row the later sums and the later base. A row that one side lacks and has seen
-           was forgotten. Commutative, associative, idempotent; bottom is empty.
+    Join   of two rows of one actor, the newer wins. Two copies of one row give the later totals and the later baseline.
+           Commutative, associative and idempotent; bottom is empty.
     """
 
     __slots__ = ("table",)
@@ -73,21 +91,22 @@ class RowStore(Store):
         self.table: dict[int, Row] = {}  # by actor number
 
     def begin(self, dot: Dot) -> Row:
-        """A new row of the author of ``dot``, in place of an old one."""
+        """Begin and return a row for the author of ``dot``. It replaces that actor's old row."""
         seq = dot >> INDEX_BITS
-        row = self.table[dot & INDEX_MASK] = Row(seq, seq, 0, NOTHING[2], NOTHING)
+        row = Row(seq, seq, 0, NOTHING.sent, NOTHING)
+        self.table[dot & INDEX_MASK] = row
         return row
 
     def recount(self) -> None:
-        """Rows were changed at will: what is summed up from them is to be made anew."""
+        """Recompute what a subclass caches, after the rows have changed."""
 
     def is_spent(self, index: int) -> bool:
-        """Whether there is a row of that actor, and nothing of it counts any more."""
+        """Whether the actor ``index`` has a spent row."""
         row = self.table.get(index)
-        return row is not None and row.last <= row.base[0]
+        return row is not None and row.last <= row.base.seq
 
     def spent(self) -> dict[int, int]:
-        """Rows that count no more: the seq of their latest operation, by actor number."""
+        """Return the last sequence number of each spent row, by actor number."""
         return {index: row.last for index, row in self.table.items() if row.is_spent}
 
     def is_live(self) -> bool:
@@ -107,29 +126,35 @@ class RowStore(Store):
 
     def write_row(self, row: tuple[Any, ...], ref: Callable[[int], int]) -> list[Any]:
         seq, total, sent = row
-        return [seq, wide(total), *(each for to, moved in sent.items() for each in (ref(to), wide(moved)))]
+        plain = [seq, encode_total(total)]
+        for receiver, amount in sent.items():
+            plain += (ref(receiver), encode_total(amount))
+        return plain
 
     def read_row(self, plain: Sequence[Any], refs: Sequence[int]) -> tuple[Any, ...]:
-        sent = {refs[plain[at]]: narrow(plain[at + 1]) for at in range(2, len(plain), 2)}
-        return plain[0], narrow(plain[1]), sent
+        seq, total = plain[:2]
+        sent = {refs[plain[at]]: decode_total(plain[at + 1]) for at in range(2, len(plain), 2)}
+        return seq, decode_total(total), sent
 
     @staticmethod
     def check_row(plain: Sequence[Any], needs: Needs) -> None:
         if len(plain) < 2 or len(plain) % 2:
             raise InvalidBytes("a counter's row of another shape")
-        narrow(plain[1])
+        decode_total(plain[1])
         for at in range(2, len(plain), 2):
             needs.named(plain[at])
-            narrow(plain[at + 1])
+            decode_total(plain[at + 1])
 
     def remove(self, by: Dot, seen: Seen, rows: Rows) -> None:
+        # The author of the removal has seen its own row in full, so the operation does not carry that one.
         own = self.table.get(by & INDEX_MASK)
         if own is not None:
-            rebase(own, own.sums())
-        for index, sums in rows.items():
+            own.advance_base(own.sums())
+        for index, (seq, total, sent) in rows.items():
             row = self.table.get(index)
-            if row is not None and sums[0] >= row.first:
-                rebase(row, sums)
+            # The totals of an earlier row must not be subtracted from this one, which began at zero.
+            if row is not None and seq >= row.first:
+                row.advance_base(Sums(seq, total, sent))
         self.recount()
 
     def removed_count(self) -> int:
@@ -139,8 +164,8 @@ class RowStore(Store):
         return [self.spent()]
 
     def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
-        still = self.spent()
-        rows = {index: seq for index, seq in found.items() if still.get(index) == seq}
+        spent = self.spent()
+        rows = {index: seq for index, seq in found.items() if spent.get(index) == seq}
         if rows:
             yield self._forget(path, write_limits(rows, doc)), len(rows)
 
@@ -148,6 +173,7 @@ class RowStore(Store):
 
     def join(self, other: RowStore, mine: Clock, theirs: Clock) -> None:
         table = self.table
+        # A side that has seen a row and lacks it has discarded it. The join must not bring it back.
         for index, row in list(table.items()):
             if index not in other.table and covers(theirs, row.last << INDEX_BITS | index):
                 del table[index]
@@ -160,42 +186,40 @@ class RowStore(Store):
                 table[index] = row
             elif row.first == own.first:
                 if row.last > own.last:
-                    own.last, own.total, own.sent = row.sums()
-                rebase(own, row.base)
+                    own.last = row.last
+                    own.total = row.total
+                    own.sent = row.sent
+                own.advance_base(row.base)
         self.recount()
 
     def copy(self) -> Any:
-        twin = type(self)()
-        twin.table = {index: row.copy() for index, row in self.table.items()}
-        twin.recount()
-        return twin
+        clone = type(self)()
+        clone.table = {index: row.copy() for index, row in self.table.items()}
+        clone.recount()
+        return clone
 
     def memento(self, op: Any, dot: Dot, refs: Sequence[int]) -> Any:
-        own = self.table.get(dot & INDEX_MASK)
-        return dict(self.table), dot & INDEX_MASK, None if own is None else own.copy()
+        # An operation changes only its author's row in place, so the others need no copy.
+        author = dot & INDEX_MASK
+        table = dict(self.table)
+        if author in table:
+            table[author] = table[author].copy()
+        return table
 
     def restore(self, memento: Any) -> None:
-        self.table, own, row = memento
-        if row is not None:
-            self.table[own] = row
+        self.table = memento
         self.recount()
 
 
-def rebase(row: Row, base: Sums) -> None:
-    """A removal saw ``base`` of ``row``; the later one counts."""
-    if base[:2] > row.base[:2]:
-        row.base = base
-
-
-def wide(number: int) -> int | bytes:
-    """A sum as it travels: MessagePack's integers end at 64 bits, sums of many do not."""
+def encode_total(number: int) -> int | bytes:
+    """Return the wire form of a total. One that exceeds MessagePack's 64 bits becomes bytes."""
     if -(1 << 63) <= number < 1 << 63:
         return number
     return number.to_bytes(number.bit_length() // 8 + 1, "big", signed=True)
 
 
-def narrow(number: int | bytes) -> int:
-    """Back from ``wide``. Raises ``InvalidBytes``."""
+def decode_total(number: int | bytes) -> int:
+    """Decode the result of ``encode_total``. Raises ``InvalidBytes``."""
     if type(number) is int:
         return number
     if not isinstance(number, bytes) or not 8 <= len(number) <= 24:

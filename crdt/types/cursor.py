@@ -1,4 +1,7 @@
-"""What texts and lists have in common for users, and cursors: places that move along with their neighbours."""
+"""The base class of the handles of texts and lists, and their cursors.
+
+An index becomes stale when another replica inserts or removes before it. A cursor names an element, so it stays valid.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ _Anchor = tuple[list[str], list[tuple[_Number, tuple[_Number, _Number, _Number, 
 
 
 class SequenceHandle(Container):
-    """What handles of a text and of a list have in common."""
+    """Translates the indices of a text or list into operations, which name elements."""
 
     __slots__ = ()
     _store: ClassVar[Any]
@@ -35,7 +38,8 @@ class SequenceHandle(Container):
 
     def cursor(self, index: int) -> Cursor:
         """Return a cursor that follows the element now at ``index``. A cursor at the end stays at the end."""
-        size, index = len(self), operator.index(index)
+        size = len(self)
+        index = operator.index(index)
         if not 0 <= index <= size:
             raise IndexError(f"index {index} of {size}")
         store = self._doc.find(self._path, self._store)
@@ -56,12 +60,16 @@ class SequenceHandle(Container):
         return self._cursor_of(runs)
 
     def _cursor_of(self, runs: list[ElementRun]) -> Cursor:
-        cursor = Cursor(self, (runs[0].actor, *runs[0].edges[:2]) if runs else None)
+        name = None
+        if runs:
+            seq, offset, _, _ = runs[0].edges
+            name = (runs[0].actor, seq, offset)
+        cursor = Cursor(self, name)
         cursor._runs = runs
         return cursor
 
     def _place(self, store: SequenceStore | None, index: int) -> Place:
-        """Where to put something in before ``index``, for the operation about to be written."""
+        """Encode the position before ``index``, for the next operation."""
         if store is None:
             return 0
         doc = self._doc
@@ -71,39 +79,46 @@ class SequenceHandle(Container):
         return write_place(store, store.hook(index, doc.forgets), doc)
 
     def _checked(self, index: int) -> int:
-        size, index = len(self), operator.index(index)
+        """Return ``index`` counted from the start. Raises ``IndexError``."""
+        size = len(self)
+        index = operator.index(index)
         if not -size <= index < size:
             raise IndexError(f"index {index} of {size}")
         return index % size
 
     def _drop(self, index: int | slice) -> None:
-        """Remove what a Python index or slice means."""
+        """Do ``del self[index]``."""
         if isinstance(index, slice):
             wanted = range(*index.indices(len(self)))
             if wanted.step == 1 and wanted:
                 self._remove(wanted[0], len(wanted))
             elif wanted:
                 with self._doc.together():
-                    for each in sorted(wanted, reverse=True):
-                        self._remove(each, 1)
+                    for position in sorted(wanted, reverse=True):
+                        self._remove(position, 1)
         else:
             self._remove(self._checked(index), 1)
 
     def _remove(self, index: int, count: int) -> None:
-        """Remove ``count`` elements from ``index`` on, which are there."""
+        """Remove ``count`` elements, starting at ``index``. The caller has checked that they exist."""
         doc = self._doc
         store = doc.target(self._wire, self._store)
         if not count:
             return
         ranges = store.ranges(index, count)
         if len(ranges) > 1:
-            ranges.sort(key=lambda each: (each[0] != doc.index, each))
+            ranges.sort(key=self._own_ranges_first)
         if len(ranges) <= RANGES_MAX:
             doc.write(self._erase(self._wire, write_targets(store, ranges, doc)), True, store)
             return
         with self._doc.together():
             for at in range(0, len(ranges), RANGES_MAX):
                 doc.write(self._erase(self._wire, write_targets(store, ranges[at : at + RANGES_MAX], doc)))
+
+    def _own_ranges_first(self, elements: tuple[int, int, int]) -> tuple[bool, tuple[int, int, int]]:
+        """A sort key that groups ranges by actor, beginning with this one."""
+        actor, _, _ = elements
+        return actor != self._doc.index, elements
 
 
 class Cursor:
@@ -118,7 +133,7 @@ class Cursor:
     def __init__(self, handle: SequenceHandle, name: tuple[str, int, int] | None) -> None:
         self._handle = handle
         self.name = name
-        self._runs: list[ElementRun] = []
+        self._runs: list[ElementRun] = []  # the element, and its successors in case it is purged
         if name is not None:
             actor, seq, offset = name
             self._runs.append(ElementRun(actor, (seq, offset, seq, offset)))

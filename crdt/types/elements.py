@@ -1,4 +1,4 @@
-"""The elements of a list or a text, by name and by index."""
+"""Lets tables and defaults find elements of a list or text by their names, which are stable, and remove them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from crdt.types.cursor import SequenceHandle
 
 
 def names_in(store: SequenceStore) -> list[Name]:
-    """The names of the elements that show, in their order."""
+    """Return the names of the visible elements, in their order."""
     spans = [span for span in store.spans if span.live]
     places = [span.first + (offset << INDEX_BITS) for span in spans for offset in range(len(span.content))]
     if isinstance(store, ListStore):
@@ -23,6 +23,8 @@ def names_in(store: SequenceStore) -> list[Name]:
 
 def remove_at(handle: SequenceHandle, indices: Iterable[int]) -> None:
     """Remove these elements, with one operation for each run of neighbours."""
+    # Removing from the end keeps the other indices valid. Within a run the index falls by one as the count rises by
+    # one, so their sum is constant.
     for _, pairs in groupby(enumerate(sorted(indices, reverse=True)), sum):
         run = [index for _, index in pairs]
         handle._remove(run[-1], len(run))

@@ -1,4 +1,16 @@
-"""Flags: enable-wins and disable-wins. Each is the set of its rule with one possible element."""
+"""Flags: shared booleans. Each is a set with one possible element, and takes its rule for conflicts from that set.
+
+This is the shortest value type, and the example to follow for a new one. ``crdt/core/causal.py`` defines the terms.
+
+1. Define an ``Op`` for each kind of write (``Turn``). Its tag and its fields, in order, are the format on the wire
+   and on disk. Choose a tag that is not in ``causal.OPERATIONS``, and never change it.
+2. Define a ``Store`` for the state (``FlagStore``), with a new ``kind``, and ``register`` it with its operations. The
+   flag inherits the state of a set. ``counter`` explains how to write a state of your own.
+3. Define a ``Handle``, which programs use (``Flag``). Setting its ``_store`` registers it. From then on
+   ``doc.object(key, YourHandle)`` opens the type, and every replica that imports your module can decode it.
+4. To build the type in, follow "A value type" in ``CONTRIBUTING.md``. ``tests/crdt/test_every_type.py`` checks the laws
+   of each registered type.
+"""
 
 from __future__ import annotations
 
@@ -15,29 +27,35 @@ from crdt.types.handle import Handle
 from crdt.types.placeholders import default_of
 from crdt.types.remove_wins_set import Concede, PutStrict, Settle, StrictSetStore
 
-ON = pack(True)
+ON = pack(True)  # the only element; the flag is enabled while its set has it
 
 
 class Turn(Op, tag=8):
     """Turn the flag on or off."""
 
     on: bool
-    seen: tuple[int, ...]
+    seen: tuple[int, ...]  # the dots that it replaces, encoded by ``Owner.seen``
 
     @property
     def element(self) -> bytes:
+        """The element that ``SetStore.memento`` must save to undo this operation."""
         return ON
 
     def perform(self, store: Any, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
+        # This runs once on each replica, including the author's. The document has created ``store`` if it was missing.
+        # Concurrent operations arrive in any order, and every order must give the same state. It must not raise.
+        # True means that the store may now be empty, so that the document can discard it.
         return Put(self.path, ON, self.on, self.seen).perform(store, dot, refs, stamp)
 
     def check(self, needs: Needs) -> None:
+        # This runs when a change is decoded, and is the last chance to reject it. msgspec has checked the field types.
         check_path(self.path, needs)
+        # The change must wait for the operations that it replaces. If one arrived later, it would never be removed.
         needs.seen(self.seen)
 
 
 class TurnStrict(Turn, tag=9):
-    """The same for a disable-wins flag."""
+    """Turn a disable-wins flag on or off. It needs its own tag, since the tag selects the type of the store."""
 
     def perform(self, store: Any, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         return PutStrict(self.path, ON, self.on, self.seen).perform(store, dot, refs, stamp)
@@ -45,26 +63,26 @@ class TurnStrict(Turn, tag=9):
 
 @register(Turn)
 class FlagStore(SetStore):
-    """Enable-wins: a disable removes the enables it saw."""
+    """Enable-wins: a disable removes only the enables that its author had seen."""
 
     __slots__ = ()
-    kind = "flag"
+    kind = "flag"  # snapshots store this name, so it must never change
 
     def value(self, names: ActorTable) -> bool:
         return self.has(ON)
 
 
 class SettleFlag(Settle, tag=41):
-    """The same for a disable-wins flag."""
+    """Discard the disables that all replicas have seen."""
 
 
 class ConcedeFlag(Concede, tag=49):
-    """The same for a disable-wins flag."""
+    """Discard the enables that lost to a disable."""
 
 
 @register(TurnStrict, SettleFlag, ConcedeFlag)
 class StrictFlagStore(StrictSetStore):
-    """Disable-wins: an enable cancels the disables it saw; on while enabled and no disable is left."""
+    """Disable-wins: an enable cancels the disables that its author had seen. Any other disable keeps the flag off."""
 
     __slots__ = ()
     kind = "flag-disable-wins"
@@ -88,17 +106,22 @@ class Flag(Handle):
 
     def disable(self) -> None:
         """Set the flag to ``False``."""
-        self._doc.target(self._path, self._store, False)  # raises for another type
-        if self.value:
+        self._doc.target(self._path, self._store, expands=False)  # raises ``TypeClash`` for another type
+        if self.value:  # otherwise there is no enable to remove
             self._write(False)
 
     @property
     def value(self) -> bool:
         """Whether the flag is enabled. ``False`` if it does not exist."""
-        store = self._doc.find(self._path, self._store)
-        return (store is not None and store.has(ON)) or bool(default_of(self._doc, self._path, self._store))
+        store = self._doc.find(self._path, self._store)  # None before the first write
+        if store is not None and store.has(ON):
+            return True
+        # Only the types in ``placeholders.DEFAULT_TYPES`` can have a default.
+        return bool(default_of(self._doc, self._path, self._store))
 
     def _write(self, on: bool) -> None:
+        # A handle never changes its store. It writes an operation, which the document performs and records for other
+        # replicas. ``check`` does not run for that write, so a handle must validate its arguments first.
         store = self._doc.target(self._path, self._store)
         seen = () if store is None else self._doc.seen(store.at(ON))
         self._doc.write(self._turn(self._wire, on, seen))
@@ -113,4 +136,4 @@ class StrictFlag(Flag):
 
     def disable(self) -> None:
         """Set the flag to ``False``. This wins over concurrent enables."""
-        self._write(False)
+        self._write(False)  # even if it is off, since a concurrent enable must lose

@@ -1,19 +1,22 @@
-"""The base class of handles. A handle is a place in a document and holds no state, so it never becomes stale."""
+"""The base classes of handles, through which programs read and write shared objects.
+
+A deletion or a join may replace an object's store. So a handle keeps only the path, and finds the store at each use.
+"""
 
 from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterator
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Self
 
 from crdt.core.causal import Owner, Store
 from crdt.core.path import Path, Step, as_wire
 
-HANDLES: dict[str, type[Handle]] = {}  # by name of type
+HANDLES: dict[str, type[Handle]] = {}  # by the ``kind`` of their store
 
 
 def shown(thing: Any) -> Any:
-    """What a handle shows; anything else as it is."""
+    """Return the value of a handle, and anything else unchanged."""
     return thing.value if isinstance(thing, Handle) else thing
 
 
@@ -33,7 +36,7 @@ class Handle:
 
     __slots__ = ("_doc", "_path", "_wire")
     _store: ClassVar[type[Store]]
-    no_value: ClassVar[str] = "a handle is no value: put in its .value"  # what is said where it is given as one
+    no_value: ClassVar[str] = "a handle is no value: put in its .value"  # the error for an attempt to store a handle
 
     def __init_subclass__(cls) -> None:
         if "_store" in cls.__dict__:
@@ -42,7 +45,7 @@ class Handle:
     def __init__(self, doc: Owner, path: tuple[Step, ...]) -> None:
         self._doc = doc
         self._path = path
-        self._wire: Path = as_wire(path)
+        self._wire: Path = as_wire(path)  # the path in the form that operations take
 
     @property
     def path(self) -> tuple[str | int, ...]:
@@ -78,7 +81,7 @@ class Handle:
 
 
 class Container(Handle):
-    """A handle of something that has a length. What is read of it is plain Python, and a copy."""
+    """The handle of an object that has a length. Reads return plain Python copies."""
 
     __slots__ = ()
 
@@ -94,3 +97,32 @@ class Container(Handle):
     def copy(self) -> Any:
         """Return the content as a plain Python value."""
         return self.value
+
+
+class Number(Handle):
+    """The handle of a counter of either kind. It supports ``int()``, ``+=`` and ``-=``."""
+
+    __slots__ = ()
+
+    def increment(self, amount: int = 1) -> None:
+        raise NotImplementedError
+
+    def decrement(self, amount: int = 1) -> None:
+        raise NotImplementedError
+
+    def __int__(self) -> int:
+        return int(self.value)
+
+    def __iadd__(self, amount: int) -> Self:
+        if type(amount) is int and amount < 0:
+            self.decrement(-amount)
+        else:
+            self.increment(amount)
+        return self
+
+    def __isub__(self, amount: int) -> Self:
+        if type(amount) is int and amount < 0:
+            self.increment(-amount)
+        else:
+            self.decrement(amount)
+        return self

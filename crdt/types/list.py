@@ -1,4 +1,8 @@
-"""List: what users call. Its state is in ``nested``, the order in ``sequence``, moves are in ``moves``."""
+"""The handle of a list, which turns the methods of Python's ``list`` into operations.
+
+The state and the operations are in ``crdt/sequence``. An element is stored as bytes (``raw``): a packed value, or
+the byte ``OBJECT`` followed by the kind of a nested object.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +30,8 @@ from crdt.types.placeholders import default_of
 
 H = TypeVar("H", bound=Handle)
 
+ELEMENT_HEADER_BYTES = 5  # the most that MessagePack puts before a string of bytes
+
 
 class List(SequenceHandle, Places[int]):
     """A shared list with the methods and indices of Python's ``list``.
@@ -50,7 +56,8 @@ class List(SequenceHandle, Places[int]):
         If ``value`` is a type such as ``Map``, create an object of that type and return it. Raises ``InvalidValue`` for
         a value that cannot be stored.
         """
-        size, index = len(self), operator.index(index)
+        size = len(self)
+        index = operator.index(index)
         index = max(0, index + size) if index < 0 else min(index, size)
         raw = self._raw(value)
         self._insert(index, [raw])
@@ -67,7 +74,7 @@ class List(SequenceHandle, Places[int]):
         try:
             raw = pack(value)
         except InvalidValue:
-            raw = self._raw(value)  # knows more of what is wrong
+            raw = self._raw(value)  # raises a more helpful error
         doc = self._doc
         store = doc.target(self._wire, ListStore)
         place = self._place(store, 0 if store is None else store.spans.live)
@@ -80,7 +87,9 @@ class List(SequenceHandle, Places[int]):
 
     def move(self, source: int, to: int) -> None:
         """Move an element, like ``insert(to, pop(source))``. Concurrent moves never duplicate it: one of them wins."""
-        size, source, to = len(self), operator.index(source), operator.index(to)
+        size = len(self)
+        source = operator.index(source)
+        to = operator.index(to)
         if not -size <= source < size:
             raise IndexError(f"index {source} of a list of {size}")
         source %= size
@@ -89,14 +98,16 @@ class List(SequenceHandle, Places[int]):
             return
         doc = self._doc
         store = doc.target(self._wire, ListStore)
-        doc.seen(())
+        doc.seen(())  # drops the references of the previous operation
         element = store.element_at(source)
-        element = store.slots.get(element, element)
+        element = store.slots.get(element, element)  # a moved element keeps its original id
         place = self._place(store, to if to < source else to + 1)
         actor, seq, offset = store.id_of(element)
-        who = 0 if actor == doc.index else doc.refer(doc.actors.names[actor]) + 1
-        turn = store.next_turn(element)
-        doc.write(Move(self._wire, place, [who, seq if who else doc.upcoming - seq, offset], turn), True)
+        if actor == doc.index:
+            target = [0, doc.upcoming - seq, offset]
+        else:
+            target = [doc.refer(doc.actors.names[actor]) + 1, seq, offset]
+        doc.write(Move(self._wire, place, target, store.next_turn(element)), True)
 
     def pop(self, index: int = -1) -> Value:
         """Remove the element at ``index``, and return its plain value."""
@@ -112,14 +123,14 @@ class List(SequenceHandle, Places[int]):
         """Return the index of the first element between ``start`` and ``stop`` that equals ``value``. Raises
         ``ValueError`` if there is none."""
         places = range(*slice(start, stop).indices(len(self)))
-        found = next((at for at in self._places_of(value) if at in places), None)
+        found = next((at for at in self._indices_of(value) if at in places), None)
         if found is None:
             raise ValueError(f"{value!r} is not in the list")
         return found
 
     def count(self, value: Value) -> int:
         """Return the number of elements that equal ``value``."""
-        return sum(1 for _ in self._places_of(value))
+        return sum(1 for _ in self._indices_of(value))
 
     def sort(self, *, key: Callable[[Any], Any] | None = None, reverse: bool = False) -> None:
         """Sort the list by moving elements, as one change. Concurrent insertions stay beside their neighbours."""
@@ -151,7 +162,7 @@ class List(SequenceHandle, Places[int]):
     def __setitem__(self, index: int | slice, value: Any) -> None:
         """Replace an element, as one change. After two concurrent replacements, the list has both new values."""
         if isinstance(index, slice):
-            self._replace(index, [self._raw(each) for each in value])
+            self._replace(index, [self._raw(element) for element in value])
             return
         raw = self._raw(value)
         del_at = self._checked(index)
@@ -163,7 +174,7 @@ class List(SequenceHandle, Places[int]):
         self._drop(index)
 
     def __contains__(self, value: Value) -> bool:
-        return any(True for _ in self._places_of(value))
+        return any(True for _ in self._indices_of(value))
 
     @property
     def value(self) -> list[Value]:
@@ -191,25 +202,27 @@ class List(SequenceHandle, Places[int]):
                 store.insert(1 << INDEX_BITS, [pack(value) for value in values], ROOT)
         return store
 
-    def _places_of(self, value: Value) -> Iterator[int]:
-        """Where there is a value, or an object that shows it."""
+    def _indices_of(self, value: Value) -> Iterator[int]:
+        """Yield the index of each element that equals ``value``. A nested object is compared by its value."""
         store = self._readable()
         raw = pack(shown(value))
         if store is None:
             return
         if store.objects is not None:
             for at, (held, name) in enumerate(store.shown()):
-                if raw == held if name is None else self._shows(held, name, raw):
+                is_equal = raw == held if name is None else self._shows(held, name, raw)
+                if is_equal:
                     yield at
             return
-        content, at = store.content(), -1
-        with suppress(ValueError):  # no more of them
+        content = store.content()
+        at = -1
+        with suppress(ValueError):  # ``index`` raises after the last match
             while True:
                 at = content.index(raw, at + 1)
                 yield at
 
     def _replace(self, places: slice, raws: list[bytes]) -> None:
-        """Put these in the place of others, as Python does with a slice."""
+        """Assign to a slice, by the rules of Python's lists."""
         begin, end, step = places.indices(len(self))
         wanted = range(begin, end, step)
         if step != 1 and len(raws) != len(wanted):
@@ -224,63 +237,66 @@ class List(SequenceHandle, Places[int]):
                     self._remove(at + 1, 1)
 
     def _arrange(self, order: list[int]) -> None:
-        """Move elements until they are in this order, given by where they are now."""
+        """Move the elements into ``order``, which lists their current indices."""
         with self._doc.together():
             for source, to in moves(order):
                 self.move(source, to)
 
     def _at(self, key: int) -> tuple[Step, ...]:
-        """The place of the object at an index."""
+        """Return the path of the object at the index ``key``."""
         self._checked(key)
         store = self._doc.target(self._path, ListStore)
         return self._below(store.name(store.element_at(key % len(self))))
 
     def _at_index(self, index: int) -> tuple[bytes, Name | None]:
-        """What is held at an index, and the name of an object there."""
+        """Return the bytes of an element, and its name if it is a nested object."""
         size = len(self)
         if not -size <= index < size:
             raise IndexError(f"index {index} of a list of {size}")
         store = self._readable()
         span, offset = store.spans.find(index % size)
         raw = span.content[offset]
-        return raw, store.name(span.first + (offset << INDEX_BITS)) if raw[0] == OBJECT else None
+        if raw[0] != OBJECT:
+            return raw, None
+        return raw, store.name(span.first + (offset << INDEX_BITS))
 
     def _shown(self, raw: bytes, name: Name) -> Value:
         return self._doc.find(self._path, ListStore).value_of(raw, name, self._doc.actors)
 
     def _shows(self, held: bytes, name: Name, raw: bytes) -> bool:
-        """Whether an object shows what ``raw`` says."""
+        """Whether the value of the nested object ``name`` packs to ``raw``."""
         try:
             return pack(self._shown(held, name)) == raw
         except InvalidValue:
-            return False  # more than any one value may be
+            return False  # it exceeds the limits of a value, so it cannot equal one
 
     def _raw(self, value: Any) -> bytes:
-        """What an element holds for a value, or for an object of a type."""
+        """Return the bytes of an element for a value, or for a type such as ``Map``."""
         if type(value) is type:
             kind = next((kind for kind, handle in HANDLES.items() if handle is value), None)
             if kind is None:
                 known = ", ".join(sorted(handle.__name__ for handle in HANDLES.values()))
                 raise InvalidValue(f"{value.__name__} is no type of object: use one of {known}")
-            self._below(("", 0, 0))  # is there room for it?
+            self._below(("", 0, 0))  # raises if the object would be nested too deep
             return mark_of(kind)
         if isinstance(value, Handle):
             raise InvalidValue(f"{value.no_value}, or for a new object {type(value).__name__} itself")
         return pack(value)
 
     def _insert(self, index: int, raws: list[bytes]) -> None:
-        """Put these in, an operation for each run of values or of objects, and of what surely fits a change."""
+        """Insert elements. Each operation takes only values or only objects, and few enough to fit into a change."""
         size = len(self)
         index = max(0, index + size) if index < 0 else min(index, size)
         chunks: list[list[bytes]] = []
         for _, run in groupby(raws, _is_object):
-            room = 0
+            free_bytes = 0
             for raw in run:
-                if room < len(raw) + 5:
+                needed_bytes = len(raw) + ELEMENT_HEADER_BYTES
+                if free_bytes < needed_bytes:
                     chunks.append([])
-                    room = VALUE_BYTES_MAX
+                    free_bytes = VALUE_BYTES_MAX
                 chunks[-1].append(raw)
-                room -= len(raw) + 5
+                free_bytes -= needed_bytes
         doc = self._doc
         if len(chunks) > 1:
             with self._doc.together():
@@ -302,19 +318,19 @@ class List(SequenceHandle, Places[int]):
         if store is None or store.objects is None or not count:
             super()._remove(index, count)
             return
-        ranges = sorted(store.ranges(index, count), key=lambda each: (each[0] != doc.index, each))
-        with self._doc.together():  # which sees to it that it fits a change
+        ranges = sorted(store.ranges(index, count), key=self._own_ranges_first)
+        with self._doc.together():  # a transaction also checks that the operations fit into a change
             for at in range(0, len(ranges), RANGES_MAX):
                 chunk = ranges[at : at + RANGES_MAX]
                 removed = [
-                    ((name,), each)
+                    ((name,), child)
                     for part in chunk
                     for name in store.objects_in(*part)
-                    for each in store.objects.at(name)
+                    for child in store.objects.at(name)
                 ]
                 targets = write_targets(store, chunk, doc)
                 if removed:
-                    seen = doc.seen(latest(each for _, each in removed))
+                    seen = doc.seen(latest(child for _, child in removed))
                     doc.write(EraseObjects(self._wire, targets, seen, write_totals(removed, doc)))
                 else:
                     doc.write(EraseValues(self._wire, targets))

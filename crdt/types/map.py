@@ -1,4 +1,8 @@
-"""Map: nested objects under keys, and the removal of whole subtrees."""
+"""The state of a map, which nests objects under keys, and the deletion of a key with everything below it.
+
+A map has no operation that sets a key: writing to a path creates the maps on the way. Its handle is in ``objects``.
+Most entries are registers with a single write, so encoding and decoding have quick paths for those.
+"""
 
 from __future__ import annotations
 
@@ -21,22 +25,22 @@ from crdt.core.value import Value, check_every_packed, check_key, check_packed, 
 from crdt.types.register import RegisterStore, Written
 
 Entries: TypeAlias = list[tuple[str, str, msgspec.Raw]]  # key, type, encoded content
-LARGE_BYTES = 1 << 20  # of an encoded map; it is read in portions, since one call keeps all other threads waiting
-COLUMNS_MIN = 16  # registers from which on it pays to check them together
+LARGE_BYTES = 1 << 20  # a larger map is decoded in portions, since one call of the decoder blocks all other threads
+COLUMNS_MIN = 16  # with this many registers, checking them in bulk is quicker than one by one
 
 
 class Delete(Op, tag=10):
-    """Remove what was seen under a key: everything up to one dot an actor, and of counters the totals seen."""
+    """Remove everything below a key that the author had seen."""
 
-    seen: tuple[int, ...]
-    totals: TotalsPlain
+    seen: tuple[int, ...]  # the latest dot of each other actor in the subtree
+    totals: TotalsPlain  # the rows of the counters in it
 
     def perform(self, store: MapStore, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         """Here ``store`` is the map that holds the key."""
         key = self.path if type(self.path) is str else self.path[-1]
         totals = read_totals(self.totals, dot, refs, store.names)
-        for each in store.at(key):
-            each.reset(dot, resolve(self.seen, refs), totals, ())
+        for child in store.at(key):
+            child.reset(dot, resolve(self.seen, refs), totals, ())
         return True
 
     def check(self, needs: Needs) -> None:
@@ -51,20 +55,23 @@ enter_operation(Delete)
 
 
 def delete(doc: Owner, path: tuple[Step, ...]) -> None:
-    """Remove what shows at ``path``, which ends with a key."""
+    """Delete the last key of ``path``, if it has a visible value."""
     parent = doc.find(path[:-1], MapStore)
     if parent is None or parent.shown(path[-1]) is None:
         return
     stores = parent.at(path[-1])
     seen = doc.seen(latest(stores))
-    doc.write(Delete(as_wire(path), seen, write_totals([((), each) for each in stores], doc)))
+    totals = write_totals([((), store) for store in stores], doc)
+    doc.write(Delete(as_wire(path), seen, totals))
 
 
 def empty(doc: Owner, path: tuple[Step, ...], store: type[Store]) -> bool:
-    """Take out all of the object at ``path`` by one operation. ``False`` where that would do something else: it is an
-    element of a list, which would go too, or something of another type is there."""
-    holder = doc.find(path[:-1], MapStore) if type(path[-1]) is str else None
-    if holder is None or [type(each) for each in holder.at(path[-1])] != [store]:
+    """Empty the object at ``path`` with one operation, by deleting its key.
+
+    Returns False and does nothing if that would remove more: the element of a list, or an object of another type.
+    """
+    parent = doc.find(path[:-1], MapStore) if type(path[-1]) is str else None
+    if parent is None or [type(child) for child in parent.at(path[-1])] != [store]:
         return False
     delete(doc, path)
     return True
@@ -72,11 +79,11 @@ def empty(doc: Owner, path: tuple[Step, ...], store: type[Store]) -> bool:
 
 @register()
 class MapStore(Slots, Store):
-    """Objects under keys. A map has no dots of its own: it is there while something live is under it.
+    """Objects under keys. A map has no dots of its own: it is live while one of its children is.
 
-    Law    add-wins with reset-remove: removing a key removes what was seen below it, so a concurrent update survives,
-           with nothing but what it wrote. Two nodes that make the same child make one child.
-    Cost   O(1) a key on the way; removal, join and value O(subtree).
+    Law    add-wins with reset-remove: a deletion removes what its author had seen below the key. A concurrent update
+           survives, with only what it wrote. If two replicas create the same key and type, they share one child.
+    Cost   O(1) for each key of a path; removal, join and value O(subtree).
     Source Almeida, Shoker, Baquero 2018 (ORMap); riak_dt_map for keys of (name, type).
 
     The ``children`` of a large map in a space are ``Paged``, which acts as a dict.
@@ -86,7 +93,7 @@ class MapStore(Slots, Store):
     is_ordered = True
 
     def settle(self, key: str, forget: bool) -> None:
-        """Something under ``key`` was changed; ``forget`` it if nothing of it is left."""
+        """Finish an operation below ``key``. With ``forget``, discard the objects that it has left empty."""
         if forget:
             self.prune(key)
 
@@ -97,17 +104,20 @@ class MapStore(Slots, Store):
         return children if type(children) is Paged else None
 
     def live_keys(self) -> list[str]:
-        """Keys with something live under them, in canonical order."""
-        if (paged := self.paged) is not None:
+        """Return the keys that have a visible value, in canonical order."""
+        paged = self.paged
+        if paged is not None:
             return list(paged.live_keys())
         return sorted_keys(key for key in self.children if self.shown(key) is not None)
 
     def keys_in_order(self) -> Iterator[str]:
         """All keys, live or not, in the order of Python's strings. The map may change between two of them."""
-        return in_steps(list(self.children)) if (paged := self.paged) is None else paged.keys_in_order()
+        paged = self.paged
+        return in_steps(list(self.children)) if paged is None else paged.keys_in_order()
 
     def notable_keys(self) -> Iterable[str]:
-        return self.children if (paged := self.paged) is None else paged.notable_keys()
+        paged = self.paged
+        return self.children if paged is None else paged.notable_keys()
 
     def _notable_stores(self) -> Iterator[Store]:
         if self.paged is None:
@@ -124,7 +134,8 @@ class MapStore(Slots, Store):
         return not self.children
 
     def value(self, names: ActorTable) -> Value:
-        if (paged := self.paged) is not None:
+        paged = self.paged
+        if paged is not None:
             return {key: self._paged_value(paged, key, names) for key in paged.live_keys()}
         plain = {}
         for key in sorted_keys(self.children):
@@ -134,11 +145,15 @@ class MapStore(Slots, Store):
         return plain
 
     def _paged_value(self, paged: Paged, key: str, names: ActorTable) -> Value:
+        """Return the value of ``key``. Simple entries are read from their block without building their stores."""
         body = paged.encoded(key)
-        if body is not None and (write := single_write(body)) is not None:
-            return unpack(write.value)
-        if body is not None and (fields := flat_fields(body)) is not None:
-            return {field.key: unpack(field.writes[0].value) for field in fields}
+        if body is not None:
+            write = single_write(body)
+            if write is not None:
+                return unpack(write.value)
+            fields = flat_fields(body)
+            if fields is not None:
+                return {field.key: unpack(field.writes[0].value) for field in fields}
         return self.live(key)[0].value(names)
 
     def size(self) -> int:
@@ -147,9 +162,12 @@ class MapStore(Slots, Store):
     def mark(self, names: ActorTable) -> Any:
         marks: dict[str, Any] = {}
         for key, slot in self.children.items():
-            if type(slot) is RegisterStore and slot.last is not None and not slot.more:  # mostly
-                marks[key] = slot.last[2]
-            elif (store := self.shown(key)) is not None:
+            if type(slot) is RegisterStore and slot.last is not None and not slot.more:  # the usual case
+                _, _, raw = slot.last
+                marks[key] = raw
+                continue
+            store = self.shown(key)
+            if store is not None:
                 mark = store.mark(names)
                 marks[key] = mark if type(store) is RegisterStore else (store.kind, mark)
         return marks
@@ -163,7 +181,8 @@ class MapStore(Slots, Store):
                 yield from store.mentions()
 
     def copy(self) -> Any:
-        if (paged := self.paged) is not None:
+        paged = self.paged
+        if paged is not None:
             return MapStore(self.names, paged.copy())  # type: ignore[arg-type]
         return super().copy()
 
@@ -188,10 +207,11 @@ class MapStore(Slots, Store):
 
     def freeze(self, names: Ranks, *, live: bool) -> Any:
         plain: list[Any] = []
-        ranks, register = names.ranks, RegisterStore.kind
+        ranks = names.ranks
+        register = RegisterStore.kind
         for key in sorted_keys(self.children):
             slot = self.children[key]
-            if type(slot) is RegisterStore and slot.last is not None and not slot.more:  # mostly
+            if type(slot) is RegisterStore and slot.last is not None and not slot.more:  # the usual case
                 dot, stamp, raw = slot.last
                 plain.append((key, register, ((ranks[dot & INDEX_MASK], dot >> INDEX_BITS, stamp, raw),)))
                 continue
@@ -207,56 +227,62 @@ class MapStore(Slots, Store):
             for key, kind, payload in plain:
                 self._enter_checked(key, kind, payload, names, depth)
             return
-        here = {} if names.existing is None else names.existing.children
+        existing = {} if names.existing is None else names.existing.children
         if len(plain) <= LARGE_BYTES:
-            self._enter_part(plain, names, here, depth)
+            self._enter_part(plain, names, existing, depth)
             return
         for count, run in runs(plain, PORTION):
             if count > 1 or len(run) <= LARGE_BYTES:
-                self._enter_part(array_header(count) + run, names, here, depth)
+                self._enter_part(array_header(count) + run, names, existing, depth)
             else:  # one large object, which is not copied
                 key, kind, payload = fields(run, 3)
                 self._enter_checked(_text_decode(key), _text_decode(kind), payload, names, depth)
 
-    def _enter_part(self, part: bytes, names: Thaw, here: dict[Any, Slot], depth: int) -> None:
-        if not self._enter_registers(part, names, here):
+    def _enter_part(self, part: bytes, names: Thaw, existing: dict[Any, Slot], depth: int) -> None:
+        if not self._enter_registers(part, names, existing):
             for key, kind, payload in _entries_decode(part):
                 self._enter_checked(key, kind, payload, names, depth)
 
     def _enter_checked(self, key: str, kind: str, payload: bytes, names: Thaw, depth: int) -> None:
-        """``enter`` for a key that nobody has looked at."""
         _require_key(key)
         self.enter(key, kind, payload, names, depth)
 
-    def _enter_registers(self, part: bytes, names: Thaw, here: dict[Any, Slot]) -> bool:
-        """Put in a part that has nothing but registers, each written once. Those that are the same ``here`` are taken
-        from there, and not checked again. False, and nothing done, if it is not so."""
+    def _enter_registers(self, part: bytes, names: Thaw, existing: dict[Any, Slot]) -> bool:
+        """Decode in bulk a part that has only registers with one write. For any other, return False and do nothing.
+
+        ``existing`` has this document's children at the same path. Equal registers are reused, and not checked again.
+        """
         try:
             entries = _registers_decode(part)
         except msgspec.MsgspecError:
             return False
-        if len(entries) < COLUMNS_MIN and not here and not self.children:
+        if len(entries) < COLUMNS_MIN and not existing and not self.children:
             return self._enter_few(entries, names)
-        keys, writes = [entry.key for entry in entries], [entry.writes[0] for entry in entries]
-        dots = names.each([each.rank for each in writes], [each.seq for each in writes])
-        found = written = dict(
-            zip(keys, zip(dots, [w.stamp for w in writes], [w.value for w in writes], strict=True), strict=True)
-        )
-        if len(found) < len(entries) or not found.keys().isdisjoint(self.children.keys()):
-            return False  # two objects at one place
-        if here:
-            found = {key: each for key, each in written.items() if not _is_here(here.get(key), each)}
-        if found:
-            if max(map(len, found)) > SHORT_KEY:
-                for key in found:
+        keys = [entry.key for entry in entries]
+        writes = [entry.writes[0] for entry in entries]
+        dots = names.each([write.rank for write in writes], [write.seq for write in writes])
+        stamps = [write.stamp for write in writes]
+        values = [write.value for write in writes]
+        decoded = dict(zip(keys, zip(dots, stamps, values, strict=True), strict=True))
+        if len(decoded) < len(entries) or not decoded.keys().isdisjoint(self.children.keys()):
+            return False  # a key has two objects
+        new = decoded
+        if existing:
+            new = {key: written for key, written in decoded.items() if not _has_only(existing.get(key), written)}
+        if new:
+            if max(map(len, new)) > SHORT_KEY:
+                for key in new:
                     _require_key(key)
-            check_every_packed([each[2] for each in found.values()])
-        made = dict(zip(found, map(RegisterStore, found.values()), strict=True))
-        self.children.update(made if found is written else {key: made.get(key) or here[key] for key in written})
+            check_every_packed([raw for _, _, raw in new.values()])
+        created = dict(zip(new, map(RegisterStore, new.values()), strict=True))
+        if new is decoded:
+            self.children.update(created)
+        else:
+            self.children.update({key: created.get(key) or existing[key] for key in decoded})
         return True
 
-    def _enter_few(self, entries: list[_Entry], names: Thaw) -> bool:
-        """The same one by one, into an empty map."""
+    def _enter_few(self, entries: list[_FrozenRegister], names: Thaw) -> bool:
+        """Like ``_enter_registers``, but one by one, and only into an empty map."""
         made: dict[Any, Slot] = {}
         for entry in entries:
             (write,) = entry.writes
@@ -264,50 +290,53 @@ class MapStore(Slots, Store):
                 _require_key(entry.key)
             check_packed(write.value)
             made[entry.key] = RegisterStore((names.dot(write.rank, write.seq), write.stamp, write.value))
-        if len(made) == len(entries):  # else two objects at one place
-            self.children = made
-        return self.children is made
+        if len(made) < len(entries):
+            return False  # a key has two objects
+        self.children = made
+        return True
 
 
 def _require_key(key: str) -> None:
-    """Raise ``InvalidBytes`` unless a map may have it."""
+    """Raise ``InvalidBytes`` unless ``key`` is valid."""
     try:
         check_key(key)
     except InvalidValue as wrong:
         raise InvalidBytes(str(wrong)) from None
 
 
-def _is_here(slot: Slot | None, written: Written) -> bool:
+def _has_only(slot: Slot | None, written: Written) -> bool:
     """Whether a register has that write, and no other."""
     return type(slot) is RegisterStore and slot.last == written and not slot.more
 
 
-class _Write(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+class _FrozenWrite(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     rank: int
     seq: int
     stamp: Annotated[int, msgspec.Meta(ge=0, le=HLC_MAX)]
     value: bytes
 
 
-class _Entry(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+class _FrozenRegister(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """A register that has one write."""
 
     key: str
     kind: Literal["register"]
-    writes: tuple[_Write]
+    writes: tuple[_FrozenWrite]
 
 
 _text_decode = msgspec.msgpack.Decoder(str).decode
 _entries_decode = msgspec.msgpack.Decoder(Entries).decode
-_registers_decode = msgspec.msgpack.Decoder(list[_Entry]).decode
+_registers_decode = msgspec.msgpack.Decoder(list[_FrozenRegister]).decode
 _register_body_decode = msgspec.msgpack.Decoder(
-    tuple[msgspec.Raw, tuple[tuple[Literal["register"], tuple[_Write]]]]
+    tuple[msgspec.Raw, tuple[tuple[Literal["register"], tuple[_FrozenWrite]]]]
 ).decode
-_flat_body_decode = msgspec.msgpack.Decoder(tuple[msgspec.Raw, tuple[tuple[Literal["map"], list[_Entry]]]]).decode
+_flat_body_decode = msgspec.msgpack.Decoder(
+    tuple[msgspec.Raw, tuple[tuple[Literal["map"], list[_FrozenRegister]]]]
+).decode
 
 
-def single_write(body: bytes) -> _Write | None:
-    """The write in the entry of a block, if that is a register with only one. No object is made of it."""
+def single_write(body: bytes) -> _FrozenWrite | None:
+    """Return the write in a block's entry, or None unless the entry is a register with one write."""
     try:
         _, ((_, (write,)),) = _register_body_decode(body)
     except msgspec.ValidationError:
@@ -315,8 +344,8 @@ def single_write(body: bytes) -> _Write | None:
     return write
 
 
-def flat_fields(body: bytes) -> list[_Entry] | None:
-    """Likewise the fields of an entry that is a map of such registers."""
+def flat_fields(body: bytes) -> list[_FrozenRegister] | None:
+    """Return the fields in a block's entry, or None unless the entry is a map of registers with one write each."""
     try:
         _, ((_, fields),) = _flat_body_decode(body)
     except msgspec.ValidationError:

@@ -1,4 +1,8 @@
-"""Opens typed objects under the keys of a document, a space or a map, and in the elements of a list."""
+"""The methods that open nested objects, such as ``counter(key)``, and the handle of a map.
+
+Documents, spaces, maps and lists all inherit these methods. Any type can be nested in a list, including a list. So the
+classes of handles are looked up by kind in ``HANDLES``, and imported only for annotations.
+"""
 
 from __future__ import annotations
 
@@ -29,8 +33,7 @@ H = TypeVar("H", bound=Handle)
 
 
 class Places(Generic[Where]):
-    """Typed objects at places. Handles of them write nothing. Each of these methods raises ``TypeClash`` if another
-    type is there."""
+    """Opens objects by key or by index. That writes nothing, and raises ``TypeClash`` if another type is there."""
 
     __slots__ = ()
     _doc: Owner
@@ -52,7 +55,8 @@ class Places(Generic[Where]):
         """Return the multi-value register at ``key``: one value, or all that were written concurrently."""
         return self._open("multi", key)  # type: ignore[no-any-return]
 
-    bounded, multi = Renamed("bounded_counter"), Renamed("multi_value")
+    bounded = Renamed("bounded_counter")
+    multi = Renamed("multi_value")
 
     def set(self, key: Where, *, remove_wins: bool = False) -> Set:
         """Return the set at ``key``. Of a concurrent add and remove, the add wins, unless ``remove_wins``."""
@@ -79,11 +83,13 @@ class Places(Generic[Where]):
         return self._open(type._store.kind, key)  # type: ignore[no-any-return]
 
     def _open(self, kind: str, key: Where) -> Any:
-        path, handle, doc = self._at(key), HANDLES[kind], self._doc
-        doc.target(path, handle._store, False)
-        return handle(doc, path)
+        path = self._at(key)
+        handle = HANDLES[kind]
+        self._doc.target(path, handle._store, False)  # raises ``TypeClash`` now, instead of at the first write
+        return handle(self._doc, path)
 
     def _at(self, key: Where) -> tuple[Step, ...]:
+        """Return the path of the child at ``key``."""
         raise NotImplementedError
 
     def _below(self, step: Step) -> tuple[Step, ...]:
@@ -122,7 +128,8 @@ class Map(Objects, Container):
 
     def __setitem__(self, key: str, value: Value) -> None:
         above = self._path
-        if len(above) == 1 and type(key) is str and len(key) <= SHORT_KEY and key.isascii():  # mostly
+        # A short ASCII key in a top-level map is the usual case, and needs no check of its size or depth.
+        if len(above) == 1 and type(key) is str and len(key) <= SHORT_KEY and key.isascii():
             assign(self._doc, (above[0], key), value)  # type: ignore[arg-type]
         else:
             assign(self._doc, self._at(key), value)  # type: ignore[arg-type]

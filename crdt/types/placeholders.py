@@ -1,4 +1,8 @@
-"""Registers that stand for another object until its first write: defaults, and the empty values of ``from_value``."""
+"""Placeholders: registers that stand for an object of another type until its first write.
+
+A default is stored as a register, since two replicas that both inserted its elements would double them. ``from_value``
+stores an empty map or list as a register too, because an empty object is not visible.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ AMOUNT_BITS = 63  # of one step of a counter
 
 
 def stands_for(store: Store | None, kind: str, path: tuple[Step, ...], names: ActorTable) -> bool:
-    """Whether ``store``, which shows at ``path``, can become an object of that kind."""
+    """Whether ``store``, the visible object at ``path``, is a placeholder for an object of that kind."""
     if type(store) is not RegisterStore:
         return False
     is_empty = kind in EMPTY and store.mark(names) == pack(EMPTY[kind])

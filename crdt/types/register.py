@@ -1,4 +1,8 @@
-"""Registers: one shows the winner among concurrent writes, the other shows all of them."""
+"""Registers, which hold one value that each write replaces as a whole.
+
+Both kinds store all concurrent writes. ``Register`` shows the latest of them, and ``Multi`` shows them all. Timestamps
+decide only between concurrent writes, so a replica with a slow clock can still overwrite what it has seen.
+"""
 
 from __future__ import annotations
 
@@ -30,64 +34,76 @@ from crdt.core.path import SHORT_KEY, Path, check_path
 from crdt.core.value import Value, check_packed, pack, unpack
 from crdt.types.handle import Handle
 
-Written = tuple[Dot, int, bytes]  # dot, HLC, canonical bytes of the value
+# The dot, the timestamp and the packed value. Every write creates one, and a plain tuple is the cheapest form.
+Written = tuple[Dot, int, bytes]
 
 
 class Write(Op, tag=4):
-    """Show ``value`` instead of the writes that were seen."""
+    """Replace the writes that the author had seen with ``value``."""
 
     value: bytes
     seen: tuple[int, ...]
 
     def perform(self, store: RegisterStore, dot: Dot, refs: Sequence[int], stamp: int) -> None:
         written = (dot, stamp, self.value)
-        last = store.last
-        if not store.more and (last is None or (last[0] ^ dot) & INDEX_MASK == 0):
+        if store.last is None:
             store.last = written
+            return
+        last_dot, _, _ = store.last
+        if not store.more and last_dot & INDEX_MASK == dot & INDEX_MASK:
+            store.last = written  # an actor has always seen its own earlier write
         else:
-            seen = resolve(self.seen, refs)
-            store.writes = (*(each for each in store.writes if not is_seen(each[0], dot, seen)), written)
+            store.writes = (*store.concurrent_with(dot, resolve(self.seen, refs)), written)
 
     def check(self, needs: Needs) -> None:
+        # A path of one or two short keys is always valid, which saves the call.
         path = self.path
         if type(path) is str:
             if len(path) > SHORT_KEY:
                 check_path(path, needs)
         elif len(path) != 2 or not type(path[0]) is type(path[1]) is str or len(path[0]) + len(path[1]) > SHORT_KEY:
-            check_path(path, needs)  # not just an entry of a map
+            check_path(path, needs)
         check_packed(self.value)
         if self.seen:
             needs.seen(self.seen)
 
 
 class WriteMulti(Write, tag=5):
-    """The same for a multi-value register."""
+    """A write to a multi-value register."""
 
 
 @register(Write)
 class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
-    """The writes nobody has seen past. A write removes those it saw, so it beats them whatever their stamps.
+    """The writes that no other write has replaced. They are concurrent, so each actor has at most one.
 
-    Shows  the greatest (HLC, actor's name in bytes, seq): any total order that all share would do; this one follows
-           wall time where clocks are good.
-    Join   of the writes, each kept unless the other side saw it and has it no more.
-    Cost   O(concurrent writes), mostly one: about 200 B and the value's bytes. It cannot be part of a circle, so the
-           garbage collector passes it by: it would stop a program for 0.1 s for every 200,000 of them.
+    Value  that of the greatest (timestamp, actor's name, seq). Any total order would converge; this one follows wall
+           time if the clocks are good.
+    Join   a write stays unless the other side has seen it and no longer has it.
+    Cost   O(concurrent writes), usually one: about 200 B plus the value. A register is never in a reference cycle, so
+           it is hidden from Python's garbage collector, which would pause for 0.1 s per 200,000 registers.
     """
 
     kind = "register"
-    last: Written | None = None  # mostly there is one
-    more: tuple[Written, ...] = ()
+    last: Written | None = None  # usually the only write; None only if there is none
+    more: tuple[Written, ...] = ()  # the others, one of which may be the winner
 
     @property
     def writes(self) -> tuple[Written, ...]:
-        """All of them."""
         return () if self.last is None else (*self.more, self.last)
 
     @writes.setter
     def writes(self, writes: tuple[Written, ...]) -> None:
-        *more, last = writes or (None,)
-        self.last, self.more = last, tuple(more)
+        self.last = writes[-1] if writes else None
+        self.more = writes[:-1]
+
+    def concurrent_with(self, by: Dot, seen: Seen) -> list[Written]:
+        """Return the writes that the author of operation ``by`` had not seen."""
+        concurrent = []
+        for write in self.writes:
+            dot, _, _ = write
+            if not is_seen(dot, by, seen):
+                concurrent.append(write)
+        return concurrent
 
     def is_live(self) -> bool:
         return self.last is not None
@@ -96,19 +112,28 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
         return self.last is not None and all(stamp in DEFAULT_STAMPS for _, stamp, _ in self.writes)
 
     def ordered(self, names: ActorTable) -> list[Written]:
-        """The winner last."""
-        table = names.names
-        return sorted(self.writes, key=lambda w: (w[1], table[w[0] & INDEX_MASK].encode(), w[0] >> INDEX_BITS))
+        """Return the writes, with the winner last."""
+
+        def priority(write: Written) -> tuple[int, bytes, int]:
+            dot, stamp, _ = write
+            # Ties are broken by the actor's name, because its number differs between replicas.
+            return stamp, names.names[dot & INDEX_MASK].encode(), dot >> INDEX_BITS
+
+        return sorted(self.writes, key=priority)
 
     def ranked(self, names: ActorTable) -> list[bytes]:
-        """Distinct values, the winner first."""
+        """Return the distinct values, with the winner first."""
+        if self.last is None:
+            return []
         if not self.more:
-            return [] if self.last is None else [self.last[2]]
-        return list(dict.fromkeys(each[2] for each in reversed(self.ordered(names))))
+            _, _, value = self.last
+            return [value]
+        return list(dict.fromkeys(raw for _, _, raw in reversed(self.ordered(names))))
 
     def author(self, names: ActorTable) -> str:
-        """Who wrote the winner."""
-        return names.names[self.ordered(names)[-1][0] & INDEX_MASK]
+        """Return the actor of the winning write."""
+        dot, _, _ = self.ordered(names)[-1]
+        return names.names[dot & INDEX_MASK]
 
     def value(self, names: ActorTable) -> Value:
         return None if self.last is None else unpack(self.ranked(names)[0])
@@ -117,6 +142,7 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
         return None if self.last is None else self.ranked(names)[0]
 
     def others(self, names: ActorTable) -> list[Value]:
+        # A default is meant to be overwritten, so losing one is no conflict.
         written = {raw for _, stamp, raw in self.writes if stamp not in DEFAULT_STAMPS}
         return [unpack(raw) for raw in self.ranked(names)[1:] if raw in written]
 
@@ -125,13 +151,14 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
             yield dot
 
     def remove(self, by: Dot, seen: Seen, rows: Rows) -> None:
-        self.writes = tuple(each for each in self.writes if not is_seen(each[0], by, seen))
+        self.writes = tuple(self.concurrent_with(by, seen))
 
     def join(self, other: RegisterStore, mine: Clock, theirs: Clock) -> None:
         if self.last != other.last or self.more != other.more:
-            every = {each[0]: each for each in (*self.writes, *other.writes)}
-            ours, others = [each[0] for each in self.writes], [each[0] for each in other.writes]
-            self.writes = tuple(every[dot] for dot in join_dots(ours, others, mine, theirs))
+            my_dots = [dot for dot, _, _ in self.writes]
+            their_dots = [dot for dot, _, _ in other.writes]
+            by_dot = dict(zip(my_dots + their_dots, self.writes + other.writes, strict=True))
+            self.writes = tuple(by_dot[dot] for dot in join_dots(my_dots, their_dots, mine, theirs))
 
     def freeze(self, names: Ranks, *, live: bool) -> Any:
         ranks = names.ranks
@@ -157,9 +184,10 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
         self.writes = tuple(writes)
 
     def copy(self) -> RegisterStore:
-        twin = type(self)()
-        twin.last, twin.more = self.last, self.more
-        return twin
+        clone = type(self)()
+        clone.last = self.last
+        clone.more = self.more
+        return clone
 
     def memento(self, op: Any, dot: Dot, refs: Sequence[int]) -> Any:
         return self.writes
@@ -170,15 +198,15 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
 
 @register(WriteMulti)
 class MultiStore(RegisterStore):
-    """The same writes, all of them shown: sorted by their canonical bytes, equal ones once."""
+    """A register that shows all its distinct values, sorted by their canonical bytes."""
 
     kind = "multi"
 
     def value(self, names: ActorTable) -> list[Value]:
-        return [unpack(raw) for raw in sorted({each[2] for each in self.writes})]
+        return [unpack(raw) for raw in sorted({raw for _, _, raw in self.writes})]
 
     def mark(self, names: ActorTable) -> Any:
-        return sorted({each[2] for each in self.writes})
+        return sorted({raw for _, _, raw in self.writes})
 
     def others(self, names: ActorTable) -> list[Value]:
         return []
@@ -228,14 +256,15 @@ def is_weak(store: Any) -> bool:
 
 
 def assign(doc: Owner, path: Path, value: Value, write: type[Write] = Write) -> None:
-    """Write ``value`` into the register at ``path``, without a handle of it. Raises ``InvalidValue``."""
+    """Write ``value`` to the register at ``path``, without creating a handle. Raises ``InvalidValue``."""
     raw = pack(value)
     store = doc.target(path, write.store)  # type: ignore[arg-type]
-    last = None if store is None else store.last
-    if last is None or (not store.more and last[0] & INDEX_MASK == doc.index):
-        doc.write(write(path, raw, ()), True, store)
-    else:
-        doc.write(write(path, raw, doc.seen([dot for dot, _, _ in store.writes])), True, store)
+    seen: tuple[int, ...] = ()
+    if store is not None and store.last is not None:
+        last_dot, _, _ = store.last
+        if store.more or last_dot & INDEX_MASK != doc.index:  # an operation lists only the dots of other actors
+            seen = doc.seen([dot for dot, _, _ in store.writes])
+    doc.write(write(path, raw, seen), True, store)
 
 
 _writes_decode = msgspec.msgpack.Decoder(list[tuple[int, int, int, bytes]]).decode

@@ -1,4 +1,8 @@
-"""Remove-wins sets."""
+"""The remove-wins set, for uses in which a concurrent addition must not undo a removal.
+
+A removal leaves its dot as a tombstone, which hides the additions that had not seen it. Garbage collection discards
+tombstones in two steps: ``Concede`` discards the additions that they hide, and ``Settle`` then discards the tombstones.
+"""
 
 from __future__ import annotations
 
@@ -31,32 +35,34 @@ from crdt.core.path import Path
 from crdt.core.value import Value, check_packed, pack
 from crdt.types import set_elements
 from crdt.types.add_wins_set import Put, Set, SetStore
-from crdt.types.set_elements import Cells, put_back
+from crdt.types.set_elements import Cells, set_cell
 
 
 class PutStrict(Put, tag=7):
-    """The same for a remove-wins set: removals leave a dot too."""
+    """Add or remove an element. Either replaces the additions and tombstones that the author had seen."""
 
     def perform(self, store: StrictSetStore, dot: Dot, refs: Sequence[int], stamp: int) -> bool:  # type: ignore[override]
         raw = self.element
         seen = resolve(self.seen, refs)
-        for side, holds in ((store.added, self.present), (store.removed, not self.present)):
-            cell = side.get(raw)
-            left = None if cell is None else survivors(cell, dot, seen)
-            if holds:
-                side[raw] = with_dot(left, dot)
-            elif left is not None:
-                side[raw] = left
+        for cells, gets_dot in ((store.added, self.present), (store.removed, not self.present)):
+            cell = cells.get(raw)
+            concurrent = None if cell is None else survivors(cell, dot, seen)
+            if gets_dot:
+                cells[raw] = with_dot(concurrent, dot)
+            elif concurrent is not None:
+                cells[raw] = concurrent
             elif cell is not None:
-                del side[raw]
+                del cells[raw]
         return False  # a removal leaves its dot
 
 
 class Settle(Op, tag=40):
-    """Forget removals that everybody saw. ``limits``: up to where, as who (0 for oneself, else a reference, plus 1),
-    seq, who, seq, … An addition made beside them by somebody nobody had heard of then counts as one that saw them."""
+    """Discard the tombstones that all known replicas have seen.
 
-    limits: list[int]
+    If an unknown replica has added such an element concurrently, its addition then wins.
+    """
+
+    limits: list[int]  # the last sequence number to discard for each actor, encoded by ``write_limits``
 
     def perform(self, store: StrictSetStore, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         store.settle(read_limits(self.limits, dot, refs))
@@ -68,10 +74,10 @@ class Settle(Op, tag=40):
 
 
 class Concede(Op, tag=48):
-    """Forget additions of an element that a removal beat, before that removal is forgotten. Leaves no dot.
+    """Discard the additions that a tombstone hides, so that they do not reappear without it. Leaves no dot.
 
-    By name, since somebody who saw the removal, but not them, may have added the element meanwhile: where that came
-    first the removal is gone, and with it what tells that they were beaten.
+    The operation lists them, because a replica cannot find them by their tombstone. A concurrent addition may already
+    have replaced the tombstone there, and that replica would keep dots that the others discard.
     """
 
     shows: ClassVar[bool] = False
@@ -81,7 +87,7 @@ class Concede(Op, tag=48):
     def perform(self, store: StrictSetStore, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         cell = store.added.get(self.element)
         if cell is not None:
-            put_back(store.added, self.element, survivors(cell, dot, resolve(self.seen, refs)))
+            set_cell(store.added, self.element, survivors(cell, dot, resolve(self.seen, refs)))
         return store.is_bottom()
 
     def check(self, needs: Needs) -> None:
@@ -92,10 +98,9 @@ class Concede(Op, tag=48):
 
 @register(PutStrict, Settle, Concede)
 class StrictSetStore(SetStore):
-    """Remove-wins: an add cancels the removes it saw; an element is in while added and no remove of it is left.
+    """The additions and tombstones of each element. It is present while it has an addition and no tombstone.
 
-    A remove leaves its dot, also for an element that is not there: an add made beside it loses. Once nobody can make
-    such an add any more the remove is forgotten (``garbage``).
+    Removing an absent element leaves a tombstone too, since a concurrent addition must lose.
     """
 
     __slots__ = ("removed",)
@@ -106,7 +111,7 @@ class StrictSetStore(SetStore):
 
     def __init__(self) -> None:
         super().__init__()
-        self.removed: Cells = {}
+        self.removed: Cells = {}  # the tombstones
 
     def members(self) -> Sequence[bytes]:
         removed = self.removed
@@ -123,27 +128,27 @@ class StrictSetStore(SetStore):
         yield from dots_of(self.removed.get(raw, ()))
 
     def settle(self, limits: Mapping[int, int]) -> None:
-        """Forget the removals below ``limits`` (sequences by actor number)."""
+        """Discard the tombstones up to ``limits``, which has a sequence number by actor number."""
         for raw, cell in list(self.removed.items()):
             left = [dot for dot in dots_of(cell) if dot >> INDEX_BITS > limits.get(dot & INDEX_MASK, 0)]
-            put_back(self.removed, raw, as_cell(left))
+            set_cell(self.removed, raw, as_cell(left))
 
     def garbage(self) -> list[Any]:
         return [bool(self.removed)]
 
     def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
         limits: dict[int, int] = {}
-        gone = 0
+        discarded = 0
         for raw, cell in list(self.removed.items()):
             seen = [dot for dot in dots_of(cell) if covers(clock, dot)]
             for dot in seen:
                 limits[dot & INDEX_MASK] = max(dot >> INDEX_BITS, limits.get(dot & INDEX_MASK, 0))
-            if len(seen) == len(dots_of(cell)):
-                gone += 1
+            if len(seen) == len(dots_of(cell)):  # no tombstone will be left to hide this element
+                discarded += 1
                 if raw in self.added:
                     yield self._concede(path, raw, doc.seen(dots_of(self.added[raw]))), 0
         if limits:
-            yield self._settle(path, write_limits(limits, doc)), gone
+            yield self._settle(path, write_limits(limits, doc)), discarded
 
     def is_live(self) -> bool:
         return any(raw not in self.removed for raw in self.added)
@@ -152,8 +157,8 @@ class StrictSetStore(SetStore):
         return not self.added and not self.removed
 
     def dots(self) -> Iterator[Dot]:
-        for side in (self.added, self.removed):
-            for cell in side.values():
+        for cells in (self.added, self.removed):
+            for cell in cells.values():
                 yield from dots_of(cell)
 
     def remove(self, by: Dot, seen: Seen, rows: Rows) -> None:
@@ -167,29 +172,29 @@ class StrictSetStore(SetStore):
 
     def freeze(self, names: Ranks, *, live: bool) -> Any:
         removed = self.removed
-        if live:  # a remove alone shows nothing
+        if live:  # a tombstone that hides no addition does not affect the value
             removed = {raw: cell for raw, cell in removed.items() if raw in self.added}
         return set_elements.freeze(self.added, names), set_elements.freeze(removed, names)
 
     def thaw(self, plain: bytes, names: Thaw, depth: int) -> None:
         added, removed = fields(plain, 2)
-        here = names.existing
-        self.added = set_elements.thaw(added, names, None if here is None else here.added)
-        self.removed = set_elements.thaw(removed, names, None if here is None else here.removed)
+        existing = names.existing
+        self.added = set_elements.thaw(added, names, None if existing is None else existing.added)
+        self.removed = set_elements.thaw(removed, names, None if existing is None else existing.removed)
 
     def copy(self) -> StrictSetStore:
-        twin = super().copy()
-        assert isinstance(twin, StrictSetStore)
-        twin.removed = dict(self.removed)
-        return twin
+        clone = super().copy()
+        assert isinstance(clone, StrictSetStore)
+        clone.removed = dict(self.removed)
+        return clone
 
     def memento(self, op: Any, dot: Dot, refs: Sequence[int]) -> Any:
         return op.element, self.added.get(op.element), self.removed.get(op.element)
 
     def restore(self, memento: Any) -> None:
         raw, added, removed = memento
-        put_back(self.added, raw, added)
-        put_back(self.removed, raw, removed)
+        set_cell(self.added, raw, added)
+        set_cell(self.removed, raw, removed)
 
 
 class StrictSet(Set):

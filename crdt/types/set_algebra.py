@@ -1,4 +1,4 @@
-"""The operators of Python's sets on sets of a document. The result is a plain set."""
+"""Lets a shared set be used like Python's ``set``. All is built on ``value``, ``add`` and ``discard``."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from crdt.types.handle import Container, Handle, shown
 
 
 def _plain(thing: Any) -> AbstractSet[Value] | None:
-    """A set, or what a handle of one shows, for an operator; of anything else ``None``."""
-    if isinstance(thing, Algebra):
+    """Return an operand as a plain set, or None if it is neither a set nor the handle of one."""
+    if isinstance(thing, SetAlgebra):
         return thing.copy()
     return thing if isinstance(thing, AbstractSet) else None
 
 
 def _operator(operation: Callable[[Any, Any], Any], *, swapped: bool = False) -> Callable[[Any, Any], Any]:
-    def combine(self: Algebra, other: object) -> Any:
+    def combine(self: SetAlgebra, other: object) -> Any:
         theirs = _plain(other)
         if theirs is None:
             return NotImplemented
@@ -30,8 +30,8 @@ def _operator(operation: Callable[[Any, Any], Any], *, swapped: bool = False) ->
 
 
 def _in_place(method: str) -> Callable[[Any, Any], Any]:
-    def change(self: Algebra, other: object) -> Any:
-        if not isinstance(other, AbstractSet | Algebra):
+    def change(self: SetAlgebra, other: object) -> Any:
+        if not isinstance(other, AbstractSet | SetAlgebra):
             return NotImplemented
         getattr(self, method)(other)
         return self
@@ -39,9 +39,11 @@ def _in_place(method: str) -> Callable[[Any, Any], Any]:
     return change
 
 
-class Algebra(Container):
-    """What Python's sets do with each other. A plain set takes 1, 1.0 and True for one element; what is written here
-    tells them apart."""
+class SetAlgebra(Container):
+    """The operators and methods that combine sets.
+
+    Those that return a plain set treat 1, 1.0 and True as one element, as Python does. Writes distinguish them.
+    """
 
     __slots__ = ()
 
@@ -59,12 +61,12 @@ class Algebra(Container):
             raise TypeError(f"{wrong}, so no Python set can hold what is in here: use .value") from None
 
     def __eq__(self, other: object) -> bool:
-        if not isinstance(other, AbstractSet | Algebra):
+        if not isinstance(other, AbstractSet | SetAlgebra):
             return super().__eq__(other)
         try:
             return set(self.value) == set(shown(other))
         except TypeError:  # a list or dict is among them
-            return isinstance(other, Algebra) and super().__eq__(other)
+            return isinstance(other, SetAlgebra) and super().__eq__(other)
 
     __hash__ = Handle.__hash__
     __lt__ = _operator(operator.lt)
@@ -111,31 +113,35 @@ class Algebra(Container):
     def update(self, elements: Iterable[Value] = (), *more: Iterable[Value]) -> None:
         """Add the elements of all arguments, as one change."""
         with self._doc.together():
-            for each in (elements, *more):
-                for element in each:
+            for iterable in (elements, *more):
+                for element in iterable:
                     self.add(element)
 
     def difference_update(self, *others: Iterable[Value]) -> None:
         """Remove the elements that are in any of ``others``, as one change."""
         with self._doc.together():
-            for each in others:
-                for element in each:
+            for other in others:
+                for element in other:
                     self.discard(element)
 
     def intersection_update(self, *others: Iterable[Value]) -> None:
         """Keep only the elements that are in all of ``others``, as one change."""
-        kept = [{pack(element) for element in each} for each in others]
-        self.difference_update([each for each in self.value if any(pack(each) not in raws for raws in kept)])
+        packed_others = [{pack(element) for element in other} for other in others]
+        unwanted = [element for element in self.value if any(pack(element) not in other for other in packed_others)]
+        self.difference_update(unwanted)
 
     def symmetric_difference_update(self, other: Iterable[Value]) -> None:
         """Remove the elements of ``other`` that are present, and add those that are not, as one change."""
-        theirs = {pack(each): each for each in other}
+        distinct = {pack(element): element for element in other}
         with self._doc.together():
-            for each in theirs.values():
-                (self.discard if each in self else self.add)(each)
+            for element in distinct.values():
+                if element in self:
+                    self.discard(element)
+                else:
+                    self.add(element)
 
     def clear(self) -> None:
-        """Take all out, as one change."""
+        """Remove all elements, as one change."""
         self.difference_update(self.value)
 
     __ior__ = _in_place("update")

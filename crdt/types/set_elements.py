@@ -1,6 +1,6 @@
-"""The state that both kinds of sets have in common: elements, and the writes that added them.
+"""Removes from, joins and encodes a dict from elements to their dots.
 
-A cell is mostly one dot, as an int; see ``causal``.
+Both kinds of sets keep their additions in such a dict. The remove-wins set has a second one for its tombstones.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from crdt.core.errors import InvalidBytes
 from crdt.core.value import check_every_packed
 
 Cells = dict[bytes, Cell]  # by canonical bytes
-Columns = tuple[list[bytes], list[int | list[int]]]  # as they are written
+Columns = tuple[list[bytes], list[int | list[int]]]  # the elements and their dots, as ``freeze`` writes them
 
 _columns_decode = decoder(Columns)
 
 
 def without(cells: Cells, by: Dot, seen: Seen) -> Cells:
-    """``cells`` after the removal ``by`` of all dots it saw."""
+    """Return ``cells`` without the dots that the removal ``by`` had seen."""
     kept = {}
     for raw, cell in cells.items():
         left = survivors(cell, by, seen)
@@ -30,19 +30,23 @@ def without(cells: Cells, by: Dot, seen: Seen) -> Cells:
 
 
 def join(cells: Cells, others: Cells, mine: Clock, theirs: Clock) -> None:
-    """Each dot is kept unless the other side saw it and has it no more."""
+    """Join ``others`` into ``cells``. A dot stays unless the other side has seen it and no longer has it."""
     theirs_of = others.get
     differing = [raw for raw, cell in cells.items() if cell != theirs_of(raw)]
     differing += [raw for raw in others if raw not in cells]
     for raw in differing:
-        put_back(cells, raw, join_cells(cells.get(raw), theirs_of(raw), mine, theirs))
+        set_cell(cells, raw, join_cells(cells.get(raw), theirs_of(raw), mine, theirs))
 
 
 def freeze(cells: Cells, names: Ranks) -> list[Any]:
-    """Three columns, or for a cell of several dots a list in the second one. ``cells`` are put in that order too: then
-    there is next to nothing to sort the next time."""
-    ranks, elements = names.ranks, sorted(cells)
+    """Return two columns: the sorted elements, and their dots.
+
+    A single dot takes two items of its column, a rank and a sequence number. Several dots take one item, a list.
+    """
+    ranks = names.ranks
+    elements = sorted(cells)
     if elements != list(cells):
+        # Sorting the dict itself leaves little to sort for the next snapshot.
         found = [cells[raw] for raw in elements]
         cells.clear()
         cells.update(zip(elements, found, strict=True))
@@ -50,7 +54,7 @@ def freeze(cells: Cells, names: Ranks) -> list[Any]:
     try:
         dots[::2] = [ranks[dot & INDEX_MASK] for dot in cells.values()]  # type: ignore[operator]
         dots[1::2] = [dot >> INDEX_BITS for dot in cells.values()]  # type: ignore[operator]
-    except TypeError:  # an element has several
+    except TypeError:  # an element has several dots
         dots = []
         for cell in cells.values():
             if type(cell) is int:
@@ -60,12 +64,12 @@ def freeze(cells: Cells, names: Ranks) -> list[Any]:
     return [elements, dots]
 
 
-def thaw(plain: bytes, names: Thaw, here: Cells | None = None) -> Cells:
-    """Back from ``freeze``. Raises ``InvalidBytes``. What is ``here`` already need not be checked again."""
+def thaw(plain: bytes, names: Thaw, existing: Cells | None = None) -> Cells:
+    """Decode the result of ``freeze``. Raises ``InvalidBytes``. Elements in ``existing`` are not checked again."""
     elements, dots = _columns_decode(plain)
-    check_every_packed([raw for raw in elements if raw not in here] if here else elements)
+    check_every_packed([raw for raw in elements if raw not in existing] if existing else elements)
     cells: Cells = {}
-    if len(dots) == 2 * len(elements):  # no element has several
+    if len(dots) == 2 * len(elements):  # each element has a single dot
         for at in range(0, len(elements), PORTION):
             single = _single(dots[2 * at : 2 * (at + PORTION)], names)
             cells.update(zip(elements[at : at + PORTION], single, strict=True))
@@ -94,15 +98,15 @@ def thaw(plain: bytes, names: Thaw, here: Cells | None = None) -> Cells:
 
 
 def _single(dots: list[Any], names: Thaw) -> list[Dot]:
-    """The dots of elements that have one each."""
+    """Decode the dots of elements that have one each."""
     try:
         return names.each(dots[::2], dots[1::2])
-    except TypeError:  # a list is not compared with a number
+    except TypeError:  # the column has a list where a number belongs
         raise InvalidBytes("an element without a dot") from None
 
 
-def put_back(cells: Cells, raw: bytes, cell: Cell | None) -> None:
-    """Let ``raw`` be held by ``cell``; by nothing: it goes."""
+def set_cell(cells: Cells, raw: bytes, cell: Cell | None) -> None:
+    """Store the cell of an element, or delete the element if ``cell`` is None."""
     if cell is None:
         cells.pop(raw, None)
     else:

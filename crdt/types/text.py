@@ -1,9 +1,14 @@
-"""Text: code points that all replicas edit at the same time."""
+"""The text: a string that all replicas can edit at the same time.
+
+It is a sequence whose elements are code points. ``crdt/sequence`` decides the order of concurrent insertions.
+"""
 
 from __future__ import annotations
 
 import operator
-from typing import Annotated, Any, ClassVar, Self, overload
+from collections.abc import Callable
+from functools import wraps
+from typing import Annotated, Any, ClassVar, Concatenate, ParamSpec, Self, TypeVar, overload
 
 from msgspec import Meta
 
@@ -18,14 +23,18 @@ from crdt.sequence.edits import Erase, Insert
 from crdt.sequence.fugue import ROOT
 from crdt.sequence.purge import Purge
 from crdt.sequence.sequence import SequenceStore
+from crdt.types.cursor import SequenceHandle
+from crdt.types.handle import shown
 from crdt.types.placeholders import default_of
-from crdt.types.reading import Readable
 
-CHUNK = VALUE_BYTES_MAX // 4  # as many code points surely fit
+P = ParamSpec("P")
+T = TypeVar("T")
+
+CHUNK = VALUE_BYTES_MAX // 4  # this many code points always fit into an operation, at 4 bytes each in UTF-8
 
 
 class InsertText(Insert, tag=11):
-    """Put ``content`` in, at least one code point."""
+    """Insert one or more code points."""
 
     adds: ClassVar[bool] = True
     content: Annotated[str, Meta(min_length=1, max_length=VALUE_BYTES_MAX)]
@@ -44,7 +53,7 @@ class EraseText(Erase, tag=12):
 
 
 class PurgeText(Purge, tag=46):
-    """Forget removed code points, for good."""
+    """Discard the tombstones of removed code points."""
 
 
 @register(InsertText, EraseText, PurgeText)
@@ -54,21 +63,22 @@ class TextStore(SequenceStore):
     __slots__ = ()
     kind = "text"
     _purge = PurgeText
-    erase = SequenceStore.hide  # without asking where things were moved
+    erase = SequenceStore.hide  # a text has no moves to follow
 
     def content(self) -> str:
-        """All that shows."""
+        """Return the visible text."""
         return "".join([span.content for span in self.spans if span.live])
 
     def part(self, index: int, count: int) -> str:
-        """So many code points from ``index`` on, which all show."""
+        """Return ``count`` visible code points, starting at ``index``. The caller has checked that they exist."""
         span: Any
         span, offset = self.spans.find(index)
         pieces = []
         while count:
             if span.live:
                 pieces.append(span.content[offset : offset + count])
-                count, offset = count - len(pieces[-1]), 0
+                count -= len(pieces[-1])
+                offset = 0
             span = self.spans.after(span)
         return "".join(pieces)
 
@@ -76,7 +86,55 @@ class TextStore(SequenceStore):
         return self.content()
 
 
-class Text(Readable):
+def _reads(method: Callable[Concatenate[str, P], T]) -> Callable[Concatenate[Any, P], T]:
+    @wraps(method)
+    def read(self: Any, *args: P.args, **named: P.kwargs) -> T:
+        return method(self.value, *args, **named)
+
+    return read  # type: ignore[return-value]  # mypy objects only to the name of the first parameter
+
+
+class StringMethods(SequenceHandle):
+    """The methods of ``str`` that a text offers. They read its current value, and change nothing."""
+
+    __slots__ = ()
+
+    casefold = _reads(str.casefold)
+    count = _reads(str.count)
+    encode = _reads(str.encode)
+    endswith = _reads(str.endswith)
+    find = _reads(str.find)
+    index = _reads(str.index)
+    isspace = _reads(str.isspace)
+    lower = _reads(str.lower)
+    partition = _reads(str.partition)
+    rfind = _reads(str.rfind)
+    rindex = _reads(str.rindex)
+    rpartition = _reads(str.rpartition)
+    split = _reads(str.split)
+    splitlines = _reads(str.splitlines)
+    startswith = _reads(str.startswith)
+    strip = _reads(str.strip)
+    title = _reads(str.title)
+    upper = _reads(str.upper)
+
+    def __str__(self) -> str:
+        return str(self.value)
+
+    def __format__(self, how: str) -> str:
+        return format(str(self), how)
+
+    def __contains__(self, text: str) -> bool:
+        return shown(text) in self.value
+
+    def __add__(self, other: str) -> str:
+        return str(self) + shown(other)  # type: ignore[no-any-return]
+
+    def __radd__(self, other: str) -> str:
+        return other + str(self)
+
+
+class Text(StringMethods):
     """A shared string that several replicas can edit at the same time. It also has common methods of ``str``.
 
     Indices count code points, and negative ones count from the end. An index out of range raises ``IndexError`` and
@@ -117,7 +175,7 @@ class Text(Readable):
 
     def delete(self, index: int, count: int = 1) -> None:
         """Remove ``count`` code points, starting at ``index``."""
-        self._remove(*self._there(index, count))
+        self._remove(*self._checked_range(index, count))
 
     @overload
     def replace(self, index: int, count: int, text: str) -> None: ...
@@ -132,7 +190,7 @@ class Text(Readable):
         if type(index) is str:
             return self.value.replace(index, count, text)
         _require_text(text)
-        index, count = self._there(index, count)
+        index, count = self._checked_range(index, count)
         with self._doc.together():
             self._remove(index, count)
             self.insert(index, text)
@@ -148,9 +206,9 @@ class Text(Readable):
         now = self.value
         edits = difference(now if base is None else base, new)
         if base is not None and base != now:
-            edits = _carried(base, now, edits)
+            edits = _rebase_edits(base, now, edits)
         with self._doc.together():
-            for begin, end, text in reversed(edits):
+            for begin, end, text in reversed(edits):  # from the end, so that the other indices stay valid
                 self.delete(begin, end - begin)
                 self.insert(begin, text)
 
@@ -160,7 +218,7 @@ class Text(Readable):
     def __getitem__(self, index: slice) -> str: ...
     def __getitem__(self, index: Any) -> str:
         if not isinstance(index, slice):
-            index, _ = self._there(index, 1)
+            index, _ = self._checked_range(index, 1)
             index = slice(index, index + 1)
         places = range(len(self))[index]
         if not places:
@@ -191,9 +249,11 @@ class Text(Readable):
         stored = 0 if store is None else store.spans.live
         return stored or len(self.value)
 
-    def _there(self, index: int, count: int) -> tuple[int, int]:
-        """``count`` code points from ``index`` on, counted from the beginning. Raises ``IndexError``."""
-        size, index, count = len(self), operator.index(index), operator.index(count)
+    def _checked_range(self, index: int, count: int) -> tuple[int, int]:
+        """Return ``index`` counted from the start, and ``count``. Raises ``IndexError`` if they exceed the text."""
+        size = len(self)
+        index = operator.index(index)
+        count = operator.index(count)
         if index < 0:
             index += size
         if count < 0 or not 0 <= index <= size - count:
@@ -202,7 +262,7 @@ class Text(Readable):
 
 
 def _require_text(text: object) -> None:
-    """Raise ``InvalidValue`` unless a text may hold it."""
+    """Raise ``InvalidValue`` unless ``text`` is a string that UTF-8 can encode."""
     if type(text) is not str:
         raise InvalidValue(f"a text takes str, got {type(text).__name__}")
     try:
@@ -211,11 +271,14 @@ def _require_text(text: object) -> None:
         raise InvalidValue(f"text with a lone surrogate: {wrong}") from None
 
 
-def _carried(base: str, now: str, edits: list[Edit]) -> list[Edit]:
-    """Edits of ``base`` as edits of ``now``: on a sequence that went the same way, where each letter is found again."""
+def _rebase_edits(base: str, now: str, edits: list[Edit]) -> list[Edit]:
+    """Translate edits of ``base`` into edits of ``now``.
+
+    A temporary sequence is edited from ``base`` to ``now``, so it knows where each code point of ``base`` has ended up.
+    """
     store = TextStore()
     store.names = ActorTable()
-    store.names.intern("whoever")
+    store.names.intern("editor")
     size = len(base)
     if size:
         store.insert(1 << INDEX_BITS, base, ROOT)
@@ -223,16 +286,22 @@ def _carried(base: str, now: str, edits: list[Edit]) -> list[Edit]:
         store.hide(0, begin + 1, end)
         if text:
             store.insert(seq << INDEX_BITS, text, store.hook(_index(store, begin, size), False))
-    carried = []
+    rebased = []
     for begin, end, text in edits:
-        visible = store.visible_pieces([(0, begin + 1, end)])
-        pieces = [(_index(store, low - 1, size), high - low + 1) for _, low, high, _ in visible]
-        at = pieces[0][0] if pieces else _index(store, begin, size)
-        carried.append((at, at, text))
-        carried += [(start, start + count, "") for start, count in pieces]
-    return carried
+        # Only what is left of the range is deleted. What others have inserted into it stays.
+        deletions = []
+        for _, low, high, _ in store.visible_pieces([(0, begin + 1, end)]):
+            start = _index(store, low - 1, size)
+            deletions.append((start, start + high - low + 1, ""))
+        if deletions:
+            at, _, _ = deletions[0]
+        else:
+            at = _index(store, begin, size)
+        rebased.append((at, at, text))
+        rebased += deletions
+    return rebased
 
 
 def _index(store: TextStore, at: int, size: int) -> int:
-    """Where letter ``at`` of what was put in first is now, or was."""
+    """Return the current index of code point ``at`` of the base, or of its tombstone. The base had ``size`` of them."""
     return store.index_of((at + 1) << INDEX_BITS) if at < size else store.spans.live
