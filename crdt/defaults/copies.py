@@ -30,15 +30,16 @@ from crdt.types.register import RegisterStore, assign
 VOID = None
 
 
-class Copy(msgspec.Struct, array_like=True):
-    """``runs`` has the sequence number of each operation that wrote ``value``, and how many elements it wrote."""
+class DefaultCopy(msgspec.Struct, array_like=True):
+    """The record of one expansion, as stored in a mark."""
 
     path: tuple[str, ...]
     kind: Literal["list", "set", "set-remove-wins", "text", "counter"]
     value: list[Any] | str | int
-    runs: list[tuple[int, int]]
-    actor: str = ""  # not stored: the author of the mark
-    seq: int = 0  # nor is this: the operation that wrote the mark
+    runs: list[tuple[int, int]]  # the sequence number and count of elements of each operation that wrote ``value``
+    # The dot that wrote the mark. These fields are not stored, but filled in after decoding.
+    actor: str = ""
+    seq: int = 0
 
     @property
     def elements(self) -> list[Any] | str:
@@ -56,7 +57,7 @@ class Copy(msgspec.Struct, array_like=True):
 
 
 def expand(doc: DocumentWriter, path: Keys, kind: str, value: Value) -> None:
-    """Replace what is at ``path`` with an object of that kind which shows ``value``."""
+    """Replace what is at ``path`` with an object of that kind and value."""
     with doc.together():
         delete(doc, path)
         if not value:
@@ -66,7 +67,8 @@ def expand(doc: DocumentWriter, path: Keys, kind: str, value: Value) -> None:
                 for key, entry in value.items():
                     Map(doc, path)[key] = entry
             return
-        if isinstance(handle := HANDLES[kind](doc, path), Flag):
+        handle = HANDLES[kind](doc, path)
+        if isinstance(handle, Flag):
             # The caller's write replaces this one, so the flag's own rule decides, and there is no copy to merge.
             handle.enable()
             return
@@ -74,7 +76,7 @@ def expand(doc: DocumentWriter, path: Keys, kind: str, value: Value) -> None:
 
 
 def add_copy(doc: DocumentWriter, path: Keys, kind: str, value: Value) -> None:
-    """Add ``value`` to the object at ``path``, before what it has."""
+    """Add ``value`` at the start of the object at ``path``, and record that copy in a mark."""
     runs = _fill(doc, HANDLES[kind](doc, path), value)
     delete(doc, mark_of(path, "removed"))
     assign(doc, mark_of(path, "copies"), [list(path), kind, value, runs])
@@ -100,19 +102,19 @@ def _fill(doc: DocumentWriter, handle: Any, value: Value) -> list[list[int]]:
 
 
 def _fill_list(handle: List, values: list[Value]) -> None:
-    has_room = len(handle._path) + 2 < DEPTH_MAX
-    handle[:0] = [Map if has_room and type(value) is dict else value for value in values]
+    can_nest = len(handle._path) + 2 < DEPTH_MAX
+    handle[:0] = [Map if can_nest and type(value) is dict else value for value in values]
     for index, value in enumerate(values):
-        if has_room and type(value) is dict:
+        if can_nest and type(value) is dict:
             _fill_map(handle.map(index), value)
 
 
 def _fill_map(handle: Map, values: dict[str, Value]) -> None:
-    has_room = len(handle._path) + 1 < DEPTH_MAX
+    can_nest = len(handle._path) + 1 < DEPTH_MAX
     for key, value in values.items():
-        if has_room and value and type(value) is dict:
+        if can_nest and value and type(value) is dict:
             _fill_map(handle.map(key), value)
-        elif has_room and value and type(value) is list:
+        elif can_nest and value and type(value) is list:
             _fill_list(handle.list(key), value)
         elif value in ([], {}):
             with handle._doc.weakly(DEFAULT_STAMP):  # so that it stands for a list or a map
@@ -121,8 +123,8 @@ def _fill_map(handle: Map, values: dict[str, Value]) -> None:
             handle[key] = value
 
 
-def copies_in(doc: DocumentWriter, mark: RegisterStore) -> list[Copy]:
-    """The copies that a mark records, oldest first. One that another program has garbled is left out."""
+def copies_in(doc: DocumentWriter, mark: RegisterStore) -> list[DefaultCopy]:
+    """Return the copies that a mark records, oldest first. Malformed ones are skipped."""
     copies = []
     for dot, _, raw in mark.ordered(doc.actors):
         with suppress(msgspec.DecodeError):
@@ -139,26 +141,26 @@ def is_void(mark: RegisterStore) -> bool:
 
 
 def excess(doc: DocumentWriter, path: Keys) -> int:
-    """What surplus copies have added to the counter at ``path``. Only their authors can subtract it."""
+    """Return what surplus copies have added to the counter at ``path``, and their authors have yet to subtract."""
     mark = doc.find(mark_of(path, "copies"), RegisterStore)
     if mark is None or not mark.more:
         return 0
     return sum(copy.value for copy in surplus(doc, mark) if isinstance(copy.value, int))
 
 
-def surplus(doc: DocumentWriter, mark: RegisterStore) -> list[Copy]:
-    """The copies of a counter that count, and should not: all but the oldest, or all if the default was deleted."""
+def surplus(doc: DocumentWriter, mark: RegisterStore) -> list[DefaultCopy]:
+    """Return the copies that a counter wrongly includes: all but the oldest, or all if the default was deleted."""
     copies = [copy for copy in copies_in(doc, mark) if copy.kind == "counter"]
     counting = [copy for copy in copies if _counts(doc, copy)]
     was_deleted = is_void(mark) or len(counting) < len(copies)
     return counting if was_deleted else counting[1:]
 
 
-def _counts(doc: DocumentWriter, copy: Copy) -> bool:
+def _counts(doc: DocumentWriter, copy: DefaultCopy) -> bool:
     """Whether no delete has removed the amount of ``copy``, which is the first step in its author's row."""
     store = doc.find(copy.path, CounterStore)
     row = None if store is None else store.table.get(doc.actors.indices[copy.actor])
-    return row is not None and row.first <= copy.seq and not row.base[0]
+    return row is not None and row.first <= copy.seq and not row.base.seq
 
 
-_decode = msgspec.msgpack.Decoder(Copy).decode
+_decode = msgspec.msgpack.Decoder(DefaultCopy).decode

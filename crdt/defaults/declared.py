@@ -1,4 +1,7 @@
-"""Writes defaults, and keeps a replaced or deleted one from coming back."""
+"""Writes defaults, and keeps a replaced or deleted one from coming back.
+
+A deletion leaves no tombstone, so a deleted default looks like one that was never declared. Only its mark remains.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ class Declared(msgspec.Struct, array_like=True):
 
 
 def declare(doc: DocumentWriter, values: dict[str, Value], records: Container[Keys]) -> None:
-    """Write the defaults that this replica has not heard of. Raises ``InvalidValue`` before anything changes.
+    """Write the defaults that have no mark yet. Raises ``InvalidValue`` before anything changes.
 
     Each field of one of ``records`` is one default, since a dict in it may get new random keys at each start.
     """
@@ -98,7 +101,7 @@ def _is_overwritten(doc: DocumentWriter, path: Keys) -> bool:
 
 
 def reconcile(doc: DocumentWriter, mark: Declared, is_local: bool) -> None:
-    """Record that the default was replaced, and remove a declaration that did not know this."""
+    """If the default was replaced, record that, and remove any concurrent declaration that has brought it back."""
     path = mark.path
     shown = shown_at(doc, path)
     shows_default = shown is not None and shown.is_default()
@@ -109,15 +112,15 @@ def reconcile(doc: DocumentWriter, mark: Declared, is_local: bool) -> None:
         assign(doc, mark_of(path, "declared"), [list(path), True])
     if is_replaced and shown_at(doc, mark_of(path, "copies")) is None:
         _settle_without_copy(doc, path, is_local)
-    # Else a register would keep one write for each run of a script. Only the few runs that win leave theirs.
+    # Otherwise a register would keep one concurrent write for each run of a script that declares the default.
     _withdraw_if_lost(doc, path)
     _withdraw_if_lost(doc, mark_of(path, "declared"))
 
 
 def _delete_default(doc: DocumentWriter, path: Keys) -> None:
-    """Delete the default that shows at ``path``, but not the removals of a remove-wins set or flag beside it.
+    """Delete the default at ``path``, but keep the tombstones of a remove-wins set or flag at the same path.
 
-    They have yet to win over concurrent additions. A delete takes all of this actor's, so those are written again.
+    They must still win over concurrent additions. A delete removes all of this actor's, so those are written again.
     """
     stores = [store for store in doc.find(path[:-1], MapStore).at(path[-1]) if isinstance(store, StrictSetStore)]
     if not stores:
@@ -140,7 +143,7 @@ def _delete_default(doc: DocumentWriter, path: Keys) -> None:
 
 
 def _settle_without_copy(doc: DocumentWriter, path: Keys, is_local: bool) -> None:
-    """Say what a late copy of the default is to be merged with, since nothing at ``path`` descends from one."""
+    """Record what a late copy of the default must be merged with, if the object at ``path`` came from no copy."""
     shown = shown_at(doc, path)
     register = doc.find(path, RegisterStore)
     if register is not None and register.is_live() and (register is shown or not register.is_default()):
@@ -162,6 +165,7 @@ def _is_restored(doc: DocumentWriter, path: Keys) -> bool:
 
 
 def _withdraw_if_lost(doc: DocumentWriter, path: Keys) -> None:
+    """Withdraw this actor's declaration at ``path`` if another write hides it."""
     store = doc.find(path, RegisterStore)
     if store is None:
         return

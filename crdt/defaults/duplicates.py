@@ -1,8 +1,10 @@
 """Merges the copies that replicas made when they expanded one value at the same time.
 
-Of equal elements, that of the oldest copy stays: the *original*. An element that the program removes is recorded as
-removed, since a copy that arrives later has it too. Any replica may remove and move elements, because doing that twice
-changes nothing. Only the author of a copy inserts and subtracts.
+Of equal elements, that of the oldest copy stays: the *original*. The others are its *duplicates*. An element that the
+program removes is recorded as removed, since a copy that arrives later has it too.
+
+Any replica may remove and move elements, since doing that twice changes nothing. Insertions and subtractions would add
+up, so only the author of a copy makes them.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from crdt.core.errors import TypeClash
 from crdt.core.marks import key_for
 from crdt.core.path import Name, as_wire
 from crdt.core.value import Value, canonical
-from crdt.defaults.copies import Copy
+from crdt.defaults.copies import DefaultCopy
 from crdt.defaults.marks import mark_of, withdraw
 from crdt.engine.writer import DocumentWriter
 from crdt.sequence.difference import difference
@@ -33,35 +35,38 @@ from crdt.types.register import RegisterStore, assign
 from crdt.types.text import Text
 
 SETS = ("set", "set-remove-wins")
-Token = Hashable  # equal for the same element in two copies
+Token = Hashable  # identifies an element across copies, in which it has different names
 
 
-def merge(doc: DocumentWriter, copies: list[Copy]) -> None:
+def merge(doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
     """Make the list, set or text show each element of its copies once. ``copies`` has the oldest first."""
     oldest = copies[0]
     own = next((copy for copy in copies[1:] if copy.actor == doc.actor), None)
     if oldest.kind in SETS:
         _merge_sets(doc, copies)
         return
-    _Sequence(doc, copies).merge()
-    if own is not None and (own.kind == "text" or own.value in [copy.value for copy in copies[: copies.index(own)]]):
+    _SequenceMerger(doc, copies).merge()
+    if own is None:
+        return
+    older_values = [copy.value for copy in copies[: copies.index(own)]]
+    if own.kind == "text" or own.value in older_values:
         _withdraw(doc, own)
 
 
-def discard(doc: DocumentWriter, copies: list[Copy]) -> None:
+def discard(doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
     """Remove the elements of all copies, and leave what was added to them."""
     kind = copies[0].kind
     if kind in SETS:
         _discard_elements(doc, copies, [element for copy in copies for element in copy.elements])
     else:
-        _Sequence(doc, copies).erase([name for copy in copies for name in copy.names()])
+        _SequenceMerger(doc, copies).erase([name for copy in copies for name in copy.names()])
     for copy in copies:
         if copy.actor == doc.actor:
             _withdraw(doc, copy)
 
 
-def subtract(doc: DocumentWriter, surplus: list[Copy]) -> None:
-    """Take this actor's own copy out of a counter, if it is one of these."""
+def subtract(doc: DocumentWriter, surplus: list[DefaultCopy]) -> None:
+    """Take this actor's own copy out of a counter, if it is in ``surplus``."""
     for copy in surplus:
         if copy.actor != doc.actor or not isinstance(copy.value, int):
             continue
@@ -74,12 +79,13 @@ def subtract(doc: DocumentWriter, surplus: list[Copy]) -> None:
         _withdraw(doc, copy)
 
 
-def _withdraw(doc: DocumentWriter, copy: Copy) -> None:
+def _withdraw(doc: DocumentWriter, copy: DefaultCopy) -> None:
     """Remove the mark of this actor's own copy."""
     withdraw(doc, mark_of(copy.path, "copies"))
 
 
-def _tokens(copy: Copy, oldest: Copy) -> list[Token]:
+def _tokens(copy: DefaultCopy, oldest: DefaultCopy) -> list[Token]:
+    """Return a token for each element: its bytes, and how many equal elements precede it."""
     if isinstance(copy.value, str):
         return _letter_tokens(copy.value, str(oldest.value))
     seen: Tally[bytes] = Tally()
@@ -91,15 +97,18 @@ def _tokens(copy: Copy, oldest: Copy) -> list[Token]:
 
 
 def _letter_tokens(text: str, oldest: str) -> list[Token]:
-    """A letter means nothing alone, so two texts share those that an edit from one to the other would keep."""
+    """Match letters by a diff against the oldest text, since equal letters alone do not show a common origin."""
     kept: list[Token] = [(oldest, index) for index in range(len(oldest))]
     for begin, end, inserted in reversed(difference(oldest, text)):
         kept[begin:end] = [None] * len(inserted)
     return [token or (text, index) for index, token in enumerate(kept)]
 
 
-def _removed(doc: DocumentWriter, copies: list[Copy], missing: Iterable[Token]) -> set[Token]:
-    """Record the ``missing`` elements as removed, and return all that are. Each value has a mask of bits for that."""
+def _removed(doc: DocumentWriter, copies: list[DefaultCopy], missing: Iterable[Token]) -> set[Token]:
+    """Record the ``missing`` elements as removed, and return all removed elements.
+
+    The mark has one bit mask for each distinct value of the copies, with a bit for each element.
+    """
     path = mark_of(copies[0].path, "removed")
     mark = doc.find(path, RegisterStore)
     tokens_of = {key_for(copy.value): _tokens(copy, copies[0]) for copy in copies}
@@ -119,7 +128,7 @@ def _mask(tokens: list[Token], removed: set[Token]) -> bytes:
     return int("0" + bits, 2).to_bytes(len(bits) // 8 + 1)
 
 
-def _merge_sets(doc: DocumentWriter, copies: list[Copy]) -> None:
+def _merge_sets(doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
     store = doc.find(copies[0].path, HANDLES[copies[0].kind]._store)  # a handle would show a default that came late
     elements = {
         token: element
@@ -131,7 +140,7 @@ def _merge_sets(doc: DocumentWriter, copies: list[Copy]) -> None:
     _discard_elements(doc, copies, [element for token, element in elements.items() if token in removed])
 
 
-def _discard_elements(doc: DocumentWriter, copies: list[Copy], elements: list[Value]) -> None:
+def _discard_elements(doc: DocumentWriter, copies: list[DefaultCopy], elements: list[Value]) -> None:
     handle: Any = HANDLES[copies[0].kind](doc, copies[0].path)
     copied = {seq << INDEX_BITS | doc.actors.indices[actor] for copy in copies for actor, seq, _ in copy.names()}
     for element in elements:
@@ -142,10 +151,10 @@ def _discard_elements(doc: DocumentWriter, copies: list[Copy], elements: list[Va
             handle.discard(element)
 
 
-class _Sequence:
+class _SequenceMerger:
     """A list or a text, with the copies in it."""
 
-    def __init__(self, doc: DocumentWriter, copies: list[Copy]) -> None:
+    def __init__(self, doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
         self._doc = doc
         self._copies = copies
         self._handle: Any = HANDLES[copies[0].kind](doc, copies[0].path)
@@ -156,74 +165,79 @@ class _Sequence:
 
     def merge(self) -> None:
         shown = self._shown()
-        removed = _removed(self._doc, self._copies, [it for it, name in self._originals.items() if name not in shown])
+        missing = [token for token, name in self._originals.items() if name not in shown]
+        removed = _removed(self._doc, self._copies, missing)
         for copy in self._copies[1:]:
             pairs = zip(copy.names(), _tokens(copy, self._copies[0]), strict=True)
-            twins = {name: self._originals[token] for name, token in pairs if self._originals[token] != name}
-            if copy.kind == "list" and not shown.keys().isdisjoint(twins):
-                self._move_elements(copy, twins)
-                twins = self._carry_edits(copy, twins)
-            elif copy.kind == "text" and copy.actor == self._doc.actor and twins and shown:
-                self._move_letters(copy, twins)
-            self.erase(twins)
+            # From the name of each duplicate to the name of its original.
+            duplicates = {name: self._originals[token] for name, token in pairs if self._originals[token] != name}
+            if copy.kind == "list" and not shown.keys().isdisjoint(duplicates):
+                self._move_elements(copy, duplicates)
+                duplicates = self._carry_edits(copy, duplicates)
+            elif copy.kind == "text" and copy.actor == self._doc.actor and duplicates and shown:
+                self._move_letters(copy, duplicates)
+            self.erase(duplicates)
         self.erase([name for token, name in self._originals.items() if token in removed and name in shown])
 
     def _shown(self) -> dict[Name, int]:
-        """The index of each element that shows."""
+        """Return the index of each visible element."""
         return {} if self._store is None else {name: index for index, name in enumerate(names_in(self._store))}
 
     def _index(self, name: Name) -> int:
-        """Where an element is, or was. The end, if it has been collected."""
+        """Return the index of an element or of its tombstone. If that was purged, return the length."""
         actor, seq, offset = name
         element = self._store.element(self._doc.actors.indices[actor], seq, offset)
         return int(self._store.index_of(self._store.place_of(element)) if element else self._store.spans.live)
 
-    def _insertions(self, copy: Copy, twins: dict[Name, Name]) -> dict[int, Name | None]:
+    def _insertions(self, copy: DefaultCopy, duplicates: dict[Name, Name]) -> dict[int, Name | None]:
         """The index of each element that was inserted into ``copy``, and the original that it belongs before."""
         shown = self._shown()
-        names = sorted(twins, key=self._index)
+        names = sorted(duplicates, key=self._index)
         indices = [self._index(name) for name in names]
-        following = [*(twins[name] for name in names), None]
-        return {
-            index: following[bisect_right(indices, index)]
-            for name, index in shown.items()
-            if name[0] == copy.actor and name not in twins
-        }
+        following = [*(duplicates[name] for name in names), None]
+        insertions = {}
+        for name, index in shown.items():
+            actor, _, _ = name
+            if actor == copy.actor and name not in duplicates:
+                insertions[index] = following[bisect_right(indices, index)]
+        return insertions
 
-    def _move_elements(self, copy: Copy, twins: dict[Name, Name]) -> None:
+    def _move_elements(self, copy: DefaultCopy, duplicates: dict[Name, Name]) -> None:
+        """Give the originals the order of their duplicates, and move the insertions into ``copy`` between them."""
         shown = self._shown()
         names = list(shown)
-        insertions = self._insertions(copy, twins)
-        kept = [name for name in twins if name in shown and twins[name] in shown]
+        insertions = self._insertions(copy, duplicates)
+        kept = [name for name in duplicates if name in shown and duplicates[name] in shown]
         arranged = sorted(kept, key=shown.__getitem__)
         if arranged != kept:  # its author has moved some
             order = list(range(len(shown)))
-            for name, index in zip(arranged, sorted(shown[twins[name]] for name in kept), strict=True):
-                order[index] = shown[twins[name]]
+            for name, index in zip(arranged, sorted(shown[duplicates[name]] for name in kept), strict=True):
+                order[index] = shown[duplicates[name]]
             self._handle._arrange(order)
         for index, original in insertions.items():
             source = self._index(names[index])
             target = len(shown) if original is None else self._index(original)
             self._handle.move(source, target - 1 if source < target else target)
 
-    def _carry_edits(self, copy: Copy, twins: dict[Name, Name]) -> dict[Name, Name]:
-        """Write the edits of the maps in ``copy`` to their originals. Returns the twins that can go without a loss."""
+    def _carry_edits(self, copy: DefaultCopy, duplicates: dict[Name, Name]) -> dict[Name, Name]:
+        """Repeat the edits of the maps in ``copy`` on their originals. Return the duplicates that may be removed."""
         shown = self._shown()
-        spare = dict(twins)
+        spare = dict(duplicates)
         for name, initial in zip(copy.names(), copy.elements, strict=True):
-            if type(initial) is not dict or name not in shown or twins.get(name) not in shown:
+            if type(initial) is not dict or name not in shown or duplicates.get(name) not in shown:
                 continue
             try:
                 with self._doc.together():
-                    _carry(self._handle.map(shown[twins[name]]), initial, self._handle.map(shown[name]))
+                    _carry(self._handle.map(shown[duplicates[name]]), initial, self._handle.map(shown[name]))
             except TypeClash:  # an edit of anything but a register cannot be repeated
                 del spare[name]
         return spare
 
-    def _move_letters(self, copy: Copy, twins: dict[Name, Name]) -> None:
+    def _move_letters(self, copy: DefaultCopy, duplicates: dict[Name, Name]) -> None:
+        """Move what was typed into ``copy`` between the originals. A text has no moves, so it is inserted again."""
         text: Text = self._handle
         letters = text.value
-        insertions = self._insertions(copy, twins)
+        insertions = self._insertions(copy, duplicates)
         remove_at(text, insertions)
         for original, indices in groupby(insertions, insertions.get):
             index = len(text) if original is None else self._index(original)

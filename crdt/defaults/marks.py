@@ -1,4 +1,8 @@
-"""Where the marks of a default are, and how a replica withdraws a write of its own."""
+"""The paths of marks: hidden registers that record what has happened to a default, and replicate with the data.
+
+A default has up to three. "declared" records whether it was replaced, "copies" which operations expanded it, and
+"removed" which of its elements the program has removed.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,9 @@ Section: TypeAlias = Literal["declared", "copies", "removed"]
 
 def group_of(path: Keys) -> Keys:
     """Marks are grouped by the first two keys of their path, so that a write finds those that it may concern."""
-    return (DEFAULT_MARKS, path[0], path[1] if len(path) > 1 else "")
+    outer = path[0]
+    inner = path[1] if len(path) > 1 else ""
+    return (DEFAULT_MARKS, outer, inner)
 
 
 def mark_of(path: Keys, section: Section) -> Keys:
@@ -25,7 +31,7 @@ def mark_of(path: Keys, section: Section) -> Keys:
 
 
 def shown_at(doc: DocumentWriter, path: Keys) -> Any:
-    """The object that shows at ``path``, of whatever type, or None."""
+    """Return the visible object at ``path``, of whatever type, or None."""
     parent = doc.find(path[:-1], MapStore)
     return None if parent is None else parent.shown(path[-1])
 
@@ -35,4 +41,4 @@ def withdraw(doc: DocumentWriter, path: Keys) -> None:
     stores = doc.find(path[:-1], MapStore).at(path[-1])
     written = [type(store) for store in stores if any(dot & INDEX_MASK == doc.index for dot in store.dots())]
     if written == [RegisterStore]:  # a delete would also remove its writes to an object beside the register
-        doc.write(Delete(as_wire(path), (), []))
+        doc.write(Delete(as_wire(path), (), []))  # it lists no dots, so it removes only its author's

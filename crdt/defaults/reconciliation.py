@@ -1,4 +1,4 @@
-"""Looks at the defaults that the latest changes concern, and writes what keeps them right."""
+"""Repairs the defaults that the latest changes affect: merges duplicates, and removes defaults that have come back."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from crdt.types.register import RegisterStore
 
 
 def reconcile(doc: DocumentWriter, is_local: bool) -> None:
-    """Raises what the document's guard raises. The remaining defaults are then looked at by the next call."""
+    """Repair the stale defaults. If the document's guard raises, the next call continues with the remaining ones."""
     for group in sorted(doc.stale.defaults):
         with doc.together():
             # Marks come from other members, and one that makes no sense must not stop this replica.
@@ -44,7 +44,7 @@ def reconcile(doc: DocumentWriter, is_local: bool) -> None:
 
 
 def declared_paths(doc: DocumentWriter) -> Iterator[Keys]:
-    """The paths of all defaults that this replica has heard of, also the replaced and deleted ones."""
+    """Yield the paths of all defaults that have a mark, including replaced and deleted ones."""
     groups = [(key, inner) for key in Map(doc, (DEFAULT_MARKS,)) for inner in Map(doc, (DEFAULT_MARKS, key))]
     for group in groups:
         for place, mark in _marks(doc, group, "declared"):
@@ -64,7 +64,9 @@ def _marks(doc: DocumentWriter, group: Keys, section: Section) -> Iterator[tuple
 
 
 def _belongs_at(place: Keys, path: Keys) -> bool:
-    return 0 < len(path) <= DEPTH_MAX and mark_of(path, place[-2]) == place
+    """Whether a mark that was found at ``place`` is really that of ``path``."""
+    *_, section, _ = place
+    return 0 < len(path) <= DEPTH_MAX and mark_of(path, section) == place
 
 
 _decode = msgspec.msgpack.Decoder(declared.Declared).decode
