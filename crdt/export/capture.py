@@ -1,4 +1,4 @@
-"""Reads all that an export has out of a document. A top-level map may be huge, and is read one entry at a time."""
+"""Reads a document for an export. A top-level map may be huge, so it is read one entry at a time."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from crdt.defaults.marks import shown_at
 from crdt.defaults.reconciliation import declared_paths
 from crdt.engine.writer import DocumentWriter
 from crdt.export.content import Content, content_of
-from crdt.export.records import DELETED, NO_RECORD, UNMARKED, Marks, Record, read_record
+from crdt.export.records import DELETED, NO_RECORD, UNMARKED, ExportedRecord, Marks, read_record
 from crdt.tables.reading import ids_in, maps_of
 from crdt.types.map import MapStore
 
@@ -38,7 +38,7 @@ class Capture:
         self.total = sum(estimate_entries(doc, key) for key in self.keys)
 
     def has_value(self, key: str) -> bool:
-        """A table may have only marks."""
+        """Whether ``key`` has a value to export. A table may have only marks."""
         return key not in self.tables or not self.is_map(key) or any(self.contents(key))
 
     def is_map(self, key: str) -> bool:
@@ -46,10 +46,10 @@ class Capture:
         return store is None or type(store) is MapStore
 
     def whole(self, key: str) -> Content:
-        """The object at ``key``, which is no map."""
+        """Return the object at ``key``, which must not be a map."""
         return content_of(shown_at(self._doc, (key,)), self._doc.actors)
 
-    def records(self, key: str) -> Iterator[tuple[str, Record]]:
+    def records(self, key: str) -> Iterator[tuple[str, ExportedRecord]]:
         """The entries of a table or a plain map."""
         codes = bytearray()
         for id in ids_in(self._doc, key):
@@ -64,7 +64,7 @@ class Capture:
         return ((id, record.content) for id, record in self.records(key) if record.content is not None)
 
     def marks(self, key: str) -> Iterator[tuple[str, Marks]]:
-        """Those of a table's records that have any."""
+        """Yield the id and the marks of each record that has any."""
         known = list(self._code_of)
         codes = chain(self._codes.get(key, ()), repeat(UNKNOWN))
         for id, code in zip(ids_in(self._doc, key), codes, strict=False):
@@ -77,7 +77,7 @@ class Capture:
         early = takewhile(lambda id: id[:1] <= "$", ids_in(self._doc, key))
         return any(id.startswith("$") and self._record(key, id).content is not None for id in early)
 
-    def _record(self, key: str, id: str) -> Record:
+    def _record(self, key: str, id: str) -> ExportedRecord:
         if key not in self.tables:
             return read_entry(self._doc, key, id)
         record = read_record(self._doc, key, id)
@@ -97,10 +97,10 @@ def table_keys(doc: DocumentWriter) -> set[str]:
     return {key.removeprefix(TABLE_MARKS) for key in doc._root.children if key.startswith(TABLE_MARKS)}
 
 
-def read_entry(doc: DocumentWriter, key: str, id: str) -> Record:
+def read_entry(doc: DocumentWriter, key: str, id: str) -> ExportedRecord:
     """Like ``read_record``, for a plain map."""
     store = shown_at(doc, (key, id))
-    return Record(None if store is None else content_of(store, doc.actors), UNMARKED)
+    return ExportedRecord(None if store is None else content_of(store, doc.actors), UNMARKED)
 
 
 def estimate_entries(doc: DocumentWriter, key: str) -> int:

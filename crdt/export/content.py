@@ -76,13 +76,13 @@ def content_of(store: Store, names: ActorTable) -> Content:
 
 
 def _is_default(store: RegisterStore, names: ActorTable) -> bool:
-    """The empty dicts and lists of ``from_value`` count too."""
+    """Whether it is a default, or an empty dict or list that ``from_value`` has written."""
     kind = EMPTY_CONTAINERS.get(store.mark(names))
     return store.is_default() or (kind is not None and stands_for(store, kind, (), names))
 
 
 def fingerprint(content: Content | None) -> str:
-    """Equal for ``content`` and for what writing it gives: of a multi-value register, only the first value counts."""
+    """Return a text for comparisons. Of a multi-value register it has only the value that a restore can write."""
     if content is None:
         return ""
     if content.kind == "map":
@@ -104,7 +104,7 @@ def conflicts_in(content: Content, path: Place) -> Iterator[Place]:
 
 
 def pack_content(content: Content) -> bytes:
-    """For ``unpack_content`` in this process. It is no stored format."""
+    """Encode ``content`` for the spool. Only this process reads it, so the format may change."""
     return msgspec.msgpack.encode(_to_pair(content))
 
 

@@ -16,8 +16,8 @@ from crdt.defaults.marks import Keys
 from crdt.export.capture import MAIN
 from crdt.export.content import Content, Place, conflicts_in, pack_content, unpack_content
 from crdt.export.encoder import FORMAT, VERSION
-from crdt.export.entries import Entries, MemorySpool, Runs, Spool, paired
-from crdt.export.records import UNMARKED, Marks, Record
+from crdt.export.entries import MemorySpool, SortedRuns, Spool, SpooledEntries, paired
+from crdt.export.records import UNMARKED, ExportedRecord, Marks
 from crdt.export.scanner import Scanner
 from crdt.export.values import ValueDecoder, check_path, convert, decode_marks, misplaced_tag, repeated_key
 from crdt.export.writes import Steps, finish
@@ -32,17 +32,17 @@ class Export:
     """What a file has, by top-level key. Each of the ``keys`` has a value in either ``maps`` or ``objects``."""
 
     keys: set[str] = field(default_factory=set)
-    maps: dict[str, Entries[Content]] = field(default_factory=dict)
+    maps: dict[str, SpooledEntries[Content]] = field(default_factory=dict)
     objects: dict[str, Content] = field(default_factory=dict)
-    tables: dict[str, Entries[Marks]] = field(default_factory=dict)
+    tables: dict[str, SpooledEntries[Marks]] = field(default_factory=dict)
     conflicts: dict[str, list[Place]] = field(default_factory=dict)  # see ``conflicts_in``
     defaults: list[Keys] = field(default_factory=list)
     space: str = MAIN
 
-    def records(self, key: str) -> Iterator[tuple[str, Record]]:
+    def records(self, key: str) -> Iterator[tuple[str, ExportedRecord]]:
         """The entries of a table or a plain map, in the order of their ids."""
         for id, content, marks in paired(self.maps.get(key, ()), self.tables.get(key, ())):
-            yield id, Record(content, marks or UNMARKED)
+            yield id, ExportedRecord(content, marks or UNMARKED)
 
     def size(self, key: str) -> int:
         """About how many ``records`` it has."""
@@ -72,9 +72,9 @@ class Decoder:
 
     def __init__(self, source: str | bytes | memoryview, spool: Spool) -> None:
         self._json = Scanner(source)
-        self._runs = Runs(spool)
+        self._runs = SortedRuns(spool)
         self._values = ValueDecoder()
-        self._spooled: dict[Keys, Entries[Any]] = {}  # by the path that an error names
+        self._spooled: dict[Keys, SpooledEntries[Any]] = {}  # by the path that an error names
         # The first fault in the content is raised last. It may follow from a broken text or from a later version, and
         # the version may be at the end of the file.
         self._fault: InvalidValue | None = None
@@ -114,7 +114,7 @@ class Decoder:
             elif name == "tables" and json.peek() == "{":
                 yield from self._read_tables()
             elif name not in _Fields.__struct_fields__ and json.peek() in ("{", "[") and json.is_rest_large:
-                self._take_fields(fields)  # it raises, and this may be a huge dump
+                self._take_fields(fields)  # raises for the unknown field, before a huge value is read
             elif json.peek() == "{":
                 for _ in json.members():
                     json.value()
@@ -153,13 +153,16 @@ class Decoder:
             self._attempt((), check_key, key)
             if self._is_at_map():
                 yield from self._read_map(key)
-            elif (content := self._read_content((key,))) is not None:
-                self.export.objects[key] = content
-                self.export.keys.add(key)
+            else:
+                content = self._read_content((key,))
+                if content is not None:
+                    self.export.objects[key] = content
+                    self.export.keys.add(key)
             yield
 
     def _read_map(self, key: str) -> Steps:
-        entries = self._spooled[key,] = Entries(self._runs, unpack_content)
+        entries = SpooledEntries(self._runs, unpack_content)
+        self._spooled[key,] = entries
         for id in self._map_keys((key,)):
             self._attempt((key,), check_key, id)
             content = self._read_content((key, id))
@@ -172,7 +175,7 @@ class Decoder:
             self.export.keys.add(key)
 
     def _read_content(self, path: Keys) -> Content | None:
-        """None if it is empty, or after a fault."""
+        """Read the next value. Returns None if it is empty, or after a fault."""
         content: Content | None = self._attempt(path, self._values.content, self._json.value(), "register", len(path))
         if content is None or content.is_empty:
             return None
@@ -215,7 +218,9 @@ class Decoder:
 
     def _read_table(self, key: str) -> Steps:
         path = ("tables", key)
-        entries = self.export.tables[key] = self._spooled[path] = Entries(self._runs, _unpack_marks)
+        entries = SpooledEntries(self._runs, _unpack_marks)
+        self.export.tables[key] = entries
+        self._spooled[path] = entries
         for id in self._json.members():
             self._attempt(path, check_key, id)
             marks = self._attempt((*path, id), decode_marks, self._json.value())

@@ -12,7 +12,7 @@ from crdt.export.capture import Capture
 from crdt.export.content import SETS, Content, fingerprint
 from crdt.export.decoder import Export
 from crdt.export.entries import paired
-from crdt.export.records import DELETED, Record
+from crdt.export.records import DELETED, ExportedRecord
 from crdt.export.writes import Steps
 
 EMPTY_MAP = Content("map", {})
@@ -78,7 +78,7 @@ class Deletions:
             del self._outermost[self._limit :]
 
 
-def _live(records: Iterable[tuple[str, Record]]) -> Iterator[tuple[str, Content]]:
+def _live(records: Iterable[tuple[str, ExportedRecord]]) -> Iterator[tuple[str, Content]]:
     """The values as a table reads them: a record may have no fields, and a deleted one may have remnants."""
     return ((id, record.content or EMPTY_MAP) for id, record in records if record.marks != DELETED)
 
@@ -95,7 +95,7 @@ def _deletions(before: Content, after: Content | None, path: tuple[str, ...]) ->
 
 
 def _elements(content: Content) -> Counter[str | bytes]:
-    """Elements have no names, so one that was edited counts as another."""
+    """Count the elements by value. An export has no names for them, so an edited element counts as a different one."""
     if content.kind == "list":
         return Counter(map(fingerprint, content.value))
     return Counter(content.value if content.kind in SETS else ())

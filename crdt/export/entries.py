@@ -40,7 +40,7 @@ class MemorySpool:
         return memoryview(self._whole)
 
 
-class Runs:
+class SortedRuns:
     """The runs of all maps of one export. They can be read after ``finish``."""
 
     def __init__(self, spool: Spool) -> None:
@@ -49,7 +49,7 @@ class Runs:
         self._whole = memoryview(b"")
 
     def write(self, entries: Iterable[tuple[str, bytes]]) -> range:
-        """Returns the place of the new run."""
+        """Write one sorted run, and return its range of bytes in the spool."""
         run = bytearray()
         for key, packed in sorted(entries):
             raw_key = key.encode()
@@ -74,10 +74,10 @@ class Runs:
         return self._whole[start:end]
 
 
-class Entries(Generic[A]):
+class SpooledEntries(Generic[A]):
     """The entries of one map. It yields pairs of a key and a value, sorted by key."""
 
-    def __init__(self, runs: Runs, unpack: Callable[[memoryview], A]) -> None:
+    def __init__(self, runs: SortedRuns, unpack: Callable[[memoryview], A]) -> None:
         self._runs = runs
         self._unpack = unpack
         self._places: list[range] = []
@@ -86,7 +86,7 @@ class Entries(Generic[A]):
         self._count = 0
 
     def add(self, key: str, packed: bytes) -> None:
-        """An entry without bytes counts only for ``all_keys``."""
+        """Add an entry. If ``packed`` is empty, only ``all_keys`` lists it."""
         self._count += bool(packed)
         self._pending.append((key, packed))
         self._pending_bytes += len(key) + len(packed) + ENTRY_OVERHEAD_BYTES
@@ -94,13 +94,13 @@ class Entries(Generic[A]):
             self.flush()
 
     def flush(self) -> None:
-        """Call it after the last ``add``."""
+        """Write the pending entries as a run. Call this after the last ``add``."""
         self._places.append(self._runs.write(self._pending))
         self._pending = []
         self._pending_bytes = 0
 
     def all_keys(self) -> Iterator[str]:
-        """In order, and each as often as it was added."""
+        """Return the keys in order, including repeated ones."""
         return (key for key, _, _ in self._merged())
 
     def __len__(self) -> int:
@@ -118,16 +118,17 @@ class Entries(Generic[A]):
 def paired(left: Iterable[tuple[str, A]], right: Iterable[tuple[str, B]]) -> Iterator[tuple[str, A | None, B | None]]:
     """Each key of two sorted sequences of entries, with its value in each of them, or None."""
     others = iter(right)
-    other = next(others, None)
+    end = (None, None)
+    other_key, other_value = next(others, end)
     for key, value in left:
-        while other is not None and other[0] < key:
-            yield other[0], None, other[1]
-            other = next(others, None)
-        if other is not None and other[0] == key:
-            yield key, value, other[1]
-            other = next(others, None)
+        while other_key is not None and other_key < key:
+            yield other_key, None, other_value
+            other_key, other_value = next(others, end)
+        if other_key == key:
+            yield key, value, other_value
+            other_key, other_value = next(others, end)
         else:
             yield key, value, None
-    while other is not None:
-        yield other[0], None, other[1]
-        other = next(others, None)
+    while other_key is not None:
+        yield other_key, None, other_value
+        other_key, other_value = next(others, end)

@@ -12,7 +12,7 @@ from crdt.defaults.marks import Keys, shown_at
 from crdt.engine.writer import DocumentWriter
 from crdt.export.content import NIL, Content, content_of, fingerprint
 from crdt.export.writes import delete_key, finish, write_key
-from crdt.tables.reading import CHANGED, PARTS, Kind, Stored
+from crdt.tables.reading import CHANGED, PARTS, Kind, StoredRecord
 from crdt.tables.writing import created_part, remove_remnants
 from crdt.types.map import MapStore, delete
 from crdt.types.objects import Map
@@ -30,8 +30,8 @@ UNMARKED = Marks()
 DELETED = Marks("deleted")
 
 
-class Record(NamedTuple):
-    """The ``content`` of a deleted record is its remnants, which a plain map shows."""
+class ExportedRecord(NamedTuple):
+    """One entry of a table or map. The ``content`` of a deleted record is its remnants, which a plain map shows."""
 
     content: Content | None
     marks: Marks
@@ -42,28 +42,28 @@ class Record(NamedTuple):
         return self.content is None and () not in dict(self.marks.parts)
 
 
-NO_RECORD = Record(None, UNMARKED)
+NO_RECORD = ExportedRecord(None, UNMARKED)
 
 
-def read_record(doc: DocumentWriter, key: str, id: str) -> Record:
+def read_record(doc: DocumentWriter, key: str, id: str) -> ExportedRecord:
     store = shown_at(doc, (key, id))
     mark = doc.find((TABLE_MARKS + key, RECORDS, id), RegisterStore)
     writes = [] if mark is None else mark.ranked(doc.actors)
     marks = DELETED
     if writes != [NIL]:
-        stored = Stored(doc, key, id)
+        stored = StoredRecord(doc, key, id)
         parts: list[Any] = sorted((path, kind) for path, kind in stored.parts.items() if kind is not None)
         marks = Marks("created" if writes else None, tuple(parts))
         if type(store) is MapStore:
             fields = _fields(stored, store, ())
-            return Record(None if fields.is_empty else fields, marks)
+            return ExportedRecord(None if fields.is_empty else fields, marks)
     elif is_weak(store):
         store = None  # a default that has come back after the delete
-    return Record(None if store is None else content_of(store, doc.actors), marks)
+    return ExportedRecord(None if store is None else content_of(store, doc.actors), marks)
 
 
-def _fields(stored: Stored, store: MapStore, above: Keys) -> Content:
-    """What the table reads, since one writer cannot repeat the concurrent writes that hide the rest."""
+def _fields(stored: StoredRecord, store: MapStore, above: Keys) -> Content:
+    """Return only the fields that a table shows. A restore cannot repeat the concurrent writes that hide the others."""
     fields = {}
     for key in sorted(store.children):
         path = (*above, key)
@@ -79,13 +79,13 @@ def _fields(stored: Stored, store: MapStore, above: Keys) -> Content:
     return Content("map", fields)
 
 
-def write_record(doc: DocumentWriter, key: str, id: str, wanted: Record) -> None:
+def write_record(doc: DocumentWriter, key: str, id: str, wanted: ExportedRecord) -> None:
     """Make a record equal to ``wanted``. That is one change if it fits, so that other replicas see it whole."""
     current = read_record(doc, key, id)
     if wanted.is_absent:
         if current.is_absent and wanted.marks != DELETED:
             return
-        wanted = Record(None, DELETED)
+        wanted = ExportedRecord(None, DELETED)
     if current == wanted:
         return
     try:
@@ -95,7 +95,7 @@ def write_record(doc: DocumentWriter, key: str, id: str, wanted: Record) -> None
         _write(doc, key, id, current, wanted)
 
 
-def _write(doc: DocumentWriter, key: str, id: str, current: Record, wanted: Record) -> None:
+def _write(doc: DocumentWriter, key: str, id: str, current: ExportedRecord, wanted: ExportedRecord) -> None:
     table = Map(doc, (key,))
     if current.marks.state == wanted.marks.state and not current.is_absent:
         finish(write_key(table, id, wanted.content))
@@ -122,8 +122,8 @@ def _write(doc: DocumentWriter, key: str, id: str, current: Record, wanted: Reco
         _mark_parts(doc, key, id, UNMARKED, wanted.marks)
 
 
-def _mark_changed(doc: DocumentWriter, key: str, id: str, current: Record, wanted: Record) -> None:
-    """As an edit does, for the fields that store no author of their own."""
+def _mark_changed(doc: DocumentWriter, key: str, id: str, current: ExportedRecord, wanted: ExportedRecord) -> None:
+    """Record this actor as the author of the changed fields that are not registers, as an edit does."""
     before = _fields_in(current)
     after = _fields_in(wanted)
     for field in sorted({path[0] for path, _ in (*current.marks.parts, *wanted.marks.parts) if path}):
@@ -131,12 +131,15 @@ def _mark_changed(doc: DocumentWriter, key: str, id: str, current: Record, wante
             assign(doc, (TABLE_MARKS + key, CHANGED, id, field), None)
 
 
-def _fields_in(record: Record) -> dict[str, Content]:
+def _fields_in(record: ExportedRecord) -> dict[str, Content]:
     return record.content.value if record.content is not None and record.content.kind == "map" else {}
 
 
 def _mark_parts(doc: DocumentWriter, key: str, id: str, current: Marks, wanted: Marks) -> None:
-    """As an edit does. Marking the record as created again would let these few fields survive a concurrent delete."""
+    """Mark the parts that were added or removed, as an edit does.
+
+    Marking the record as created again would let these few fields survive a concurrent delete.
+    """
     kinds = dict(wanted.parts)
     for path in sorted({path for path, _ in set(current.parts) ^ set(wanted.parts)}):
         mark = (TABLE_MARKS + key, PARTS, id, key_for(list(path)))

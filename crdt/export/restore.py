@@ -13,7 +13,7 @@ from crdt.export.capture import estimate_entries, read_entry, table_keys
 from crdt.export.content import conflicts_in, content_of
 from crdt.export.decoder import Export
 from crdt.export.entries import paired
-from crdt.export.records import NO_RECORD, Record, read_record, write_record
+from crdt.export.records import NO_RECORD, ExportedRecord, read_record, write_record
 from crdt.export.writes import Steps, delete_key, finish, forget_copies, has_copies, write_key
 from crdt.tables.reading import ids_in
 from crdt.types.map import MapStore
@@ -130,15 +130,15 @@ class Restore:
         yield from write_key(self._root, key, wanted)
 
     def _kinds(self, key: str) -> list[str]:
-        """Those of the live objects at ``key``, the visible one first."""
+        """Return the kinds of the live objects at ``key``, the visible one first."""
         return [store.kind for store in self._doc._root.live(key)]
 
-    def _wanted(self, key: str) -> Iterator[tuple[str, Record]]:
+    def _wanted(self, key: str) -> Iterator[tuple[str, ExportedRecord]]:
         """Each id that the document or the export has, with what the export has there."""
         present = ((id, None) for id in ids_in(self._doc, key))
         return ((id, record or NO_RECORD) for id, _, record in paired(present, self._export.records(key)))
 
-    def _pending(self, key: str) -> Iterator[tuple[str, Record | None]]:
+    def _pending(self, key: str) -> Iterator[tuple[str, ExportedRecord | None]]:
         """Like ``_wanted``, with None for a record that a dry run need not write."""
         with_conflicts = {path[:2] for path in self._export.conflicts.get(key, ())}
         for id, record in self._wanted(key):
@@ -146,7 +146,9 @@ class Restore:
             is_needless = self._is_dry_run and self._has_written and (key, id) not in with_conflicts
             yield id, None if is_needless else record
 
-    def _is_equal(self, key: str, read: Callable[[DocumentWriter, str, str], Record]) -> Generator[None, None, bool]:
+    def _is_equal(
+        self, key: str, read: Callable[[DocumentWriter, str, str], ExportedRecord]
+    ) -> Generator[None, None, bool]:
         """Whether ``key`` shows a map with the exported values."""
         if self._kinds(key)[:1] != ["map"]:
             return False
@@ -161,7 +163,7 @@ class Restore:
         delete_key(self._root, key)
 
     def _empty_if_large(self, key: str) -> Steps:
-        """The delete of a whole map is one step, which visits all entries."""
+        """Delete the entries of a large map one by one, since deleting it whole would be one long step."""
         store = self._doc.find((key,), MapStore)
         if store is None or len(store.children) <= DELETED_AT_ONCE_MAX:
             return

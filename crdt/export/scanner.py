@@ -46,10 +46,11 @@ class Scanner:
         self._source = source
         encoding = "utf-8" if isinstance(source, str) else json.detect_encoding(bytes(source[:4]))
         self._decoder = codecs.getincrementaldecoder(encoding)()
-        self.consumed = 0  # of the source
+        self.consumed = 0  # how much of the source has been read
         self._window = ""
-        self._at = 0  # in the window
-        self._line = 1  # at which the window begins
+        self._at = 0  # the position in the window
+        # The line and the column at which the window begins.
+        self._line = 1
         self._column = 1
         while not self._window and self._advance():
             self._window = self._window.lstrip("\ufeff")
@@ -96,7 +97,10 @@ class Scanner:
         while (found := _NOT_SPACE.search(self._window, self._at + 1)) is None:
             if not self._advance():
                 return ""
-        return self._parse(found.start() - self._at)[0] if found[0] == '"' else ""
+        if found[0] != '"':
+            return ""
+        key, _ = self._parse(found.start() - self._at)
+        return str(key)
 
     def end(self) -> None:
         """Require that nothing follows."""

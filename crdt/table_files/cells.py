@@ -13,7 +13,7 @@ from crdt.core.value import Value
 from crdt.table_files.columns import Column
 from crdt.table_files.json_values import DECODER, from_json, read_bytes
 from crdt.table_files.problems import BadCell, quoted
-from crdt.table_files.times import Dates, read_duration, read_time
+from crdt.table_files.times import DateReader, read_duration, read_time
 from crdt.typed.plain import plain
 
 ReadCell: TypeAlias = Callable[[str], Value]  # raises ``BadCell``
@@ -26,8 +26,8 @@ TRUTHS = {
 }
 
 
-def reader_of(column: Column, dates: Dates) -> ReadCell:
-    """For a column of anything but numbers. Texts keep the spaces around them."""
+def reader_of(column: Column, dates: DateReader) -> ReadCell:
+    """Return the function that reads the cells of a column, unless it has numbers. Texts keep their outer spaces."""
     match column.kind:
         case "text":
             return str

@@ -50,7 +50,7 @@ class Column:
 
 
 class Columns:
-    """Those of the class of a table's records."""
+    """The columns for a class of records, and the names by which a file may refer to them."""
 
     def __init__(self, cls: Any) -> None:
         root = converter_of(cls).root
@@ -60,7 +60,7 @@ class Columns:
         columns = [*derived, *self.fields]
         self._exact = {name: column for column in columns for name in column.names}
         self._exact |= {column.key: column for column in columns}
-        self._loose: dict[str, Column | None] = {}
+        self._loose: dict[str, Column | None] = {}  # by ``loosely(name)``; None if that is ambiguous
         for name, column in self._exact.items():
             is_unique = self._loose.get(loosely(name), column) is column
             self._loose[loosely(name)] = column if is_unique else None
@@ -80,7 +80,7 @@ def loosely(name: str) -> str:
 
 
 def id_column_beside(names: Collection[str]) -> str:
-    """The name of an export's column of ids. A field ``id`` need not equal the id of its record, so it is another."""
+    """Return an unused name for the column of ids. A field ``id`` cannot serve, since it may differ from the id."""
     taken = set(map(loosely, names))
     name = "id"
     while loosely(name) in taken:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from crdt.table_files.formulas import unprotected
 from crdt.table_files.problems import BadFile, Problem, Problems, quoted
-from crdt.table_files.sheet import Row, Sheet
+from crdt.table_files.sheet import Sheet, SheetRow
 
 # The first one is in no file, so it wins where the header has a single name. Then "4,20" stays one cell.
 SEPARATORS = ("\udfff", ",", ";", "\t", "|")
@@ -26,7 +26,7 @@ CELL_CHARS_MAX = (1 << 31) - 1  # the size of the file is the limit
 _SEPARATOR_LINE = re.compile(r'"?sep=([^"\r\n])"?[,;\t ]*(?:\r\n|\r|\n)', re.IGNORECASE)
 
 
-class _Candidate(NamedTuple):
+class _HeaderCandidate(NamedTuple):
     """A row that may be the header."""
 
     known: int  # how many of its names are expected
@@ -35,13 +35,13 @@ class _Candidate(NamedTuple):
     cells: list[str]
 
     def rank(self) -> tuple[int, ...]:
-        """A title may be the name of a field too, but it has fewer cells beside it."""
+        """Return a key by which the likeliest header is greatest. A title may name a field too, but has fewer cells."""
         filled = sum(bool(cell.strip()) for cell in self.cells)
         return self.known, filled if self.known else 0, -self.number, len(self.cells)
 
 
 def read_csv(text: str, is_known: Callable[[str], bool], notices: list[str]) -> Sheet:
-    """``is_known`` recognises the names of columns. Raises ``BadFile``."""
+    """Split ``text`` into a header and rows. ``is_known`` recognises the names of columns. Raises ``BadFile``."""
     csv.field_size_limit(max(csv.field_size_limit(), CELL_CHARS_MAX))
     separators: tuple[str, ...] = SEPARATORS
     if declared := _SEPARATOR_LINE.match(text):
@@ -77,7 +77,9 @@ def read_csv(text: str, is_known: Callable[[str], bool], notices: list[str]) -> 
         if problem := _misfit(number, cells, names, named):
             problems.add(problem)
         else:
-            sheet.rows.append(Row(number, cells if len(cells) == len(named) else [cells[index] for index in named]))
+            sheet.rows.append(
+                SheetRow(number, cells if len(cells) == len(named) else [cells[index] for index in named])
+            )
     return sheet
 
 
@@ -107,17 +109,17 @@ def _rows(text: str, separator: str, *, is_padded: bool = False) -> Iterator[tup
             yield number, cells
 
 
-def _find_header(text: str, separators: tuple[str, ...], is_known: Callable[[str], bool]) -> _Candidate:
+def _find_header(text: str, separators: tuple[str, ...], is_known: Callable[[str], bool]) -> _HeaderCandidate:
     """The first of the rows with the most known names."""
     candidates = []
     for separator in separators:
         filled = ((number, cells) for number, cells in _rows(text, separator) if cells and _is_filled(cells))
         for number, cells in islice(filled, TITLE_ROWS_MAX + 1):
             known = {cell for cell in cells if cell.strip() and is_known(unprotected(cell))}
-            candidates.append(_Candidate(len(known), separator, number, cells))
+            candidates.append(_HeaderCandidate(len(known), separator, number, cells))
     if not candidates:
         raise BadFile([Problem("the file has no header", "put the names of the fields into its first row")])
-    header = max(candidates, key=_Candidate.rank)
+    header = max(candidates, key=_HeaderCandidate.rank)
     if not header.known:
         text = f"neither {quoted(header.cells[0])} nor a row below it names a field of the model"
         raise BadFile([Problem(text, "put the names of the fields above the rows, or check --model", header.number)])
@@ -129,7 +131,8 @@ def _is_filled(cells: list[str]) -> bool:
 
 
 def _misfit(number: int, cells: list[str], names: list[str], named: list[int]) -> Problem | None:
-    """Even an empty cell too many counts: a separator in a value may have moved the others to the right."""
+    """Return the problem of a row that does not match the header, if any."""
+    # Even an empty cell too many counts: a separator in a value may have moved the others to the right.
     if len(cells) > len(names):
         remedy = "put quotes around a value that contains the separator, or add the column to the header"
         return Problem(f"it has {len(cells)} cells, but the header has {len(names)}", remedy, number)

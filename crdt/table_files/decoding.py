@@ -40,7 +40,7 @@ def decode(content: bytes, notices: list[str], encoding: str | None = None) -> s
 
 
 def _is_partly_utf_8(content: bytes) -> bool:
-    """Such a file was cut off, or joined from two. Windows-1252 would garble its valid part."""
+    """Whether the file is damaged UTF-8, as after a cut. Reading it as Windows-1252 would garble its valid part."""
     valid = content.decode("utf-8", "ignore")
     invalid_bytes = len(content) - len(valid.encode())
     valid_letters = len(valid) - len(valid.encode("ascii", "ignore"))

@@ -9,7 +9,7 @@ from typing import Any
 
 from crdt.table_files.json_values import DECODER
 from crdt.table_files.problems import BadCell, BadFile, Problem, Problems
-from crdt.table_files.sheet import MISSING, Row, Sheet
+from crdt.table_files.sheet import MISSING, Sheet, SheetRow
 
 KEYS_MAX = 1000  # each row gets a cell for each key of the file
 FORM_REMEDY = "write an array of objects, or one object on each line"
@@ -19,18 +19,19 @@ _CONTENT = re.compile(r"\S")
 
 
 def is_json_file(text: str) -> bool:
-    """A title such as "[Sales]" does not count."""
+    """Whether ``text`` begins like JSON. The title of a CSV file, such as "[Sales]", does not."""
     return _BEGINNING.match(text) is not None
 
 
 def read_json(text: str) -> Sheet:
-    """Raises ``BadFile``."""
+    """Return a row for each object, and a column for each key. Raises ``BadFile``."""
     text = text.replace("\r\n", "\n").replace("\r", "\n")  # for the numbers of lines; JSON has none in its strings
     objects = list(_values(text))
     problems = Problems("line")
-    if len(objects) == 1 and type(objects[0][1]) is list:
-        objects = list(enumerate(objects[0][1], 1))
-        problems = Problems("item")
+    match objects:
+        case [(_, list(items))]:  # the whole file is one array
+            objects = list(enumerate(items, 1))
+            problems = Problems("item")
     first_rows: dict[str, int] = {}
     for number, value in objects:
         if type(value) is not dict:
@@ -41,14 +42,15 @@ def read_json(text: str) -> Sheet:
     if len(first_rows) > KEYS_MAX or (objects and not first_rows):
         problems.add(Problem(f"the objects have {len(first_rows)} different keys", FORM_REMEDY))
     problems.check()
-    rows = [Row(number, [value.get(key, MISSING) for key in first_rows]) for number, value in objects]
+    rows = [SheetRow(number, [value.get(key, MISSING) for key in first_rows]) for number, value in objects]
     return Sheet([*first_rows], [*first_rows.values()], rows, problems)
 
 
 def _values(text: str) -> Iterator[tuple[int, Any]]:
     """Each value at the top, with the line on which it begins."""
     line = 1
-    start = end = 0
+    start = 0
+    end = 0
     while content := _CONTENT.search(text, end):
         line += text.count("\n", start, content.start())
         start = content.start()

@@ -93,7 +93,7 @@ def read_bytes(text: str) -> bytes:
 
 def _number(number: Decimal | int, classes: set[Any]) -> Value:
     if isinstance(number, int):
-        is_bool = number in (0, 1) and classes - {type(None)} == {bool}  # SQLite has no others
+        is_bool = number in (0, 1) and classes - {type(None)} == {bool}  # SQLite exports booleans as 0 and 1
         return bool(number) if is_bool else number
     if number.is_nan():
         raise BadCell("NaN cannot be stored", "write a number, or null")

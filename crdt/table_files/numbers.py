@@ -33,18 +33,20 @@ def _pattern(mark: str, other: str) -> re.Pattern[str]:
 _PATTERNS = {".": _pattern(".", ","), ",": _pattern(",", ".")}  # by the decimal mark
 
 
-class Numbers:
-    """Reads the cells of one column. ``cells`` has all of them, each with its place."""
+class NumberReader:
+    """Reads the numbers of one column. ``cells`` has all its cells with their rows, to find the decimal mark."""
 
     def __init__(self, kind: Kind, cells: Iterable[tuple[int, str]], unit: str) -> None:
         self._kind = kind
         self.mark = ""  # the decimal mark, if the column proves it
         self.prefers_point = False  # without a proof, "1.234" is a fraction
         self.assumed = ""  # the first cell that was read by that preference
-        self._proof = ""
+        self._proof = ""  # the cell that proved the mark, for error messages
         self._currency = ""  # the first one in the column
         for row, cell in cells:
-            if len(readings := _readings(_without_currency(cell.strip())[0])) == 1:
+            number, _ = _without_currency(cell.strip())
+            readings = _readings(number)
+            if len(readings) == 1:
                 (self.mark,) = readings
                 self._proof = f"{quoted(cell)} in {unit} {row}"
                 break
@@ -90,8 +92,9 @@ class Numbers:
 
 
 def is_number(cell: str) -> bool:
-    """Whether it is one with either decimal mark. A code such as 007 is none."""
-    return bool(_readings(_without_currency(cell)[0])) and not re.match(r"0\d", cell)
+    """Whether ``cell`` is a number with either decimal mark. A code such as 007 is not."""
+    number, _ = _without_currency(cell)
+    return bool(_readings(number)) and not re.match(r"0\d", cell)
 
 
 def lost_digits(cell: str) -> BadCell:
@@ -104,11 +107,13 @@ def _without_currency(cell: str) -> tuple[str, str]:
     found = None if cell[-1:].isdigit() and cell[:1].isdigit() else _WITH_CURRENCY.fullmatch(cell)
     if found is None:
         return cell, ""
-    return (found["sign"] + found["rest"], found["before"]) if found["before"] else (found["number"], found["after"])
+    if found["before"]:
+        return found["sign"] + found["rest"], found["before"]
+    return found["number"], found["after"]
 
 
 def _readings(cell: str) -> dict[str, str]:
-    """The number as Python writes it, by each decimal mark with which ``cell`` is one."""
+    """Return the number in Python's notation, for each decimal mark with which ``cell`` is valid."""
     if not cell.isascii():
         cell = cell.translate(_TYPOGRAPHY)
     readings = {}

@@ -17,10 +17,10 @@ from crdt.table_files.decoding import decode
 from crdt.table_files.formulas import SHORTENED_NUMBER, unprotected
 from crdt.table_files.json_rows import is_json_file, read_json
 from crdt.table_files.json_values import from_json
-from crdt.table_files.numbers import Numbers, is_number, lost_digits
+from crdt.table_files.numbers import NumberReader, is_number, lost_digits
 from crdt.table_files.problems import BadCell, BadFile, Problem, quoted
-from crdt.table_files.sheet import MISSING, Header, Row, Sheet
-from crdt.table_files.times import Dates
+from crdt.table_files.sheet import MISSING, Sheet, SheetHeader, SheetRow
+from crdt.table_files.times import DateReader
 from crdt.table_files.totals import column_of_total
 from crdt.tables.model import model_of
 from crdt.typed.differences import differences
@@ -32,7 +32,7 @@ NUMBER_KINDS = ("int", "float", "number", "decimal")
 MODEL_REMEDY = "correct it, or change the model"
 
 
-class Entry(NamedTuple):
+class ImportedRecord(NamedTuple):
     """A record in its plain form, with the number of its row. Without a column of ids, ``id`` is None."""
 
     row: int
@@ -40,10 +40,10 @@ class Entry(NamedTuple):
     plain: Value
 
 
-class Content(NamedTuple):
+class ImportedTable(NamedTuple):
     """``unit`` is the word for a row of this format. ``notices`` are assumptions that the user has to see."""
 
-    entries: list[Entry]
+    entries: list[ImportedRecord]
     unit: str
     notices: list[str]
 
@@ -56,7 +56,7 @@ def read_table(
     file_name: str = "",
     encoding: str | None = None,
     progress: Callable[[int, int], None] = lambda done, total: None,
-) -> Content:
+) -> ImportedTable:
     """The records of the class ``cls`` in a file. ``id_name`` is the column of their ids. Raises ``BadFile``."""
     if len(content) > FILE_BYTES_MAX:
         raise BadFile([Problem(f"the file has more than {FILE_BYTES_MAX >> 20} MiB", "split it")])
@@ -74,8 +74,8 @@ def read_table(
     if len(sheet.rows) > ROWS_MAX:
         raise BadFile([Problem(f"the file has more than {ROWS_MAX:,} rows", "split it")])
     if not sheet.names:
-        return Content([], sheet.problems.unit, notices)
-    reader = _RowReader(sheet, Header(sheet, columns, id_name), cls)
+        return ImportedTable([], sheet.problems.unit, notices)
+    reader = _RowReader(sheet, SheetHeader(sheet, columns, id_name), cls)
     entries = []
     for done, row in enumerate(sheet.rows, 1):
         if entry := reader.read(row):
@@ -83,20 +83,20 @@ def read_table(
         progress(done, len(sheet.rows))
     reader.check_last_row()
     sheet.problems.check()
-    return Content(entries, sheet.problems.unit, [*notices, *reader.notices()])
+    return ImportedTable(entries, sheet.problems.unit, [*notices, *reader.notices()])
 
 
 class _RowReader:
     """Reads the rows of one sheet, and adds to its problems."""
 
-    def __init__(self, sheet: Sheet, header: Header, cls: Any) -> None:
+    def __init__(self, sheet: Sheet, header: SheetHeader, cls: Any) -> None:
         self._sheet = sheet
         self._header = header
         self._model = model_of(cls)
         self._is_csv = bool(sheet.separator)
         self._has_nested = any(column.kind in ("nested", "any") for column in header.columns.values())
         self._rows_by_id: dict[str, int] = {}
-        self._numbers: dict[int, Numbers] = {}
+        self._numbers: dict[int, NumberReader] = {}
         self._readers = {index: self._reader(index, column) for index, column in header.columns.items()}
         # JSON has a decimal point. So has a file with commas between its cells, unless it shows a decimal comma.
         prefers_point = sheet.separator in ("", ",") and all(numbers.mark != "," for numbers in self._numbers.values())
@@ -106,13 +106,14 @@ class _RowReader:
     def _reader(self, index: int, column: Column) -> ReadCell:
         unit = self._sheet.problems.unit
         if column.kind in NUMBER_KINDS:
-            numbers = self._numbers[index] = Numbers(column.kind, self._texts(index), unit)
+            numbers = NumberReader(column.kind, self._texts(index), unit)
+            self._numbers[index] = numbers
             return lambda cell: numbers.read(cell.strip())
-        read = reader_of(column, Dates(self._texts(index) if column.kind in ("date", "datetime") else (), unit))
+        read = reader_of(column, DateReader(self._texts(index) if column.kind in ("date", "datetime") else (), unit))
         classes = {option.cls for option in column.options}
         if column.kind == "any" and classes & {int, float, Decimal} and self._sheet.separator not in ("", ","):
             # A price or "on request". Only where commas separate the cells are such numbers written as in JSON.
-            numbers = Numbers("decimal" if Decimal in classes else "number", self._texts(index), unit)
+            numbers = NumberReader("decimal" if Decimal in classes else "number", self._texts(index), unit)
             return lambda cell: numbers.read(cell.strip()) if is_number(cell.strip()) else read(cell)
         return read
 
@@ -121,10 +122,10 @@ class _RowReader:
 
     def check_last_row(self) -> None:
         """Refuse a row of totals, as under a bank statement. As a record it would double each sum."""
-        if (
-            self._is_csv
-            and (index := column_of_total(self._sheet.rows, self._numbers, self._header.id_index)) is not None
-        ):
+        if not self._is_csv:
+            return
+        index = column_of_total(self._sheet.rows, self._numbers, self._header.id_index)
+        if index is not None:
             remedy = "remove this row, or move it up if it is a record"
             self._refuse(self._sheet.rows[-1], index, "it is the sum of the rows above", remedy)
 
@@ -133,7 +134,8 @@ class _RowReader:
             return
         for index, column in self._header.columns.items():
             place = f"column {quoted(self._sheet.names[index])}"
-            if (numbers := self._numbers.get(index)) and numbers.assumed:
+            numbers = self._numbers.get(index)
+            if numbers and numbers.assumed:
                 yield f"{place}: the point of {quoted(numbers.assumed)} is read as a decimal point"
             if column.kind not in ("text", "decimal"):
                 continue
@@ -142,8 +144,8 @@ class _RowReader:
                     yield f"row {number}, {place}: {quoted(cell)} may be a number that has lost digits"
                     break
 
-    def read(self, row: Row) -> Entry | None:
-        """None if the row has a problem."""
+    def read(self, row: SheetRow) -> ImportedRecord | None:
+        """Return the record in ``row``. If it has problems, add them to the sheet and return None."""
         given = {}
         is_readable = True
         for index, column in self._header.columns.items():
@@ -163,7 +165,7 @@ class _RowReader:
             except BadCell as wrong:
                 self._refuse(row, self._header.id_index, wrong.text, wrong.remedy)
                 return None
-        return None if plain is None else Entry(row.number, id, plain)
+        return None if plain is None else ImportedRecord(row.number, id, plain)
 
     def _value(self, cell: Any, column: Column, read: ReadCell) -> Value:
         if self._is_csv:
@@ -179,7 +181,7 @@ class _RowReader:
         except RecursionError:
             raise BadCell("it is nested too deeply", "correct it") from None
 
-    def _checked(self, row: Row, given: dict[str, Value]) -> Value:
+    def _checked(self, row: SheetRow, given: dict[str, Value]) -> Value:
         try:
             record = self._model.record(given)
             plain = self._model.checked(record, {})
@@ -197,7 +199,7 @@ class _RowReader:
                 return None
         return plain
 
-    def _id(self, row: Row, index: int, plain: Value) -> str | None:
+    def _id(self, row: SheetRow, index: int, plain: Value) -> str | None:
         cell = row.cells[index]
         if cell is MISSING or cell is None or (self._is_csv and not cell.strip()):
             raise BadCell("the id is missing", "give each row an id")
@@ -223,14 +225,14 @@ class _RowReader:
         self._rows_by_id[id] = row.number
         return id
 
-    def _refuse_misfit(self, row: Row, wrong: InvalidValue) -> None:
+    def _refuse_misfit(self, row: SheetRow, wrong: InvalidValue) -> None:
         for index, column in self._header.columns.items():
             if wrong.path and wrong.path[0] in column.names:
                 self._refuse(row, index, wrong.rule if len(wrong.path) == 1 else str(wrong), MODEL_REMEDY)
                 return
         self._refuse(row, None, str(wrong), MODEL_REMEDY)
 
-    def _refuse(self, row: Row, index: int | None, text: str, remedy: str) -> None:
+    def _refuse(self, row: SheetRow, index: int | None, text: str, remedy: str) -> None:
         name = "" if index is None else self._sheet.names[index].strip()
         self._sheet.problems.add(Problem(text, remedy, row.number, name))
 
@@ -247,7 +249,7 @@ def _empty_value(column: Column, read: ReadCell) -> Value:
 
 
 def _by_field(wrong: InvalidValue) -> list[InvalidValue]:
-    """``wrong``, or the errors of pydantic that have caused it. Those have the fields only in a text of many lines."""
+    """Split an error that pydantic has caused into one for each field, so that each can name its column."""
     cause: BaseException | None = wrong
     while cause is not None and not type(cause).__module__.startswith("pydantic_core"):
         cause = cause.__cause__ or cause.__context__

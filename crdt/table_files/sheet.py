@@ -13,7 +13,7 @@ MISSING: Any = object()  # the cell of a key that a JSON object lacks
 NAMES_SHOWN = 20
 
 
-class Row(NamedTuple):
+class SheetRow(NamedTuple):
     number: int
     cells: list[Any]  # one for each name of the sheet
 
@@ -24,13 +24,13 @@ class Sheet:
 
     names: list[str]
     name_rows: list[int]
-    rows: list[Row]
+    rows: list[SheetRow]
     problems: Problems
     separator: str = ""
 
 
-class Header:
-    """``columns`` has the field of each cell by its index. ``id_index`` is that of the cell with the id, if any.
+class SheetHeader:
+    """Matches the names in a file with the fields of a model.
 
     Raises ``BadFile`` for names that are unknown, repeated or missing.
     """
@@ -40,8 +40,8 @@ class Header:
         self._known = columns
         self._id_name = id_name
         self._problems = Problems(sheet.problems.unit)
-        self.columns: dict[int, Column] = {}
-        self.id_index = None if id_name is None else self._find_id(id_name)
+        self.columns: dict[int, Column] = {}  # by the index of their cell in a row
+        self.id_index = None if id_name is None else self._find_id(id_name)  # of the cell with the id
         for index, name in enumerate(sheet.names):
             self._add(index, name)
         self._check_required()

@@ -41,15 +41,16 @@ _DAYS = re.compile(r"(-?\d{1,9}) days?,? \+?")  # as Python and pandas write the
 _DURATION = re.compile(r"(-?)(\d{1,9}):([0-5]\d):([0-5]\d)(?:[.,](\d{1,9}))?")
 
 
-class Dates:
-    """Reads the cells of one column. ``cells`` has all of them, each with its place. Raises ``BadCell``."""
+class DateReader:
+    """Reads the dates of one column, or raises ``BadCell``. Its ``cells`` show whether the day comes first."""
 
     def __init__(self, cells: Iterable[tuple[int, str]], unit: str) -> None:
         self._is_day_first: bool | None = None
-        self._proof = ""
+        self._proof = ""  # the cell that proved the order, for error messages
         for row, cell in cells:
             found = _OPEN_ORDER.fullmatch(cell.strip())
-            if found and len(readings := _readings(found)) == 1:
+            readings = _readings(found) if found else {}
+            if len(readings) == 1:
                 (self._is_day_first,) = readings
                 self._proof = f"{quoted(cell)} in {unit} {row}"
                 break

@@ -1,4 +1,4 @@
-"""Recognises a last row that totals the others."""
+"""Recognises a last row that totals the others. Imported as a record, it would double each sum."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from decimal import Decimal
 
-from crdt.table_files.numbers import Numbers
+from crdt.table_files.numbers import NumberReader
 from crdt.table_files.problems import BadCell
-from crdt.table_files.sheet import Row
+from crdt.table_files.sheet import SheetRow
 
 _LABEL = re.compile(r"\W*(grand |sub)?(tota|sum|somm|gesamt|razem|celkem|yhteensä|итого|合计|合計)", re.IGNORECASE)
 
 
-def column_of_total(rows: list[Row], numbers: Mapping[int, Numbers], id_index: int | None) -> int | None:
+def column_of_total(rows: list[SheetRow], numbers: Mapping[int, NumberReader], id_index: int | None) -> int | None:
     """The index of a cell in the last row that is the sum of its column, if that row also differs from a record.
 
     The sum alone proves nothing, as in 1, 2, 3.
@@ -37,5 +37,5 @@ def column_of_total(rows: list[Row], numbers: Mapping[int, Numbers], id_index: i
     return None
 
 
-def _amount(column: Numbers, cell: str) -> Decimal:
+def _amount(column: NumberReader, cell: str) -> Decimal:
     return Decimal(str(column.read(cell.strip()))) if cell.strip() else Decimal(0)

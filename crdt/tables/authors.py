@@ -9,37 +9,39 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from crdt.core.clock import INDEX_BITS, INDEX_MASK
+from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.hlc import CLOCK_SET_S, DEFAULT_STAMPS, LOGICAL_BITS, WEAK_STAMP_MAX, WEAK_STAMPS
 from crdt.core.marks import RECORDS, TABLE_MARKS
-from crdt.tables.reading import CHANGED, Stored
+from crdt.tables.reading import CHANGED, StoredRecord
 from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore, Written
 
 
-class Author(NamedTuple):
-    """``time_ms`` counts from 1970, and is None if the write has no time."""
+class FieldAuthor(NamedTuple):
+    """Who wrote a field, and when."""
 
     actor: str
-    time_ms: int | None
+    time_ms: int | None  # since 1970; None if the writer had no clock
 
 
-def authors_of(stored: Stored, fields: Iterable[str]) -> dict[str, Author]:
+def authors_of(stored: StoredRecord, fields: Iterable[str]) -> dict[str, FieldAuthor]:
     """The authors of these fields. It leaves out a default, and a field whose latest write has left no mark."""
     has_clock = stored.doc.hlc.now >= WEAK_STAMP_MAX  # else its first write has the timestamp of an expansion
     weak_stamps = WEAK_STAMPS if has_clock else DEFAULT_STAMPS
     authors = {}
     for field in fields:
         written = _latest_write(stored, field)
-        if written is not None and written[1] not in weak_stamps:
-            dot, stamp, _ = written
+        if written is None:
+            continue
+        dot, stamp, _ = written
+        if stamp not in weak_stamps:
             time_ms = stamp >> LOGICAL_BITS
             has_time = time_ms > CLOCK_SET_S * 1000
-            authors[field] = Author(stored.doc.actors.names[dot & INDEX_MASK], time_ms if has_time else None)
+            authors[field] = FieldAuthor(stored.doc.actors.names[dot & INDEX_MASK], time_ms if has_time else None)
     return authors
 
 
-def _latest_write(stored: Stored, field: str) -> Written | None:
+def _latest_write(stored: StoredRecord, field: str) -> Written | None:
     doc = stored.doc
     key, id = stored.path
     store = stored.shown(stored.store, (field,)) if type(stored.store) is MapStore else stored.store
@@ -49,17 +51,22 @@ def _latest_write(stored: Stored, field: str) -> Written | None:
         return _winner(stored, store)
     edited = _winner(stored, doc.find((TABLE_MARKS + key, CHANGED, id, field), RegisterStore))
     created = _winner(stored, doc.find((TABLE_MARKS + key, RECORDS, id), RegisterStore))
-    if edited is not None and (created is None or edited[1] >= created[1]):
+    if created is None:
         return edited
-    return created if created is not None and _is_as_created(store, created) else None
+    created_dot, created_stamp, _ = created
+    if edited is not None:
+        _, edited_stamp, _ = edited
+        if edited_stamp >= created_stamp:
+            return edited
+    return created if _is_as_created(store, created_dot) else None
 
 
-def _winner(stored: Stored, store: RegisterStore | None) -> Written | None:
+def _winner(stored: StoredRecord, store: RegisterStore | None) -> Written | None:
     return None if store is None or store.last is None else store.ordered(stored.doc.actors)[-1]
 
 
-def _is_as_created(store: Any, created: Written) -> bool:
-    """Whether no later operation shows in it. A plain map writes without marks."""
-    actor = created[0] & INDEX_MASK
-    last = created[0] >> INDEX_BITS
+def _is_as_created(store: Any, created: Dot) -> bool:
+    """Whether ``store`` has no later write. The marks do not prove that, since a plain map writes without them."""
+    actor = created & INDEX_MASK
+    last = created >> INDEX_BITS
     return store is None or all(dot & INDEX_MASK == actor and dot >> INDEX_BITS <= last for dot in store.dots())

@@ -20,7 +20,7 @@ _TIME_MS_MAX = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(millisec
 
 
 class _Extras:
-    """These are no fields of the dataclass, so that programs can convert a change to JSON."""
+    """Private attributes of a change. They are not dataclass fields, so that programs can convert a change to JSON."""
 
     __slots__ = ("_deleted", "_new_error", "_old_error")
 
@@ -72,7 +72,7 @@ class PlainChange(NamedTuple):
 
 
 def record_change(model: Model, plain: PlainChange) -> RecordChange[Record]:
-    """The change with records of the model."""
+    """Convert both versions in ``plain`` to records of the model."""
     old, old_error = _read(model, plain.old)
     new, new_error = _read(model, plain.new)
     change = RecordChange(id=plain.id, old=old, new=new, member=plain.member, local=plain.local)
@@ -99,17 +99,19 @@ def watched_change(model: Model, unfit: UnfitLog | None, plain: PlainChange) -> 
 
 def _only_stores_defaults(model: Model, plain: PlainChange) -> bool:
     """Whether an assignment has written fields that the record lacked, and that the model showed already."""
-    old, new = (known_fields(model.shape, version) for version in (plain.old, plain.new))
-    may_be = old != new and (model.shape.is_nested or len(old) < len(new))
-    return may_be and is_equal(model.shape, model.normalised(plain.old), model.normalised(plain.new))
+    old = known_fields(model.shape, plain.old)
+    new = known_fields(model.shape, plain.new)
+    may_add_fields = old != new and (model.shape.is_nested or len(old) < len(new))
+    return may_add_fields and is_equal(model.shape, model.normalised(plain.old), model.normalised(plain.new))
 
 
 def field_changes(model: Model, authors: dict[str, tuple[str, int | None]]) -> dict[str, FieldChange]:
-    """By the names of all fields. ``authors`` has a name and milliseconds since 1970, by the keys of some."""
+    """Return the latest write of each field by name. ``authors`` has a member and a time in ms by stored key."""
     changes = dict.fromkeys(model.forms, FieldChange())
     for key, (member, time_ms) in authors.items():
         time = None if time_ms is None else _EPOCH + timedelta(milliseconds=min(time_ms, _TIME_MS_MAX))
-        if (name := model.names.get(key)) is not None:
+        name = model.names.get(key)
+        if name is not None:
             changes[name] = FieldChange(member, time)
     return changes
 

@@ -1,4 +1,8 @@
-"""Writes the difference between two plain values to a list, set, text or counter. What others wrote stays."""
+"""Writes the difference between two plain values to a list, set, text or counter.
+
+Writing the whole new value would undo what others have written meanwhile. Lists need the most work: plain items have no
+identity, so the items of the versions must first be matched with each other.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from crdt.core.path import Name
 from crdt.core.value import Value, canonical
 from crdt.sequence.nested import ListStore
 from crdt.tables.model import Sources
-from crdt.tables.reading import Stored
+from crdt.tables.reading import StoredRecord
 from crdt.tables.shape import REGISTER, Shape
 from crdt.types.elements import names_in, remove_at
 from crdt.types.list import List
@@ -25,23 +29,23 @@ Matches: TypeAlias = dict[int, int]  # from indices of one list to those of anot
 Trait: TypeAlias = Callable[[Value], Hashable]  # None: the value has no such trait
 
 
-class Origin(NamedTuple):
+class EditOrigin(NamedTuple):
     """What the old and the new version of a record were made from.
 
     An edit has read the record as ``stored``, and knows the ``sources`` of its items. A save has only its ``base``,
     which may be older than ``stored``; ``current`` is what the model makes of ``stored``.
     """
 
-    stored: Stored
+    stored: StoredRecord
     sources: Sources | None = None
     base: Value = None
     current: Value = None
 
 
-class Read(NamedTuple):
+class ListAsRead(NamedTuple):
     """A list as it was stored when the program read it. ``names`` are those of its items, if it has any.
 
-    ``sources`` and ``current`` are those of the ``Origin``.
+    ``sources`` and ``current`` are those of the ``EditOrigin``.
     """
 
     values: list[Value]
@@ -72,14 +76,14 @@ def is_equal(shape: Shape, one: Value, other: Value) -> bool:
 
 
 def edit_object(handle: Any, shape: Shape, old: Value, new: Value) -> None:
-    """A map is an item of a list here, or is inside one."""
+    """Write the difference between ``old`` and ``new``. The only maps that come here are inside lists."""
     if is_same(old, new):
         return
     match shape.kind:
         case "map":
             _edit_item(handle, shape, old, new)
         case "list":
-            edit_list(handle, shape, old, new, Read(old))
+            edit_list(handle, shape, old, new, ListAsRead(old))
         case "set":
             _edit_set(handle, old, new)
         case "text":
@@ -120,9 +124,13 @@ def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Va
             raise
 
 
-def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], read: Read) -> None:
-    """The program has made ``new`` of ``old``. The model has made ``old`` of ``read``, or of an earlier version."""
+def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], read: ListAsRead) -> None:
+    """Apply the program's edit, from ``old`` to ``new``, to the list as it is now.
+
+    ``old`` is the model's view of ``read``, or of an earlier version.
+    """
     item = shape.entries or REGISTER
+    # Follow each item through the four versions: new, old, read, now.
     to_old = match_items(item, new, old, read.sources)
     to_read = _match_read(item, old, read)
     if read.names is None:
@@ -152,14 +160,15 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
 
 
 def _is_added_already(item: Shape, value: Value, old: list[Value], current: list[Value]) -> bool:
-    """A form may be sent twice. Without an id, two equal items may be meant."""
+    """Whether a form that was sent twice has added this item before. Equal items without an id may be intended."""
     if _field("id", value) in (None, canonical(None)):
         return False
-    is_there, was_there = (any(is_equal(item, value, other) for other in items) for items in (current, old))
+    is_there = any(is_equal(item, value, other) for other in current)
+    was_there = any(is_equal(item, value, other) for other in old)
     return is_there and not was_there
 
 
-def _match_read(item: Shape, old: list[Value], read: Read) -> Matches:
+def _match_read(item: Shape, old: list[Value], read: ListAsRead) -> Matches:
     if read.current is None:
         return _match_stored(item, old, read.values)
     to_stored = _match_stored(item, read.current, read.values)
@@ -172,7 +181,10 @@ def match_items(item: Shape, values: list[Value], others: list[Value], sources: 
         return _matches(values, others, canonical, partial(_field, item.identity))
 
     def source(value: Value) -> Hashable:
-        return id(sources[id(value)][0]) if id(value) in sources else None
+        if id(value) not in sources:
+            return None
+        original, _ = sources[id(value)]
+        return id(original)
 
     # A changed item is still the same object. So another one is new, whatever its first field is.
     return _matches(values, others, source, canonical, partial(_field, item.identity if item.is_frozen else "id"))
@@ -207,7 +219,10 @@ def _matches(values: list[Value], others: list[Value], *traits: Trait) -> Matche
             free.setdefault(trait(others[index]), deque()).append(index)
         free.pop(None, None)
         for index, value in enumerate(values):
-            if free and index not in matches and (candidates := free.get(trait(value))):
+            if not free or index in matches:
+                continue
+            candidates = free.get(trait(value))
+            if candidates:
                 matches[index] = candidates.popleft()
     return matches
 
@@ -221,7 +236,8 @@ def _match_in_place(values: list[Value], others: list[Value], trait: Trait, matc
         for index, other in pairs:
             if index in matches or other in taken:
                 continue
-            if (own := trait(values[index])) is not None and own == trait(others[other]):
+            own = trait(values[index])
+            if own is not None and own == trait(others[other]):
                 matches[index] = other
                 taken.add(other)
             elif len(values) != len(others):
@@ -253,7 +269,8 @@ def _insert(handle: List, item: Shape, new: list[Value], added: list[int], place
     following = len(handle)
     targets = {}
     for index in reversed(range(len(new))):
-        targets[index] = following = places.get(index, following)
+        following = places.get(index, following)
+        targets[index] = following
     runs = [(place, [new[index] for index in run]) for place, run in groupby(added, targets.__getitem__)]
     for place, values in sorted(runs, key=itemgetter(0), reverse=True):
         handle[place:place] = [Map if item.kind_for(value) == "map" else value for value in values]

@@ -18,7 +18,7 @@ from crdt.core.paged import Paged
 from crdt.core.path import SHORT_KEY
 from crdt.core.value import Value, pack, unpack
 from crdt.engine.writer import NAMES_UNCHECKED, DocumentWriter
-from crdt.tables.reading import PARTS, Stored
+from crdt.tables.reading import PARTS, StoredRecord
 from crdt.types.map import MapStore, flat_fields, single_write
 from crdt.types.register import RegisterStore, Write
 
@@ -26,7 +26,9 @@ RECORD_BYTES_MAX = 64 << 10  # of the values of a record whose change surely fit
 FIELDS_MAX = 256  # likewise
 NO_PARTS = pack([])
 
-_UNCHECKED = frozenset({str, int, bool, bytes, type(None)})  # the encoder refuses those that are no values
+_UNCHECKED = frozenset(
+    {str, int, bool, bytes, type(None)}
+)  # for these types, the encoder itself rejects invalid values
 _key = attrgetter("key")
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -38,9 +40,11 @@ def plain_record(doc: DocumentWriter, key: str, id: str) -> Value:
     table = doc._root.children.get(key)
     marks = doc._root.children.get(TABLE_MARKS + key)
     is_flat = type(table) is MapStore and type(marks) is MapStore and _has_no_parts(marks, id)
-    if is_flat and (fields := _fields(table.children, id)):  # type: ignore[union-attr]
-        return fields
-    return Stored(doc, key, id).value
+    if is_flat:
+        fields = _fields(table.children, id)  # type: ignore[union-attr]
+        if fields:
+            return fields
+    return StoredRecord(doc, key, id).value
 
 
 def _has_no_parts(marks: MapStore, id: str) -> bool:
@@ -49,17 +53,22 @@ def _has_no_parts(marks: MapStore, id: str) -> bool:
     parts: Any = marks.children.get(PARTS)
     if type(records) is not MapStore or (parts is not None and (type(parts) is not MapStore or id in parts.children)):
         return False
-    if (body := _encoded(records.children, id)) is None:
+    body = _encoded(records.children, id)
+    if body is None:
         mark = records.children.get(id)
-        return type(mark) is RegisterStore and not mark.more and mark.last is not None and mark.last[2] == NO_PARTS
+        if type(mark) is not RegisterStore or mark.more or mark.last is None:
+            return False
+        _, _, raw = mark.last
+        return raw == NO_PARTS
     write = single_write(body)
     return write is not None and write.value == NO_PARTS
 
 
 def _fields(records: Any, id: str) -> dict[str, Value] | None:
-    """Sorted by name. None or empty unless each field has one ordinary write."""
+    """Return the fields, sorted by name. The result is None or empty unless each has one ordinary write."""
     fields = {}
-    if (body := _encoded(records, id)) is not None:
+    body = _encoded(records, id)
+    if body is not None:
         for register in sorted(flat_fields(body) or (), key=_key):
             (write,) = register.writes
             if write.stamp in WEAK_STAMPS:
@@ -68,9 +77,12 @@ def _fields(records: Any, id: str) -> dict[str, Value] | None:
         return fields
     record = records.get(id)
     for field, slot in sorted(record.children.items()) if type(record) is MapStore else ():
-        if type(slot) is not RegisterStore or slot.more or slot.last is None or slot.last[1] in WEAK_STAMPS:
+        if type(slot) is not RegisterStore or slot.more or slot.last is None:
             return None
-        fields[field] = unpack(slot.last[2])
+        _, stamp, raw = slot.last
+        if stamp in WEAK_STAMPS:
+            return None
+        fields[field] = unpack(raw)
     return fields
 
 
@@ -79,7 +91,7 @@ def _encoded(children: Any, id: str) -> bytes | None:
 
 
 def create_flat(doc: DocumentWriter, key: str, id: str, fields: dict[str, Value]) -> bool:
-    """Store a record under a new ``id``, as one change. False: it needs the general way, and nothing has changed."""
+    """Store a record under a new ``id``, as one change. Returns False, and does nothing, if it needs ``writing``."""
     if doc.on_access is not None:
         doc.on_access()
     root = doc._root
@@ -99,6 +111,7 @@ def create_flat(doc: DocumentWriter, key: str, id: str, fields: dict[str, Value]
     if raws is None:
         return False
 
+    # This bypasses ``DocumentWriter.write``, so it must call the same hooks. They may raise, so they come first.
     if doc.guard is not None:
         doc.guard()
     if root.closed:
@@ -106,7 +119,8 @@ def create_flat(doc: DocumentWriter, key: str, id: str, fields: dict[str, Value]
     doc._fill_events()
     if doc.before_write is not None:
         doc.before_write((key, id))
-    doc._names, doc._refs = {}, []
+    doc._names = {}
+    doc._refs = []
     seq = doc._clock[doc.index] + 1
     stamp = doc.hlc.tick()
     dot = seq << INDEX_BITS | doc.index

@@ -32,14 +32,14 @@ from crdt.engine.writer import DocumentWriter
 from crdt.tables import index_keys
 from crdt.tables.flat import plain_record
 from crdt.tables.model import PlainModel
-from crdt.tables.planner import Plan, amount_of
+from crdt.tables.planner import QueryPlan, amount_of
 from crdt.tables.query import Query
 from crdt.tables.reading import ABSENT, maps_of
 from crdt.tables.unfit import UnfitLog
 from crdt.types.map import MapStore
 
 if TYPE_CHECKING:
-    from crdt.tables.index_database import Connection, IndexDatabase, Row
+    from crdt.tables.index_database import Connection, IndexDatabase, IndexRow
 
 T = TypeVar("T")
 
@@ -53,22 +53,22 @@ Positions = tuple[bytes, bytes]  # from the first to before the second
 
 
 class Index:
-    """Of the table at ``key``. Its queries raise ``InvalidValue``, and what reading a block raises."""
+    """The index of the table at ``key``. Queries raise ``InvalidValue``, and the errors of reading a block."""
 
     def __init__(self, key: str, model: PlainModel) -> None:
         self.key = key
         self.model = model
         self.unfit = UnfitLog(key)
-        self.on_behind: Callable[[], None] | None = None  # there is a step's worth of work
-        self.on_failure: Callable[[Exception], None] | None = None  # set while it is in a file, which has now failed
-        self._fields: dict[str, None] = {}
-        self._database: IndexDatabase | None = None
+        self.on_behind: Callable[[], None] | None = None  # called when there is enough work for a step
+        self.on_failure: Callable[[Exception], None] | None = None  # called if its file fails; None while in memory
+        self._fields: dict[str, None] = {}  # the fields to index, as an ordered set
+        self._database: IndexDatabase | None = None  # opened at the first use
         self._is_all_stale = True
-        self._stale: dict[str, None] = {}
-        self._stale_ranges: list[Positions] = []  # the next one last
+        self._stale: dict[str, None] = {}  # the ids to read again, as an ordered set
+        self._stale_ranges: list[Positions] = []  # the ranges to read again, taken from the end
         self._unchecked: list[Positions] = []  # whose rows are presumed right; one range at most
-        self._saved_blocks: Blocks | None = None
-        self._definition = b""
+        self._saved_blocks: Blocks | None = None  # the table's blocks at the last save
+        self._definition = b""  # identifies the model; a file that another model has built is cleared
         self._lock = RLock()  # a program may query on one of its threads while the node works on the index
 
     def add_fields(self, fields: Collection[str]) -> None:
@@ -78,6 +78,7 @@ class Index:
     # -- following the table -------------------------------------------------------------------------------------------
 
     def invalidate(self, id: str | None) -> None:
+        """Note that a record may have changed. None stands for all records."""
         if self._database is None:
             return
         if id is None:
@@ -88,13 +89,13 @@ class Index:
             self.on_behind()
 
     def follow(self, doc: DocumentWriter, former: DocumentWriter) -> None:
-        """``doc`` has taken the place of ``former``."""
+        """Note what differs in ``doc``, which has replaced the document ``former``."""
         with self._lock:
             if self._database is not None:
                 self._note_differences(doc, _blocks(former, self.key), _ids_in_memory(former, self.key))
 
     def _note_differences(self, doc: DocumentWriter, blocks: Blocks, ids: list[str]) -> None:
-        """The rows are those of ``blocks``, except for ``ids``."""
+        """Note what must be read again, given that the index matches ``blocks`` except for ``ids``."""
         self._stale.update(dict.fromkeys((*ids, *_ids_in_memory(doc, self.key))))
         ranges = self._stale_ranges
         for before, now in zip(blocks, _blocks(doc, self.key), strict=True):
@@ -104,7 +105,7 @@ class Index:
         self._stale_ranges = _joined(ranges)[::-1]
 
     def is_large(self, doc: DocumentWriter) -> bool:
-        """Whether its table is, so that no query should have to build the index."""
+        """Whether the table is so large that no query should have to build the index."""
         return any(store is not None and is_large(store) for store in maps_of(doc, self.key))
 
     @property
@@ -117,7 +118,7 @@ class Index:
         return self._database is None or not self._fields.keys() <= set(self._database.totals.fields)
 
     def keep_up(self, doc: DocumentWriter) -> None:
-        """After a local write: do as many steps as the writes before it have caused."""
+        """Take a step after a local write, if too many ids are waiting."""
         if len(self._stale) > STALE_MAX and doc._transaction is None and self._lock.acquire(blocking=False):
             try:
                 self.step(doc)
@@ -129,7 +130,7 @@ class Index:
         self._guarded(lambda: self._step(doc))
 
     def _step(self, doc: DocumentWriter) -> bool:
-        """Returns False if there were none."""
+        """Return False if there was nothing to do."""
         database = self._opened()
         if self._lacks_fields:
             database.clear(list(dict.fromkeys((*database.totals.fields, *self._fields))))
@@ -149,7 +150,8 @@ class Index:
         if not ids:
             return False
         try:
-            rows = [row for id in ids if (row := self._row(doc, id, database.totals.fields)) is not None]
+            read = [self._row(doc, id, database.totals.fields) for id in ids]
+            rows = [row for row in read if row is not None]
         except BaseException:
             self._stale.update(dict.fromkeys(ids))
             raise
@@ -173,7 +175,7 @@ class Index:
         else:
             ranges[-1] = (position_of(ids[-1]) + b"\0", end)
 
-    def _row(self, doc: DocumentWriter, id: str, fields: Sequence[str]) -> Row | None:
+    def _row(self, doc: DocumentWriter, id: str, fields: Sequence[str]) -> IndexRow | None:
         plain = plain_record(doc, self.key, id)
         if plain is ABSENT:
             return None
@@ -192,20 +194,20 @@ class Index:
 
     def select(self, doc: DocumentWriter, query: Query) -> list[str]:
         """The ids of the result, in its order."""
-        return self._asked(doc, lambda database: self._plan(doc, database, query).ids())
+        return self._answer(doc, lambda database: self._plan(doc, database, query).ids())
 
     def count(self, doc: DocumentWriter, query: Query) -> int:
         """The number of records that match."""
         if not query.conditions:
-            return self._asked(doc, lambda database: database.totals.valid)
-        return self._asked(doc, lambda database: self._plan(doc, database, query).count())
+            return self._answer(doc, lambda database: database.totals.valid)
+        return self._answer(doc, lambda database: self._plan(doc, database, query).count())
 
     def values(self, doc: DocumentWriter, query: Query, field: str) -> list[Any]:
         """The values of ``field`` in the records that match, in the order of their ids."""
-        return self._asked(doc, lambda database: self._plan(doc, database, query).values(field))
+        return self._answer(doc, lambda database: self._plan(doc, database, query).values(field))
 
     def count_invalid(self, doc: DocumentWriter) -> int:
-        return self._asked(doc, lambda database: database.totals.invalid)
+        return self._answer(doc, lambda database: database.totals.invalid)
 
     def invalid(self, doc: DocumentWriter, limit: int | None = None) -> dict[str, InvalidValue]:
         """The first records that do not fit the model, each with its error, by id."""
@@ -214,7 +216,7 @@ class Index:
             return list(islice(database.invalid_ids(), limit)) if database.totals.invalid else []
 
         errors = {}
-        for id in self._asked(doc, first):
+        for id in self._answer(doc, first):
             try:
                 self.model.record(plain_record(doc, self.key, id))
             except InvalidValue as wrong:
@@ -223,10 +225,12 @@ class Index:
                 self.invalidate(id)
         return errors
 
-    def _plan(self, doc: DocumentWriter, database: IndexDatabase, query: Query) -> Plan:
-        return Plan(database, query, lambda id: self.model.record(plain_record(doc, self.key, id)))
+    def _plan(self, doc: DocumentWriter, database: IndexDatabase, query: Query) -> QueryPlan:
+        return QueryPlan(database, query, lambda id: self.model.record(plain_record(doc, self.key, id)))
 
-    def _asked(self, doc: DocumentWriter, question: Callable[[IndexDatabase], T]) -> T:
+    def _answer(self, doc: DocumentWriter, question: Callable[[IndexDatabase], T]) -> T:
+        """Bring the index up to date, and then answer ``question``."""
+
         def answer() -> T:
             while (self._stale or self.is_behind) and self._step(doc):
                 pass
@@ -240,7 +244,7 @@ class Index:
 
     def _opened(self) -> IndexDatabase:
         if self._database is None:
-            # Late, since a program without tables does not load SQLite.
+            # Imported here, so that a program without tables does not load SQLite.
             from crdt.tables.index_database import Connection, IndexDatabase
 
             self._database = IndexDatabase(Connection())
@@ -250,7 +254,8 @@ class Index:
     def _guarded(self, work: Callable[[], T]) -> T:
         """Do ``work``. If the file of the index fails, report that, and do it again with an index in memory."""
         with self._lock:
-            if (on_failure := self.on_failure) is None:
+            on_failure = self.on_failure
+            if on_failure is None:
                 return work()
             from crdt.tables.index_database import Failure
 
@@ -262,7 +267,8 @@ class Index:
                 return work()
 
     def _forget(self) -> None:
-        database, self._database = self._database, None
+        database = self._database
+        self._database = None
         self.on_failure = None
         self._saved_blocks = None
         self._is_all_stale = True
@@ -287,7 +293,7 @@ class Index:
     def move_to(
         self, doc: DocumentWriter, connection: Connection, definition: bytes, on_failure: Callable[[Exception], None]
     ) -> None:
-        """Continue in the file of ``connection``. What that has is used if it has this ``definition`` of the model.
+        """Continue in the file of ``connection``. Its rows are reused if they were built with this ``definition``.
 
         Raises ``Failure`` and msgspec's errors, and the index stays in memory then.
         """
@@ -306,13 +312,15 @@ class Index:
 
     def _resume(self, doc: DocumentWriter, database: IndexDatabase, definition: bytes) -> None:
         hashed = (index_keys.HASHED, index_keys.UNHASHABLE)
-        has_hashes = any(database.size_of(index_keys.Span(at, *hashed)) for at in range(len(database.totals.fields)))
+        has_hashes = any(database.size_of(index_keys.KeySpan(at, *hashed)) for at in range(len(database.totals.fields)))
+        # Python's hashes differ between processes, so stored keys that contain one would find nothing.
         if database.note("definition") != definition or has_hashes:
             database.clear(list(self._fields))
             return
         ids, self._stale_ranges = _decode_stale(database.note("stale") or b"")
         blocks = _blocks(doc, self.key)
-        if (stored := database.note("blocks")) != _encode(blocks):
+        stored = database.note("blocks")
+        if stored != _encode(blocks):
             blocks = _decode_blocks(stored or b"")
         # A validator may depend on a setting, so a record that it has refused gets another try. It also logs again.
         self._note_differences(doc, blocks, [*ids, *database.invalid_ids()])
@@ -320,7 +328,7 @@ class Index:
         self._is_all_stale = False
 
     def doubt(self, doc: DocumentWriter) -> None:
-        """Its rows come from an earlier process, whose code may have read records otherwise. Check a sample."""
+        """Check a sample of the rows. They come from an earlier process, whose code may have been different."""
 
         def check() -> None:
             database = self._opened()
@@ -374,7 +382,7 @@ class Index:
         self._guarded(commit)
 
     def sync(self) -> None:
-        """After ``save``: move the log of its file into that. It waits for the disk, and so do queries meanwhile."""
+        """Checkpoint SQLite's write-ahead log after ``save``. This waits for the disk, and blocks queries meanwhile."""
         from crdt.tables.index_database import Failure
 
         with self._lock, suppress(Failure):  # a query has begun the next transaction; the log waits for the next time
@@ -383,7 +391,7 @@ class Index:
 
 
 def index_of(doc: DocumentWriter, key: str, model: PlainModel) -> Index:
-    """The document keeps the index, so that a table can be opened for each use."""
+    """Return the index for a table and model. The document keeps it, so that opening a table again is cheap."""
     indexes: dict[Any, Any] = doc.stale.indexes.setdefault(key, {})
     index: Index = indexes.pop(model, None) or Index(key, model)
     indexes[model] = index
@@ -397,7 +405,7 @@ def _blocks(doc: DocumentWriter, key: str) -> Blocks:
 
 
 def _spread_ids(doc: DocumentWriter, key: str) -> list[str]:
-    blocks = _blocks(doc, key)[0]
+    blocks, *_ = _blocks(doc, key)
     return [msgspec.msgpack.decode(block.first) for block in blocks[:: len(blocks) // SAMPLES + 1]]
 
 
@@ -408,13 +416,15 @@ def _ids_in_memory(doc: DocumentWriter, key: str) -> list[str]:
 
 
 def _joined(ranges: list[Positions]) -> list[Positions]:
-    """Sorted, and with those that overlap as one."""
+    """Return the ranges sorted, with overlapping ones merged."""
     joined: list[Positions] = []
     for start, end in sorted(ranges):
-        if joined and start <= joined[-1][1]:
-            joined[-1] = (joined[-1][0], max(end, joined[-1][1]))
-        else:
-            joined.append((start, end))
+        if joined:
+            last_start, last_end = joined[-1]
+            if start <= last_end:
+                joined[-1] = (last_start, max(end, last_end))
+                continue
+        joined.append((start, end))
     return joined
 
 

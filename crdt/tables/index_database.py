@@ -18,23 +18,28 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from crdt.tables.index_keys import END, Span
+from crdt.tables.index_keys import END, KeySpan
 
 BUCKET_ROWS_MAX = 512  # walked in about 20 us; a bucket with more is split, unless all of them have one key
 ROWS_TOGETHER = 64  # fetched by one statement of a walk downwards
 
-Row: TypeAlias = tuple[Any, ...]  # the columns of `records`
+IndexRow: TypeAlias = tuple[Any, ...]  # the columns of `records`
+# Positions in a row. It has a key and an amount for each indexed field, so its length varies.
+ID = 0
+FITS = 2
+FIRST_KEY = 3
+
 Failure = sqlite3.Error
 
 
 class Buckets(msgspec.Struct, array_like=True):
-    """Each begins at its key in ``starts``, and ends at the next."""
+    """The buckets of one column. Each begins at its key in ``starts``, and ends at the next."""
 
     starts: list[bytes] = msgspec.field(default_factory=lambda: [b""])
     counts: list[int] = msgspec.field(default_factory=lambda: [0])
 
-    def span(self, column: int, at: int) -> Span:
-        return Span(column, self.starts[at], self.starts[at + 1] if at + 1 < len(self.starts) else END)
+    def span(self, column: int, at: int) -> KeySpan:
+        return KeySpan(column, self.starts[at], self.starts[at + 1] if at + 1 < len(self.starts) else END)
 
     def drop_empty(self) -> None:
         """Of several empty buckets in a row the first stays, since it ends the one before it."""
@@ -44,6 +49,8 @@ class Buckets(msgspec.Struct, array_like=True):
 
 
 class Totals(msgspec.Struct, array_like=True):
+    """Running counts of the rows, which each write updates, so that a query need not scan them."""
+
     fields: tuple[str, ...]
     buckets: list[Buckets]
     valid: int = 0
@@ -51,7 +58,7 @@ class Totals(msgspec.Struct, array_like=True):
 
 
 class Connection(sqlite3.Connection):
-    """It closes itself, since a document has no ``close``."""
+    """A connection that closes when it is collected, since a document has no ``close``."""
 
     def __init__(self, path: str = ":memory:") -> None:
         super().__init__(path, isolation_level=None, check_same_thread=False)
@@ -109,8 +116,8 @@ class IndexDatabase:
 
     # -- writing -------------------------------------------------------------------------------------------------------
 
-    def replace(self, ids: Sequence[str], rows: list[Row]) -> None:
-        """Let ``rows`` be all rows that these ``ids`` have."""
+    def replace(self, ids: Sequence[str], rows: list[IndexRow]) -> None:
+        """Replace the rows of ``ids`` with ``rows``. An id without a new row is deleted."""
         execute = self.connection.execute
         found = execute(f"SELECT * FROM records WHERE id IN ({_marks(len(ids))})", ids).fetchall()
         if found:
@@ -122,35 +129,39 @@ class IndexDatabase:
             return
         self._begin()
         if found:
-            execute(f"DELETE FROM records WHERE id IN ({_marks(len(found))})", [row[0] for row in found])
+            execute(f"DELETE FROM records WHERE id IN ({_marks(len(found))})", [row[ID] for row in found])
         if rows:
             self.connection.executemany(f"INSERT INTO records VALUES ({_marks(len(rows[0]))})", rows)
         self.uncommitted += max(len(found), len(rows))
         self._count(found, -1)
         self._count(rows, 1)
 
-    def _count(self, rows: list[Row], step: int) -> None:
-        valid = [row for row in rows if row[2]]
+    def _count(self, rows: list[IndexRow], step: int) -> None:
+        """Update the totals. ``step`` is 1 for inserted rows, and -1 for deleted ones."""
+        valid = [row for row in rows if row[FITS]]
         self.totals.valid += step * len(valid)
         self.totals.invalid += step * (len(rows) - len(valid))
         for column, buckets in enumerate(self.totals.buckets):
-            starts, counts = buckets.starts, buckets.counts
-            touched = [bisect_right(starts, row[3 + 2 * column]) - 1 for row in valid]
+            starts = buckets.starts
+            counts = buckets.counts
+            touched = [bisect_right(starts, row[FIRST_KEY + 2 * column]) - 1 for row in valid]
             for at in touched:
                 counts[at] += step
             # A split reads the rows, so it waits until all are counted. It moves the buckets behind it.
             for at in sorted(set(touched), reverse=True) if step > 0 else ():
-                if counts[at] > BUCKET_ROWS_MAX and not (span := buckets.span(column, at)).has_one_key:
-                    self._split(buckets, at, span)
+                if counts[at] > BUCKET_ROWS_MAX:
+                    span = buckets.span(column, at)
+                    if not span.has_one_key:
+                        self._split(buckets, at, span)
 
-    def _split(self, buckets: Buckets, at: int, span: Span) -> None:
-        """The key in the middle gets a bucket of its own if it is frequent, so that its rows are never walked."""
+    def _split(self, buckets: Buckets, at: int, span: KeySpan) -> None:
+        """Split a bucket at its median. If that key is frequent it gets its own bucket, which is never walked."""
         count = buckets.counts[at]
         key = f"k{span.column}"
         select = f"SELECT {key} FROM records WHERE {key} >= ? ORDER BY {key} LIMIT 1 OFFSET ?"
         (middle,) = self.connection.execute(select, (span.low, count // 2)).fetchone()
-        below = self._walked(Span(span.column, span.low, middle))
-        equal = self._walked(Span(span.column, middle, middle + b"\0"))
+        below = self._walked(KeySpan(span.column, span.low, middle))
+        equal = self._walked(KeySpan(span.column, middle, middle + b"\0"))
         parts = {span.low: below}
         if equal > BUCKET_ROWS_MAX // 4:
             parts |= {middle: equal, middle + b"\0": count - below - equal}
@@ -162,8 +173,8 @@ class IndexDatabase:
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
-    def size_of(self, span: Span) -> int:
-        """The number of its rows."""
+    def size_of(self, span: KeySpan) -> int:
+        """Return the number of rows in ``span``."""
         if span.low >= span.high:
             return 0
         buckets = self.totals.buckets[span.column]
@@ -171,34 +182,34 @@ class IndexDatabase:
         last = bisect_right(buckets.starts, span.high) - 1
         if first == last:
             return self._walked(span)
-        before = self._walked(Span(span.column, buckets.starts[first], span.low))
+        before = self._walked(KeySpan(span.column, buckets.starts[first], span.low))
         return sum(buckets.counts[first:last]) - before + self._walked(span._replace(low=buckets.starts[last]))
 
-    def _walked(self, span: Span) -> int:
+    def _walked(self, span: KeySpan) -> int:
         return 0 if span.low == span.high else self.count([span])
 
-    def count(self, spans: Sequence[Span]) -> int:
+    def count(self, spans: Sequence[KeySpan]) -> int:
         """The number of rows that are in all ``spans``. It walks the first."""
         (count,) = self._select("count(*)", spans).fetchone()
         return int(count)
 
-    def ends(self, span: Span) -> list[tuple[bytes, str]]:
-        """The key and the id of its first and its last row."""
+    def ends(self, span: KeySpan) -> list[tuple[bytes, str]]:
+        """Return the key and the id of the first and the last row in ``span``."""
         key = f"k{span.column}"
         orders = (f"ORDER BY {key} LIMIT 1", f"ORDER BY {key} DESC LIMIT 1")
         return [row for order in orders for row in self._select(f"{key}, id", [span], order)]
 
-    def ids(self, spans: Sequence[Span], column: int | None = None, is_descending: bool = False) -> Iterator[str]:
-        """Those in all ``spans``, ordered by ``column`` and then by id. It walks the first span."""
+    def ids(self, spans: Sequence[KeySpan], column: int | None = None, is_descending: bool = False) -> Iterator[str]:
+        """Return the ids that are in all ``spans``, ordered by ``column`` and then by id. It walks the first span."""
         direction = " DESC" * is_descending
         order = f"id{direction}" if column is None else f"k{column}{direction}, id"
         return map(itemgetter(0), self._select("id", spans, f"ORDER BY {order}"))
 
-    def amounts(self, spans: Sequence[Span], column: int) -> Iterator[tuple[str, Any]]:
+    def amounts(self, spans: Sequence[KeySpan], column: int) -> Iterator[tuple[str, Any]]:
         """The id and the amount of each row in all ``spans``, by id."""
         return self._select(f"id, a{column}", spans, "ORDER BY id")
 
-    def walk(self, span: Span | None, others: Sequence[Span], is_descending: bool) -> Iterator[tuple[Any, ...]]:
+    def walk(self, span: KeySpan | None, others: Sequence[KeySpan], is_descending: bool) -> Iterator[tuple[Any, ...]]:
         """The rows of ``span``, or all by id, in their order, without sorting. Equal keys are ordered by id.
 
         Each begins with its id, and with whether it is in all ``others``.
@@ -211,18 +222,20 @@ class IndexDatabase:
             return self._walk_down(span, wanted, keys)
         return self._select(wanted, [span], f"ORDER BY k{span.column}, id", keys)
 
-    def _walk_down(self, span: Span, wanted: str, keys: list[bytes]) -> Iterator[tuple[Any, ...]]:
-        """SQLite would sort all rows of a key before it returns the first."""
+    def _walk_down(self, span: KeySpan, wanted: str, keys: list[bytes]) -> Iterator[tuple[Any, ...]]:
+        """Walk keys downwards and ids upwards. With one statement, SQLite would first sort all rows of a key."""
         key = f"k{span.column}"
         downwards = f"ORDER BY {key} DESC, id DESC LIMIT {ROWS_TOGETHER}"
         while rows := self._select(f"{wanted}, {key}", [span], downwards, keys).fetchall():
             *whole, (lowest, _) = [(found, list(group)) for found, group in groupby(rows, itemgetter(2))]
             for _, group in whole:
                 yield from reversed(group)
-            yield from self._select(wanted, [Span(span.column, lowest, lowest + b"\0")], "ORDER BY id", keys)
+            yield from self._select(wanted, [KeySpan(span.column, lowest, lowest + b"\0")], "ORDER BY id", keys)
             span = span._replace(high=lowest)
 
-    def _select(self, wanted: str, spans: Sequence[Span], rest: str = "", keys: Sequence[bytes] = ()) -> sqlite3.Cursor:
+    def _select(
+        self, wanted: str, spans: Sequence[KeySpan], rest: str = "", keys: Sequence[bytes] = ()
+    ) -> sqlite3.Cursor:
         conditions, more_keys = _conditions(spans)
         source = f"INDEXED BY by{spans[0].column} WHERE {conditions}" if spans else "WHERE fits"
         return self.connection.execute(f"SELECT {wanted} FROM records {source} {rest}", [*keys, *more_keys])
@@ -230,10 +243,10 @@ class IndexDatabase:
     def invalid_ids(self) -> Iterator[str]:
         return map(itemgetter(0), self.connection.execute("SELECT id FROM records WHERE NOT fits ORDER BY id"))
 
-    def samples(self, ids: list[str], count: int) -> list[Row]:
+    def samples(self, ids: list[str], count: int) -> list[IndexRow]:
         """The rows of ``ids``, and the first rows of about ``count`` buckets of each column."""
         execute = self.connection.execute
-        rows: list[Row] = execute(f"SELECT * FROM records WHERE id IN ({_marks(len(ids))})", ids).fetchall()
+        rows: list[IndexRow] = execute(f"SELECT * FROM records WHERE id IN ({_marks(len(ids))})", ids).fetchall()
         for column, buckets in enumerate(self.totals.buckets):
             select = f"SELECT * FROM records WHERE k{column} >= ? ORDER BY k{column} LIMIT 1"
             for start in buckets.starts[:: len(buckets.starts) // count + 1]:
@@ -250,7 +263,7 @@ class IndexDatabase:
         return [id for (id,) in self.connection.execute(select, (start, end, limit))]
 
 
-def _conditions(spans: Sequence[Span]) -> tuple[str, list[bytes]]:
+def _conditions(spans: Sequence[KeySpan]) -> tuple[str, list[bytes]]:
     terms = []
     keys = []
     for span in spans:

@@ -29,7 +29,7 @@ _MICROSECOND = timedelta(microseconds=1)
 _double = struct.Struct(">d").pack
 
 
-class Span(NamedTuple):
+class KeySpan(NamedTuple):
     """The rows with ``low <= key < high`` in a column."""
 
     column: int
@@ -77,12 +77,13 @@ def _text(value: str) -> bytes:
 
 
 def _number(value: int | float | Decimal) -> bytes:
-    """The nearest float. If that differs from the value, the side on which this lies follows, and then its digits."""
+    """Encode the nearest float. If that is inexact, append whether the value is below or above it, and its digits."""
     try:
         nearest = float(value) + 0.0  # turns -0.0 into 0.0
     except OverflowError:
         nearest = float(Decimal(value))
     bits = int.from_bytes(_double(nearest))
+    # Floats sort as unsigned bytes once negative ones are inverted, and the others have their sign bit set.
     head = (bits ^ _BITS if bits & _SIGN else bits | _SIGN).to_bytes(8)
     if nearest == value:
         return head + b"\x01"
@@ -91,7 +92,7 @@ def _number(value: int | float | Decimal) -> bytes:
 
 
 def _digits(value: Decimal) -> bytes:
-    """These sort among those of other finite decimals with the same sign."""
+    """Encode a finite decimal so that it sorts correctly among those with the same sign."""
     is_negative, digits, _ = value.as_tuple()
     magnitude = (value.adjusted() + _SIGN).to_bytes(8) + bytes(digit + 1 for digit in digits).rstrip(b"\1") + b"\0"
     return bytes(255 - byte for byte in magnitude) if is_negative else magnitude

@@ -1,4 +1,7 @@
-"""Converts records to plain values and back."""
+"""Converts the records of a program to the plain values that a document stores, and back.
+
+Each record is read back before it is written. So a table rejects a record that it could not return later.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ import msgspec
 from crdt.core.errors import InvalidValue
 from crdt.core.value import Value, check_key
 from crdt.tables.query import Query, Range, require_one_kind, zero_of
-from crdt.tables.shape import REGISTER, Shape, Shapes, fields_by_key, without_none
+from crdt.tables.shape import REGISTER, Shape, ShapeBuilder, fields_by_key, without_none
 from crdt.typed.conversion import Mismatch, build
 from crdt.typed.converter import Converter, converter_of
 from crdt.typed.differences import Difference
@@ -35,7 +38,7 @@ _STEP = re.compile(r"\[(\d+)\]|\['?([^\]']*)'?\]|\.([^.\[]+)")
 _INTEGER = re.compile(r"-?\d{1,20}")
 
 
-Sources: TypeAlias = dict[int, tuple[Any, Value]]  # an object of the program and its plain dict, by the `id` of that
+Sources: TypeAlias = dict[int, tuple[Any, Value]]  # an object of the program and its plain dict, by the dict's ``id()``
 
 
 class PlainModel(Hashable, Protocol):
@@ -55,11 +58,12 @@ class Model:
 
     def __init__(self, converter: Converter) -> None:
         self._converter = converter
-        root = self.root = converter.root
+        root = converter.root
+        self.root = root
         self.cls = root.cls
         self.all_forms = converter.forms
         self.name = type_name(root.annotation)
-        shapes = Shapes(root)
+        shapes = ShapeBuilder(root)
         self.shape = shapes.root
         if self.shape.kind != "map" or not has_fields(root.cls):
             raise InvalidValue(
@@ -112,7 +116,7 @@ class Model:
             raise
 
     def record(self, plain: Value) -> Any:
-        """Raises ``InvalidValue``."""
+        """Build a record from its plain form. Raises ``InvalidValue``."""
         if self._is_flat and type(plain) is dict:
             try:
                 return msgspec.convert(plain, self.root.annotation)
@@ -150,7 +154,9 @@ class Model:
             self.check_field(field)
         conditions = {name: self._condition(name, wanted) for name, wanted in (where or {}).items()}
         if getattr(self.cls, "model_config", {}).get("use_enum_values"):  # then a record holds no members of enums
-            conditions = {name: it.value if isinstance(it, Enum) else it for name, it in conditions.items()}
+            conditions = {
+                name: wanted.value if isinstance(wanted, Enum) else wanted for name, wanted in conditions.items()
+            }
         limiting = {name: wanted for name, wanted in conditions.items() if not _is_open_range(wanted)}
         return Query(limiting, field, order is not None and order.startswith("-"), offset, limit)
 
@@ -296,7 +302,7 @@ def _walk(value: Any, plain: Value, sources: Sources) -> None:
     if type(plain) is list and isinstance(value, list):
         pairs = zip(value, plain, strict=False)
     elif type(plain) is dict:
-        sources[id(plain)] = (value, plain)  # which keeps the id from being used again
+        sources[id(plain)] = (value, plain)  # holding the dict keeps Python from reusing its id
         if isinstance(value, dict):
             pairs = zip(value.values(), plain.values(), strict=False)
         else:

@@ -1,7 +1,7 @@
 """Describes a model to a node that does not have its class, so that the node can write and query for a client.
 
-Code does not travel. So the node checks what the outline can say, and the client has the last word: it gets each record
-that fails these checks. If the model has checks beyond them, it also validates each record that a query counts.
+Validators cannot be sent. So the node checks only what the outline describes, and passes each record that fails to the
+client, which decides. If the model has further checks, the client also validates each record that a query counts.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class Outline(msgspec.Struct, frozen=True):
     is_complete: bool
 
     def encode(self) -> bytes:
-        """The form in which it travels. See ``outlined_model``."""
+        """Return the wire form, which ``outlined_model`` decodes."""
         return msgspec.msgpack.encode(self)
 
 
@@ -121,7 +121,7 @@ def _shape_outlines(root: Shape) -> tuple[ShapeOutline, ...]:
 
 
 class _TypeWriter:
-    """``is_complete`` becomes false at the first thing that an outline cannot say."""
+    """Describes types. ``is_complete`` becomes false at the first rule that an outline cannot express."""
 
     def __init__(self) -> None:
         self.is_complete = True

@@ -1,4 +1,4 @@
-"""What a node makes of an outline: a model that checks stored records, and reads their scalar fields."""
+"""Builds a model from a client's outline, so that the node can check stored records and index their scalar fields."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class OutlinedModel:
         self._defaults = {field.key: field.default[0] for field in outline.type.fields if field.default}
 
     def record(self, plain: Value) -> Any:
-        """Raises ``InvalidValue``."""
+        """Return the scalar fields as attributes. Raises ``InvalidValue`` if ``plain`` does not fit."""
         fields = _read(self._type, self.normalised(plain) if self.shape.is_nested else plain)
         try:
             return SimpleNamespace(**{name: fields[field.key] for name, field in self.columns.items()})
@@ -89,7 +89,8 @@ def _read(outline: TypeOutline, plain: Value) -> Any:
 
 
 def _convert(outline: TypeOutline, plain: Value) -> Any:
-    if (cls := outline.cls) is not None:
+    cls = outline.cls
+    if cls is not None:
         return plain if type(plain) is cls else msgspec.convert(plain, cls)
     match outline.kind:
         case "choice" if not any(is_same(choice, plain) for choice in outline.choices):

@@ -1,4 +1,8 @@
-"""Answers one query from an index that is current."""
+"""Answers one query from an up-to-date index.
+
+Each condition on an indexed field becomes a span of keys, and only the narrowest span is walked. Other conditions are
+checked by reading the records in it.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from crdt.tables.index_keys import END, ORDERED, Span, is_exact, key_of, kind_of
+from crdt.tables.index_keys import END, ORDERED, KeySpan, is_exact, key_of, kind_of
 from crdt.tables.query import UNORDERED, Query, Range, require_one_kind
 
 if TYPE_CHECKING:
@@ -25,9 +29,11 @@ def amount_of(value: Any) -> Any:
     return str(value) if type(value) is Decimal else IN_RECORD
 
 
-class Plan:
-    """``read`` returns the record with an id. It is called only for fields without an index. Raises ``InvalidValue``
-    for values that cannot be compared."""
+class QueryPlan:
+    """The way to answer one query. Raises ``InvalidValue`` for values that cannot be compared.
+
+    ``read`` returns the record with an id. It is called only for what the index cannot answer.
+    """
 
     def __init__(self, database: IndexDatabase, query: Query, read: Callable[[str], Any]) -> None:
         self._database = database
@@ -43,17 +49,17 @@ class Plan:
             if type(wanted) is Range:
                 require_one_kind(field, self._kinds(column), wanted)
                 low = ORDERED if wanted.low is None else key_of(wanted.low)
-                spans.append(Span(column, low, END if wanted.high is None else key_of(wanted.high)))
+                spans.append(KeySpan(column, low, END if wanted.high is None else key_of(wanted.high)))
                 del unanswered[field]
             else:
                 key = key_of(wanted)
-                spans.append(Span(column, key, key + b"\0"))
+                spans.append(KeySpan(column, key, key + b"\0"))
                 if is_exact(wanted, key):
                     del unanswered[field]
         sizes = {span: database.size_of(span) for span in spans}
         self._spans = sorted(spans, key=sizes.__getitem__)  # the narrowest is walked
-        self._candidates = min(sizes.values(), default=database.totals.valid)
-        self._rest = replace(query, conditions=unanswered)
+        self._candidates = min(sizes.values(), default=database.totals.valid)  # at most this many records match
+        self._rest = replace(query, conditions=unanswered)  # what must be checked on the records
 
     def count(self) -> int:
         if self._rest.conditions:
@@ -81,7 +87,8 @@ class Plan:
         column = None if query.order is None else self._columns.get(query.order)
         if query.order is not None and (column is None or not self._has_order(column)):
             return query.arranged(self._matching(self._database.ids(self._spans)), self._value_of)
-        if (first := self._first_in_order(column)) is not None:
+        first = self._first_in_order(column)
+        if first is not None:
             return first
         ids = self._database.ids(self._spans, column, query.is_descending)
         return list(islice(self._matching(ids), query.offset, query.end))
@@ -96,7 +103,7 @@ class Plan:
             return None
         own = [span for span in self._spans if span.column == column]
         others = [span for span in self._spans if span.column != column]
-        along = None if column is None else next(iter(own), Span(column, b"", END))
+        along = None if column is None else next(iter(own), KeySpan(column, b"", END))
         rows = self._database.walk(along, others, query.is_descending)
         walked = (id for id, is_candidate, *_ in islice(rows, self._candidates) if is_candidate)
         ids = list(islice(self._matching(walked), query.end))
@@ -105,14 +112,14 @@ class Plan:
 
     def _kinds(self, column: int) -> dict[str, str]:
         """An id for the lowest and the highest kind of value in a column, apart from None."""
-        return {kind_of(key): id for key, id in self._database.ends(Span(column, ORDERED, END))}
+        return {kind_of(key): id for key, id in self._database.ends(KeySpan(column, ORDERED, END))}
 
     def _has_order(self, column: int) -> bool:
         kinds = self._kinds(column)
         return len(kinds) <= 1 and UNORDERED not in kinds
 
     def _matching(self, ids: Iterable[str]) -> Iterator[str]:
-        """Those that also meet the conditions which the index cannot answer."""
+        """Return the ids that also meet the conditions which the index cannot answer."""
         if not self._rest.conditions:
             return iter(ids)
         return (id for id in ids if self._rest.matches(id, self._value_of))

@@ -56,7 +56,7 @@ class Query:
         return None if self.limit is None else self.offset + self.limit
 
     def matches(self, id: str, value_of: Getter) -> bool:
-        """Raises ``InvalidValue`` for a value that cannot be compared with its range."""
+        """Whether the record meets all conditions. Raises ``InvalidValue`` if a value cannot be compared."""
         for field, wanted in self.conditions.items():
             value = value_of(id, field)
             if type(wanted) is not Range:
@@ -80,12 +80,13 @@ ALL = Query({})
 
 
 def sort_key(value: Any) -> SortKey:
-    """Keys of any two values can be compared, so one odd record cannot break an index."""
+    """Return a key that compares with that of any other value, so that one odd record cannot break an index."""
     if value is None:
         return NO_VALUE, 0
     if isinstance(value, datetime | time):
         noun = "a datetime" if isinstance(value, datetime) else "a time"
-        if (offset := value.utcoffset()) is None:
+        offset = value.utcoffset()
+        if offset is None:
             return f"{noun} without a time zone", value
         if type(value.tzinfo) is not timezone:
             value = value.replace(tzinfo=timezone(offset))  # in an hour that a zone repeats, it would equal nothing
@@ -120,7 +121,8 @@ def _is_inside(id: str, field: str, value: Any, wanted: Range) -> bool:
     try:
         return value in wanted
     except (TypeError, ArithmeticError):
-        require_one_kind(field, {sort_key(value)[0]: id}, wanted)
+        kind, _ = sort_key(value)
+        require_one_kind(field, {kind: id}, wanted)
         raise
 
 

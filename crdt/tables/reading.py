@@ -1,13 +1,14 @@
 """Reads a record as plain values. This needs no model, so all versions of an app read the same.
 
-A map cannot say that it was deleted, nor that a list in it is empty. Marks do:
+A deleted map leaves no trace, and an empty list looks like a missing one. So a table also writes *marks*, which are
+registers in a hidden map:
 
 - ``records/ID`` is None after a delete. Else it lists the *parts* that the record was created with: its maps, lists,
   sets, texts and counters, each as a path and a kind. A creation wins over a concurrent delete, since it is whole.
   Of two concurrent creations, the later one *replaces* what the earlier one put into a list, a text or a counter.
 - ``parts/ID/…`` has a path and a kind for each part that an edit has added, and None as the kind if one has removed it.
   A removal wins. An entry of a dict that one edit has added and another has removed leaves no mark.
-- ``changed/ID/FIELD`` says who last edited a field that is no register (``authors``). It does not affect the value.
+- ``changed/ID/FIELD`` records who last edited a field that is not a register (``authors``). It affects no value.
 
 An edit that is concurrent with a delete leaves remnants in the map, which the marks hide. A record without marks is a
 default, or was written through a plain map.
@@ -49,15 +50,15 @@ Kind: TypeAlias = Literal["map", "list", "set", "text", "counter"]
 Parts: TypeAlias = dict[Keys, str | None]
 
 
-class Part(NamedTuple):
+class RecordPart(NamedTuple):
     path: tuple[str, ...]
     kind: Kind | None
     amount: int = 0  # that a counter was created with
 
 
 _DELETED = pack(None)
-_decode_part = msgspec.msgpack.Decoder(Part).decode
-_decode_parts = msgspec.msgpack.Decoder(list[Part]).decode
+_decode_part = msgspec.msgpack.Decoder(RecordPart).decode
+_decode_parts = msgspec.msgpack.Decoder(list[RecordPart]).decode
 
 
 def maps_of(doc: DocumentWriter, key: str) -> list[MapStore | None]:
@@ -72,7 +73,7 @@ def ids_in(doc: DocumentWriter, key: str) -> Iterator[str]:
     return (id for id, _ in groupby(ids))
 
 
-class Stored:
+class StoredRecord:
     """One record in the document: its plain ``value`` or ``ABSENT``, and the kinds of its ``parts`` by path."""
 
     __slots__ = ("_replaced", "created_with", "doc", "item_names", "parts", "path", "store", "value")
@@ -86,7 +87,8 @@ class Stored:
         self.created_with: frozenset[Keys] | None = None  # the first parts, if a table has created the record
         self._replaced: dict[Keys, dict[Dot, int]] = {}  # the last operation and the amount of each earlier creation
         table = doc.find((key,), MapStore)
-        store = self.store = None if table is None else table.shown(id)
+        store = None if table is None else table.shown(id)
+        self.store = store
         marks = doc._root.child(TABLE_MARKS + key, MapStore)
         is_deleted = marks is not None and not self._read_marks(marks, id)
         if type(store) is MapStore:
@@ -110,11 +112,13 @@ class Stored:
             if type(mark) is RegisterStore and mark.is_live():
                 with suppress(msgspec.DecodeError):
                     parts = [_decode_part(raw) for raw in mark.ranked(self.doc.actors)]
-                    self.parts[parts[0].path] = parts[0].kind if all(part.kind for part in parts) else None
+                    winner = parts[0]
+                    is_removed = not all(part.kind for part in parts)
+                    self.parts[winner.path] = None if is_removed else winner.kind
         return True
 
     def _read_creations(self, mark: RegisterStore) -> bool:
-        """Returns False if there is none."""
+        """Read the parts of the concurrent creations, the latest first. Returns False if there are only deletes."""
         for dot, _, raw in reversed(mark.ordered(self.doc.actors)) if mark.more else mark.writes:
             if raw == _DELETED:
                 continue
@@ -129,9 +133,11 @@ class Stored:
     def _fields(self, store: MapStore, above: Keys) -> dict[str, Value]:
         fields = {}
         for key, slot in sorted(store.children.items()):
-            if type(slot) is RegisterStore and slot.last and not slot.more and slot.last[1] not in WEAK_STAMPS:
-                fields[key] = unpack(slot.last[2])  # the usual case, which has to be fast
-                continue
+            if type(slot) is RegisterStore and slot.last and not slot.more:  # the usual case, which has to be fast
+                _, stamp, raw = slot.last
+                if stamp not in WEAK_STAMPS:
+                    fields[key] = unpack(raw)
+                    continue
             path = (*above, key)
             shown = self.shown(store, path)
             if type(shown) is MapStore:
@@ -147,7 +153,7 @@ class Stored:
         if type(store) is CounterStore:
             for dot, amount in self._replaced.get(path, {}).items():
                 row = store.table.get(dot & INDEX_MASK)
-                if row is not None and row.base[0] < row.first <= dot >> INDEX_BITS:  # no removal has reset it since
+                if row is not None and row.base.seq < row.first <= dot >> INDEX_BITS:  # no removal has reset it since
                     content -= amount
             has_defaults = DEFAULT_MARKS in self.doc._root.children
             return content - excess(self.doc, (*self.path, *path)) if has_defaults else content
@@ -191,7 +197,7 @@ class Stored:
 
 
 @lru_cache(SHAPES_CACHED)
-def _created_parts(raw: bytes) -> list[Part]:
+def _created_parts(raw: bytes) -> list[RecordPart]:
     try:
         return _decode_parts(raw)
     except msgspec.DecodeError:

@@ -12,12 +12,12 @@ from crdt.core.errors import InvalidValue
 from crdt.core.marks import TABLE_MARKS
 from crdt.core.value import Value, canonical, check_key
 from crdt.engine.writer import DocumentWriter
-from crdt.tables.authors import Author, authors_of
-from crdt.tables.edits import Origin
+from crdt.tables.authors import FieldAuthor, authors_of
+from crdt.tables.edits import EditOrigin
 from crdt.tables.flat import create_flat, packed_fields, plain_record
 from crdt.tables.index import Index, index_of
 from crdt.tables.model import PlainModel
-from crdt.tables.reading import ABSENT, Stored
+from crdt.tables.reading import ABSENT, StoredRecord
 from crdt.tables.versions import undone
 from crdt.tables.writing import RecordWriter, delete_record, write_lacking
 from crdt.types.map import MapStore
@@ -40,9 +40,9 @@ class Rows:
         """The record, or ``ABSENT``."""
         return plain_record(self.doc, self.key, id)
 
-    def existing(self, id: str) -> Stored:
-        """Raises ``KeyError``."""
-        stored = Stored(self.doc, self.key, id)
+    def existing(self, id: str) -> StoredRecord:
+        """Read a record. Raises ``KeyError`` if it is absent."""
+        stored = StoredRecord(self.doc, self.key, id)
         if stored.value is ABSENT:
             raise KeyError(id)
         return stored
@@ -52,7 +52,7 @@ class Rows:
         index.add_fields(self._indexed)
         return index
 
-    def authors(self, id: str) -> dict[str, Author]:
+    def authors(self, id: str) -> dict[str, FieldAuthor]:
         """Who last wrote each field, by its key. Raises ``KeyError``."""
         stored = self.existing(id)
         return authors_of(stored, self._model.shape.fields) if type(stored.value) is dict else {}
@@ -67,7 +67,7 @@ class Rows:
             index.keep_up(self.doc)
 
     def _put(self, id: str, plain: Value) -> None:
-        stored = Stored(self.doc, self.key, id)
+        stored = StoredRecord(self.doc, self.key, id)
         writer = RecordWriter(stored, self._model.shape)
         if type(stored.value) is not dict:
             writer.create(plain)
@@ -75,7 +75,7 @@ class Rows:
         old = self._model.normalised(stored.value)
         writer.edit(old, plain)
         if old != stored.value:  # the model has added its defaults
-            write_lacking(Stored(self.doc, self.key, id), self._model.shape, plain)
+            write_lacking(StoredRecord(self.doc, self.key, id), self._model.shape, plain)
 
     def add(self, plain: Value) -> str:
         """Store it under a new id, and return that."""
@@ -100,7 +100,7 @@ class Rows:
         try:
             if len(canonical(plain)) > SMALL_RECORD_BYTES:
                 scratch = type(self.doc)(self.doc.actor, None, None, keep_history=False)
-                RecordWriter(Stored(scratch, self.key, id), self._model.shape).create(plain)
+                RecordWriter(StoredRecord(scratch, self.key, id), self._model.shape).create(plain)
         except InvalidValue as wrong:
             wrong.below(id)
             raise
@@ -110,7 +110,7 @@ class Rows:
         stored = self.existing(id)
         if type(stored.value) is not dict:
             self._model.record(stored.value)  # raises, since it has no fields to write to
-        origin = Origin(stored, base=base, current=self._model.normalised(stored.value))
+        origin = EditOrigin(stored, base=base, current=self._model.normalised(stored.value))
         before = stored.value
         with self.doc.together():
             RecordWriter(stored, self._model.shape, origin).edit(base, new)
@@ -139,7 +139,7 @@ class Rows:
         delete_record(self.doc, self.key, id)
 
     def _keep_fit(self, id: str, before: Value, after: Value) -> None:
-        """Refuse a write that breaks a validator together with what others have written. Queries would lose it."""
+        """Reject a write that is invalid only together with what others wrote, since queries would skip the record."""
         try:
             self._model.record(after)
         except InvalidValue as wrong:

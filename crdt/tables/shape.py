@@ -1,4 +1,4 @@
-"""Chooses the shared type of each field of a model."""
+"""Chooses the shared type of each field of a model, which decides how concurrent edits of that field merge."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Shape:
         self.entries: Shape | None = None
         self.identity = "id"  # the field by which an item of a list is recognised
         self.cls: type | None = None  # of a register whose equal values can be stored differently, as 3.4 and 3.40 are
-        self.is_frozen = False  # so a program can change it only by making another object
+        self.is_frozen = False  # if so, a program changes an item by replacing it with another object
 
     @cached_property
     def is_nested(self) -> bool:
@@ -53,13 +53,15 @@ REGISTER = Shape()
 
 
 class _Inside(Enum):
+    """What contains a field. That limits the shared types that the field can have."""
+
     RECORD = auto()
     ITEM = auto()  # of a list. It has no marks, so what can be removed from it is stored as one value
     VALUE = auto()  # which is replaced as a whole
 
 
-class Shapes:
-    """``root`` is the shape of a model. Raises ``InvalidValue`` for a marker that would have no effect."""
+class ShapeBuilder:
+    """Builds ``root``, the shape of a model. Raises ``InvalidValue`` for a marker that would have no effect."""
 
     def __init__(self, model: Form) -> None:
         self._known: dict[tuple[Form, _Inside], Shape] = {}
@@ -72,7 +74,8 @@ class Shapes:
             markers = (*markers, *get_args(form.annotation)[1:])
         if any(part is Unresolved for part in (form.annotation, *markers)):
             raise InvalidValue("its annotation has an unknown name: define or import that at the top of the module")
-        if (present := without_none(form)) is not form:
+        present = without_none(form)
+        if present is not form:
             return self._shape(present, removable, markers)
         shape = Shape()
         if chosen := [marker for marker in markers if is_marker(marker)]:
@@ -140,7 +143,10 @@ def _is_frozen(form: Form) -> bool:
 
 
 def is_marker(marker: Any) -> bool:
-    """Also the ``Counter`` and ``Text`` of ``collections`` and ``typing``, which an editor may import by mistake."""
+    """Whether an item of ``Annotated`` is meant to choose a shared type.
+
+    ``collections.Counter`` and ``typing.Text`` count too, so that importing one by mistake gives an error.
+    """
     is_ours = isinstance(marker, type) and issubclass(marker, Handle)
     return is_ours or marker is str or getattr(marker, "__name__", None) in ("Counter", "Text")
 

@@ -13,7 +13,7 @@ from crdt.defaults.declared import declare
 from crdt.engine.writer import DocumentWriter
 from crdt.tables.change import FieldChange, PlainChange, RecordChange, field_changes, record_change
 from crdt.tables.change import Record as Record
-from crdt.tables.edits import Origin
+from crdt.tables.edits import EditOrigin
 from crdt.tables.index import Index
 from crdt.tables.model import Sources, model_of
 from crdt.tables.query import ALL, total
@@ -271,7 +271,7 @@ class Edit(AbstractContextManager[Record]):
         new = table._model.checked_as(self._id, self._record, self._sources)
         is_current = self._version is not None and self._version == table._doc.version()
         stored = self._read if is_current else table._rows.existing(self._id)
-        RecordWriter(stored, table._model.shape, Origin(self._read, self._sources)).edit(self._old, new)
+        RecordWriter(stored, table._model.shape, EditOrigin(self._read, self._sources)).edit(self._old, new)
 
     def own_writes_at_stake(self) -> list[str]:
         """The plain fields that the block has changed, and that other code has written to this document meanwhile."""

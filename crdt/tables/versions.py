@@ -26,7 +26,8 @@ def reverted_versions(model: Model, change: RecordChange[Any]) -> tuple[Value, V
     """The record before and after ``change``, or None where it is absent. Raises ``InvalidValue``."""
     if not change._is_whole:
         raise InvalidValue(f"the change of {change.id!r:.80} cannot be reverted: one version does not fit the model")
-    before, after = (None if record is None else model.checked(record, {}) for record in (change.old, change.new))
+    before = None if change.old is None else model.checked(change.old, {})
+    after = None if change.new is None else model.checked(change.new, {})
     return getattr(change, "_deleted", before), after
 
 

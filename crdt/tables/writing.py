@@ -12,8 +12,8 @@ from crdt.core.path import Route, Step, as_wire, below
 from crdt.core.value import Value
 from crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from crdt.engine.writer import DocumentWriter
-from crdt.tables.edits import Origin, Read, edit_list, edit_object, is_equal, is_same
-from crdt.tables.reading import ABSENT, CHANGED, PARTS, Stored
+from crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_object, is_equal, is_same
+from crdt.tables.reading import ABSENT, CHANGED, PARTS, StoredRecord
 from crdt.tables.shape import REGISTER, Shape
 from crdt.types.counter import Counter
 from crdt.types.elements import remove_at
@@ -47,9 +47,9 @@ def created_part(doc: DocumentWriter, record: Keys, path: Keys, kind: str | None
 class RecordWriter:
     """Writes to the record that ``stored`` has just read, as one change. Paths begin at the record."""
 
-    def __init__(self, stored: Stored, shape: Shape, origin: Origin | None = None) -> None:
+    def __init__(self, stored: StoredRecord, shape: Shape, origin: EditOrigin | None = None) -> None:
         """``origin`` is what the program has based its edit on, if that may be an earlier state."""
-        self._origin = origin or Origin(stored)
+        self._origin = origin or EditOrigin(stored)
         self._read = self._origin.stored
         self._removed_since = _removed_since(shape, self._origin, stored)
         self._doc = stored.doc
@@ -87,7 +87,7 @@ class RecordWriter:
                     assign(self._doc, (TABLE_MARKS + key, CHANGED, id, field), None)
 
     def _set_register(self, changed: list[str], new: dict[str, Value]) -> bool:
-        """The usual edit, which needs no transaction. Returns False, and does nothing, for any other."""
+        """Write an edit of one register, which needs no transaction. For any other edit, only return False."""
         if len(changed) > 1:
             return False
         (field,) = changed
@@ -103,13 +103,14 @@ class RecordWriter:
         return True
 
     def _keep_if_empty(self, value: dict[str, Value]) -> None:
-        """Only a record without a register needs a mark to exist. So a plain map can delete all others."""
+        """Mark a record without a register, or it would vanish. Others get no mark, so a plain map can delete them."""
         if _can_vanish(self._shape, value):
             self._mark((), "map")
 
     def _mark(self, path: Keys, kind: str | None) -> None:
         if self._stored.parts.get(path, ABSENT) != kind:
-            self._marked[path] = self._stored.parts[path] = kind
+            self._marked[path] = kind
+            self._stored.parts[path] = kind
 
     def _edit_map(self, path: Keys, shape: Shape, old: Value, new: Value, now: Value) -> None:
         handle = Map(self._doc, (*self._stored.path, *path))
@@ -151,7 +152,7 @@ class RecordWriter:
             or shape.entries is not None
             or _can_vanish(shape, {key: new[key] for key in new if key in now or key not in old})
         ):
-            self._mark(path, kind)  # that of a default has none yet
+            self._mark(path, kind)  # a part of a default has no mark yet
         if kind == "map":
             self._edit_map(path, shape, old, new, now)
         elif kind == "list":
@@ -159,16 +160,16 @@ class RecordWriter:
         else:
             edit_object(handle, shape, old, new)
 
-    def _list_as_read(self, path: Keys, default: list[Value]) -> Read:
+    def _list_as_read(self, path: Keys, default: list[Value]) -> ListAsRead:
         values = _value_at(self._read.value, path)
         if type(values) is not list:
-            return Read(default, sources=self._origin.sources)
+            return ListAsRead(default, sources=self._origin.sources)
         current = _value_at(self._origin.current, path)
         names = self._read.item_names.get(path)
-        return Read(values, names, self._origin.sources, current if type(current) is list else None)
+        return ListAsRead(values, names, self._origin.sources, current if type(current) is list else None)
 
     def _open(self, path: Keys, kind: str, value: Value) -> Any:
-        """The field as an object of that kind, without remnants. If it is none yet, it begins with ``value``."""
+        """Return the field's handle, after removing remnants. If it must be created, it begins with ``value``."""
         place = (*self._stored.path, *path)
         parent = self._doc.find(place[:-1], MapStore)
         store = None if parent is None else self._stored.shown(parent, path)
@@ -182,7 +183,10 @@ class RecordWriter:
         return handle
 
     def _remove_entry(self, path: Keys) -> None:
-        """A map without a mark counts as a remnant anyway, so a dict does not grow with the keys that it once had."""
+        """Remove an entry, and its marks where possible, so that a dict does not grow with the keys that it once had.
+
+        That is safe because a nested map without a mark is read as a remnant anyway.
+        """
         is_marked = path in self._stored.parts
         self._remove(path)
         created_with = self._stored.created_with
@@ -204,7 +208,7 @@ class RecordWriter:
         delete(self._doc, place)
 
 
-def write_lacking(stored: Stored, shape: Shape, value: dict[str, Value]) -> None:
+def write_lacking(stored: StoredRecord, shape: Shape, value: dict[str, Value]) -> None:
     """Write the fields of ``value`` that the record lacks, as ``setdefault`` does.
 
     They equal the defaults of the model, so an edit has skipped them. But a later model may have other defaults.
@@ -216,7 +220,7 @@ def write_lacking(stored: Stored, shape: Shape, value: dict[str, Value]) -> None
     with doc.together():
         _expand_plain_value(stored)
     # Inside a default, which is one value, there is no place for a field.
-    lacking = [found for found in lacking if (parent := doc.find(found[0][:-1], MapStore)) and parent.is_live()]
+    lacking = [(path, field, entry) for path, field, entry in lacking if _is_live_map(doc, path[:-1])]
     # A field that may become an object gives way to that, like the field of a plain record.
     for is_register, stamp in ((True, max(doc.hlc.weak(), EXPANDED_STAMP)), (False, EXPANDED_STAMP)):
         with doc.weakly(stamp):
@@ -225,8 +229,13 @@ def write_lacking(stored: Stored, shape: Shape, value: dict[str, Value]) -> None
                     assign(doc, as_wire(path), entry)
 
 
+def _is_live_map(doc: DocumentWriter, path: tuple[Step, ...]) -> bool:
+    store = doc.find(path, MapStore)
+    return bool(store and store.is_live())
+
+
 def _lacking(
-    stored: Stored, place: tuple[Step, ...], shape: Shape, present: Value, value: Value
+    stored: StoredRecord, place: tuple[Step, ...], shape: Shape, present: Value, value: Value
 ) -> Iterator[tuple[tuple[Step, ...], Shape, Value]]:
     """The place, the shape and the value of each field that ``value`` has, and ``present`` lacks."""
     kind = shape.kind_for(value)
@@ -246,7 +255,7 @@ def _lacking(
                 yield below(place, key), field, entry
 
 
-def _expand_plain_value(stored: Stored) -> None:
+def _expand_plain_value(stored: StoredRecord) -> None:
     """Make a map of a record that was written as one value, through a plain map."""
     key, id = stored.path
     if stored.store is not None and type(stored.store) is not MapStore:
@@ -254,7 +263,7 @@ def _expand_plain_value(stored: Stored) -> None:
         stored.doc.expand((key, id), "map", stored.value)
 
 
-def _removed_since(shape: Shape, origin: Origin, stored: Stored) -> set[Keys]:
+def _removed_since(shape: Shape, origin: EditOrigin, stored: StoredRecord) -> set[Keys]:
     """The parts that others have removed since the program has read the record."""
     if origin.base is not None:
         return set(_removed_parts(shape, origin.base, origin.current))

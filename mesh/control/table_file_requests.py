@@ -18,7 +18,7 @@ from crdt.core.marks import TABLE_MARKS
 from crdt.core.value import check_key
 from crdt.export.capture import estimate_entries
 from crdt.tables.outlined_model import outlined_model
-from crdt.tables.reading import ABSENT, Stored, ids_in
+from crdt.tables.reading import ABSENT, StoredRecord, ids_in
 from crdt.tables.rows import Rows
 from crdt.types.map import MapStore
 from mesh.base.error_values import EXPECTED
@@ -71,7 +71,7 @@ class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
                 part: list[bytes] = []
                 size = 0
                 async for id in _in_turns(ids_in(doc, self.table), clock):
-                    if (plain := Stored(doc, self.table, id).value) is ABSENT:
+                    if (plain := StoredRecord(doc, self.table, id).value) is ABSENT:
                         continue
                     part.append(msgspec.msgpack.encode((id, plain)))
                     size += len(part[-1])
@@ -84,7 +84,7 @@ class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
     async def _fields(self, doc: Document, clock: Callable[[], float]) -> list[str]:
         fields: set[str] = set()
         async for id in _in_turns(ids_in(doc, self.table), clock):
-            if type(plain := Stored(doc, self.table, id).value) is dict:
+            if type(plain := StoredRecord(doc, self.table, id).value) is dict:
                 fields.update(plain)
         return sorted(fields)
 

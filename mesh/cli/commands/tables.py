@@ -19,7 +19,7 @@ from mesh.control.errors import ConnectionLost, ControlError, Misused
 
 if TYPE_CHECKING:
     from crdt.table_files.problems import BadFile
-    from crdt.table_files.reading import Content
+    from crdt.table_files.reading import ImportedTable
 
 table = click.Group("table", help="Import or export the records of a table, as CSV or JSON.")
 table.command_class = Command
@@ -94,7 +94,7 @@ def import_(
     Output(json=done["as_json"]).value(report, f"{counts['added']} {would}added, {counts['replaced']} {would}replaced")
 
 
-def _send(client: Any, request: dict[str, Any], content: Content) -> dict[str, int]:
+def _send(client: Any, request: dict[str, Any], content: ImportedTable) -> dict[str, int]:
     """The numbers of added and replaced records. Raises ``BadFile`` for those that the node refuses."""
     from crdt.table_files.problems import BadFile, Problem
 
@@ -121,7 +121,7 @@ def _send(client: Any, request: dict[str, Any], content: Content) -> dict[str, i
     return answer
 
 
-def _parts(content: Content) -> Iterator[list[bytes]]:
+def _parts(content: ImportedTable) -> Iterator[list[bytes]]:
     from msgspec.msgpack import encode
 
     from mesh.control.session import PART_BYTES
