@@ -23,21 +23,22 @@ def is_pydantic_field(value: Any) -> bool:
 
 def constraints_of(base: Any, metadata: Iterable[Any]) -> Constraints | None:
     """The constraints of ``Annotated[base, *metadata]``, if it has any that pydantic knows."""
-    found = [each for each in metadata if type(each).__module__.split(".")[0] in ("pydantic", "annotated_types")]
+    found = [item for item in metadata if type(item).__module__.split(".")[0] in ("pydantic", "annotated_types")]
     return Constraints(base, found) if found and find_spec("pydantic") else None
 
 
 class Constraints:
-    """Checks a value that has its type already."""
+    """Applies pydantic's constraints to a value that has already been converted to its type."""
 
     def __init__(self, base: Any, metadata: list[Any]) -> None:
-        self._base, self._metadata = base, metadata
+        self._base = base
+        self._metadata = metadata
 
     @cached_property
     def _adapter(self) -> Any:
         pydantic = import_module("pydantic")
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # it warns of a field's default, which is the function's business
+            warnings.simplefilter("ignore")  # pydantic warns that a default has no effect here; the caller applies it
             with suppress(pydantic.PydanticUserError):  # a class that it does not know
                 return pydantic.TypeAdapter(Annotated[(self._base, *self._metadata)])
             return pydantic.TypeAdapter(Annotated[(Any, *self._metadata)])
@@ -47,12 +48,12 @@ class Constraints:
         try:
             return self._adapter.validate_python(value)
         except import_module("pydantic").ValidationError as wrong:
-            raise ValueError("; ".join(each["msg"] for each in wrong.errors()[:3])) from None
+            raise ValueError("; ".join(error["msg"] for error in wrong.errors()[:3])) from None
 
     def keywords(self) -> dict[str, Any]:
         """What they add to a JSON schema. Lengths of bytes are left out, since JSON has them in base64."""
         with suppress(import_module("pydantic").PydanticUserError):
             schema = self._adapter.json_schema()
-            options = [each for each in (*schema.get("anyOf", ()), schema) if each.get("format") != "binary"]
-            return {key: value for each in options for key, value in each.items() if key in _KEYWORDS}
+            options = [option for option in (*schema.get("anyOf", ()), schema) if option.get("format") != "binary"]
+            return {key: value for option in options for key, value in option.items() if key in _KEYWORDS}
         return {}

@@ -1,4 +1,8 @@
-"""Converts plain values to objects of an annotated type."""
+"""Converts plain values to objects of an annotated type.
+
+msgspec converts each part that it supports. This module walks the others, above all unions of several classes: a plain
+value does not name its class, so every option is tried.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,8 @@ class Mismatch(ValueError):
 
     def __init__(self, text: str, path: str = "", remedy: str = "") -> None:
         while found := _LOCATION.fullmatch(text):  # msgspec appends one location for each converter on the way out
-            text, path = found[1], path + found[2]
+            text, location = found.groups()
+            path += location
         super().__init__(f"{text} - at `${path}`" if path else text)
         self.text = text
         self.path = path
@@ -42,7 +47,7 @@ class Mismatch(ValueError):
 
 
 def build(form: Form, value: Any, memo: _Memo, step: str = "") -> Any:
-    """``value`` as the type of ``form``. ``step`` leads from its container to it."""
+    """Convert ``value`` to the type of ``form``. ``step`` is its part of the path in a ``Mismatch``."""
     try:
         built = _typed(form, value, memo)
         return built if form.constraints is None else form.constraints.checked(built)
@@ -76,7 +81,7 @@ def _typed(form: Form, value: Any, memo: _Memo) -> Any:
         case "dict":
             keys, values = form.parts
             pairs = msgspec.convert(value, form.constrained(dict)).items()
-            return form.cls({build(keys, k, memo): build(values, v, memo, f"[{k!r}]") for k, v in pairs})
+            return form.cls({build(keys, key, memo): build(values, entry, memo, f"[{key!r}]") for key, entry in pairs})
     items = msgspec.convert(value, form.constrained(list))
     parts = form.parts if form.kind == "tuple" else form.parts * len(items)
     if len(parts) != len(items):
@@ -110,49 +115,57 @@ def _differs(one: Any, other: Any) -> bool:
 
 
 def _build_union(form: Form, value: Any, memo: _Memo) -> Any:
-    """The option that fits best, whatever the order of the options. Two that fit equally well are an error."""
+    """Build the option that fits best, whatever the order of the options. Two that fit equally well are an error."""
     key = form, id(value)
     if key not in memo or type(value) in SCALARS:
-        candidates, errors = [], []
+        candidates = []
+        errors = []
         for option in form.parts:
             try:
                 candidates.append((option, build(option, value, memo)))
             except Mismatch as wrong:
                 errors.append((option, wrong))
-        memo[key] = value, _best(candidates, value) if candidates else _closest(errors)
-    if isinstance(found := memo[key][1], Mismatch):
-        raise found
-    return found
+        outcome = _best(candidates, value) if candidates else _closest(errors)
+        memo[key] = (value, outcome)  # holding the value keeps Python from reusing its id
+    _, outcome = memo[key]
+    if isinstance(outcome, Mismatch):
+        raise outcome
+    return outcome
 
 
 def _best(candidates: list[tuple[Form, Any]], value: Any) -> Any:
+    """Return the built object that is nearest to ``value``, or a ``Mismatch`` if different ones are equally near."""
+
     def distance(option: Form, built: Any) -> tuple[int, ...]:
-        found = list(differences(value, built))
-        dropped, filled = sum(len(each.dropped) for each in found), sum(each.filled for each in found)
+        changes = list(differences(value, built))
+        dropped = sum(len(change.dropped) for change in changes)
+        filled = sum(change.filled for change in changes)
         is_unchecked = option.kind in ("any", "unknown")
+        # Losing a field counts most, and filling in a default counts least.
         return dropped, is_unchecked, _differs(built, value), type(built) is not type(value), filled
 
     if len(candidates) > 1:
-        distances = [distance(*each) for each in candidates]
-        candidates = [each for at, each in enumerate(candidates) if distances[at] == min(distances)]
+        distances = [distance(option, built) for option, built in candidates]
+        candidates = [candidate for at, candidate in enumerate(candidates) if distances[at] == min(distances)]
     if len(candidates) > 1:
         with suppress(TypeError):  # prefer those that converted no field
-            candidates = [each for each in candidates if plain(each[1]) == value] or candidates
+            candidates = [(option, built) for option, built in candidates if plain(built) == value] or candidates
     (first, built), *others = candidates
-    for other, each in others:
-        if _differs(each, built):
-            names = " and ".join(sorted(f"`{type_name(each.annotation)}`" for each in (first, other)))
+    for other, other_built in others:
+        if _differs(other_built, built):
+            names = " and ".join(sorted(f"`{type_name(option.annotation)}`" for option in (first, other)))
             return Mismatch(f"The value fits both {names}; add a `Literal` field that differs between them")
     return built
 
 
 def _closest(errors: list[tuple[Form, Mismatch]]) -> Mismatch:
-    """The error of the option that the value followed furthest."""
-    errors = [each for each in errors if each[0].cls is not NoneType] or errors
+    """Return the error with the deepest path, since its option is probably the one that was meant."""
+    errors = [(option, wrong) for option, wrong in errors if option.cls is not NoneType] or errors
     depths = [wrong.path.count(".") + wrong.path.count("[") for _, wrong in errors]
-    errors = [each for at, each in enumerate(errors) if depths[at] == max(depths)]
+    errors = [error for at, error in enumerate(errors) if depths[at] == max(depths)]
     if len({str(wrong) for _, wrong in errors}) == 1:
-        return errors[0][1]
+        _, wrong = errors[0]
+        return wrong
     reasons = "; ".join(f"`{type_name(option.annotation)}` ({wrong!s:.200})" for option, wrong in errors)
     return Mismatch(f"The value fits none of {reasons}")
 
@@ -183,7 +196,7 @@ def _build_structure(form: Form, value: Any, memo: _Memo) -> Any:
 
 
 def _validated(cls: Any, fields: dict[str, Any]) -> Any:
-    """A dataclass of pydantic. It is stored by the names of its fields, which pydantic reads from 2.11 on."""
+    """Build a pydantic dataclass. It is stored by the names of its fields, which pydantic reads from 2.11 on."""
     validate = cls.__pydantic_validator__.validate_python
     options = {"by_name": True} if "by_name" in (validate.__text_signature__ or "") else {}
     return validate(fields, strict=False, **options)
@@ -192,15 +205,17 @@ def _validated(cls: Any, fields: dict[str, Any]) -> Any:
 def _instance(cls: Any, fields: dict[str, Any]) -> Any:
     if hasattr(cls, "__attrs_attrs__"):
         return cls(
-            **{each.alias: fields[each.name] for each in cls.__attrs_attrs__ if each.init and each.name in fields}
+            **{field.alias: fields[field.name] for field in cls.__attrs_attrs__ if field.init and field.name in fields}
         )
     if not hasattr(cls, "__dataclass_fields__"):
         return cls(**fields)
     made = object.__new__(cls)  # as msgspec does: `__init__` may take other arguments than the fields
-    for each in dataclasses.fields(cls):
-        if each.name not in fields:
-            fields[each.name] = each.default if each.default_factory is dataclasses.MISSING else each.default_factory()
-        object.__setattr__(made, each.name, fields[each.name])
+    for field in dataclasses.fields(cls):
+        if field.name not in fields:
+            fields[field.name] = (
+                field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
+            )
+        object.__setattr__(made, field.name, fields[field.name])
     if hasattr(made, "__post_init__") and not inspect.signature(made.__post_init__).parameters:  # no `InitVar`
         made.__post_init__()
     return made

@@ -26,23 +26,23 @@ class Converter:
         self.forms = forms_of(wanted)
         self.root = self.forms[0]
         unions = [
-            [part for part in each.parts if part.cls is not NoneType]
-            for each in self.forms
-            if each.kind == "union" and Any not in get_args(each.annotation)
+            [part for part in form.parts if part.cls is not NoneType]
+            for form in self.forms
+            if form.kind == "union" and Any not in get_args(form.annotation)
         ]
-        members = {each.cls for options in unions if len(options) > 1 for each in options}
+        members = {form.cls for options in unions if len(options) > 1 for form in options}
         self.union_members = tuple(members - {None, *SCALARS, *COLLECTIONS, *MAPPINGS})
-        structures = {each for each in self.forms if each.kind in ("structure", "model")}
+        structures = {form for form in self.forms if form.kind in ("structure", "model")}
         self.has_structures = bool(structures)
-        self.has_bytes = any(each.cls in (bytes, bytearray) for each in self.forms)
+        self.has_bytes = any(form.cls in (bytes, bytearray) for form in self.forms)
         self.has_nested_structures = bool(structures - {self.root})
-        self.has_factories = any(factories_of(each.cls) for each in structures)
-        self.has_unchecked = any(each.kind in ("any", "unknown") for each in self.forms)
-        has_registered = any(each.kind == "custom" and is_registered(each.cls) for each in self.forms)
+        self.has_factories = any(factories_of(form.cls) for form in structures)
+        self.has_unchecked = any(form.kind in ("any", "unknown") for form in self.forms)
+        has_registered = any(form.kind == "custom" and is_registered(form.cls) for form in self.forms)
         self.can_lose = bool(structures or self.union_members or has_registered)
 
     def convert(self, value: Any) -> Any:
-        """Raises ``Mismatch``, ``RecursionError``, and whatever else a validator of the application raises."""
+        """Convert a plain value. Raises ``Mismatch``, ``RecursionError``, or what an application's validator raises."""
         try:
             return build(self.root, value, {})
         except Mismatch as wrong:
@@ -53,9 +53,9 @@ class Converter:
 
     def changes(self, given: Any, built: Any, path: str = "", *, is_exact: bool) -> Iterator[Difference]:
         """See ``differences``. A bytearray stays plain where it has no annotation."""
-        for each in differences(given, built, self.union_members, path, is_exact=is_exact):
-            if not (is_exact and isinstance(each.given, bytearray) and self.has_unchecked):
-                yield each
+        for difference in differences(given, built, self.union_members, path, is_exact=is_exact):
+            if not (is_exact and isinstance(difference.given, bytearray) and self.has_unchecked):
+                yield difference
 
     def schema(self, *, for_answers: bool = False, for_results: bool = False) -> dict[str, Any]:
         """The JSON schema, with the type itself at the top. Raises ``TypeError``.
@@ -72,8 +72,9 @@ def _is_blob_ref(value: Any) -> bool:
 
 
 def _has_blob_ref(value: Any) -> bool:
-    parts = value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else ()
-    return _is_blob_ref(value) or any(map(_has_blob_ref, parts))
+    if isinstance(value, dict):
+        return _is_blob_ref(value) or any(map(_has_blob_ref, value.values()))
+    return isinstance(value, list | tuple) and any(map(_has_blob_ref, value))
 
 
 def converter_of(wanted: Any) -> Converter:

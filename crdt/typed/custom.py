@@ -43,7 +43,8 @@ def custom_type(cls: type, arguments: tuple[Any, ...] = ()) -> CustomType | None
     if numpy is None:
         return None
     if cls is numpy.ndarray:
-        items = _item_types((*get_args(arguments[-1]), Any)[0] if arguments else Any)
+        dtype_arguments = get_args(arguments[-1]) if arguments else ()
+        items = _item_types(dtype_arguments[0] if dtype_arguments else Any)
         return CustomType(NumpyArray | list[Any], _encode_array, partial(_decode_array, items))
     scalars = {
         numpy.bool_: bool, numpy.timedelta64: None, numpy.integer: int, numpy.floating: float, numpy.str_: str,
@@ -58,9 +59,10 @@ def custom_type(cls: type, arguments: tuple[Any, ...] = ()) -> CustomType | None
 
 def _item_types(annotation: Any) -> tuple[type, ...]:
     """The scalar types that ``T`` in ``NDArray[T]`` allows."""
-    generic, cls = sys.modules["numpy"].generic, get_origin(annotation) or annotation
+    generic = sys.modules["numpy"].generic
+    cls = get_origin(annotation) or annotation
     if cls is Union or cls is UnionType:
-        return tuple(each for option in get_args(annotation) for each in _item_types(option))
+        return tuple(item for option in get_args(annotation) for item in _item_types(option))
     return (cls if isinstance(cls, type) and issubclass(cls, generic) else generic,)
 
 
@@ -87,38 +89,40 @@ def _decode_array(items: tuple[type, ...], stored: NumpyArray | list[Any]) -> An
     numpy = sys.modules["numpy"]
     if isinstance(stored, list):
         return _array_of(stored, items)
-    _check_dtype(dtype := numpy.dtype(stored["dtype"]))
+    dtype = numpy.dtype(stored["dtype"])
+    _check_dtype(dtype)
     if not _is_allowed(dtype, items):
-        names = " | ".join(each.__name__ for each in items)
+        names = " | ".join(scalar.__name__ for scalar in items)
         raise TypeError(f"expected the dtype `{names}`, got `{dtype}`: convert the array with `astype()`")
     return numpy.frombuffer(stored["data"], dtype).reshape(stored["shape"]).copy()
 
 
 def _is_allowed(dtype: Any, items: tuple[type, ...]) -> bool:
-    """The byte order does not count, nor which of C's names an integer of that size has."""
+    """Whether ``items`` allow ``dtype``, ignoring the byte order and C's several names for one size of integer."""
     numpy = sys.modules["numpy"]
     return any(
-        issubclass(dtype.type, each) or (_is_concrete(each) and numpy.dtype(each).str[1:] == dtype.str[1:])
-        for each in items
+        issubclass(dtype.type, scalar) or (_is_concrete(scalar) and numpy.dtype(scalar).str[1:] == dtype.str[1:])
+        for scalar in items
     )
 
 
 def _array_of(stored: list[Any], items: tuple[type, ...]) -> Any:
-    """The array with the first allowed dtype that holds all items. None is the dtype that numpy would choose."""
+    """Build the array with the first allowed dtype that loses nothing. None stands for numpy's own choice."""
     numpy = sys.modules["numpy"]
     usual = numpy.int64, numpy.uint64, numpy.float64, numpy.complex128, numpy.str_
     if numpy.generic in items:
         return _without_loss(stored, None)
-    *others, last = [*filter(_is_concrete, items)] or [next(each for each in usual if issubclass(each, items))]
+    *others, last = [*filter(_is_concrete, items)] or [next(scalar for scalar in usual if issubclass(scalar, items))]
     for dtype in (None, *others):
         with suppress(TypeError, ValueError, OverflowError):
-            if _is_allowed((array := _without_loss(stored, dtype)).dtype, items):
+            array = _without_loss(stored, dtype)
+            if _is_allowed(array.dtype, items):
                 return array
     return _without_loss(stored, last)
 
 
 def _without_loss(stored: list[Any], dtype: Any) -> Any:
-    """Raises ``ValueError`` if an item would change. Only a float may be rounded, to a smaller float."""
+    """Build an array, or raise ``ValueError`` if an item would change. Only rounding to a smaller float is allowed."""
     numpy = sys.modules["numpy"]
     with numpy.errstate(all="ignore"):
         array = numpy.array(stored, dtype)

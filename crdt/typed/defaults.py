@@ -1,4 +1,7 @@
-"""Finds the fields that a ``default_factory`` has made, and puts them into the plain value that lacked them."""
+"""Finds the fields that a ``default_factory`` has made, and puts them into the plain value that lacked them.
+
+A factory such as ``uuid4`` gives another result in each conversion. Once that is stored, all readers get the same.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ def made_parts(
     elif isinstance(given, dict) and isinstance(built, dict):
         are_converted = len(given) == len(built) and given.keys() != built.keys()
         found = dict(zip(given, built.values(), strict=True)) if are_converted else built
-        pairs = [(key, each, found[key]) for key, each in given.items() if key in found]
+        pairs = [(key, entry, found[key]) for key, entry in given.items() if key in found]
     elif isinstance(given, list) and isinstance(built, list | tuple) and len(given) == len(built):
         pairs = () if SCALARS.issuperset(map(type, built)) else zip(range(len(given)), given, built, strict=True)
     else:  # a set, a struct with `array_like`, or what a validator made of another shape
@@ -73,7 +76,7 @@ def with_parts(given: Any, parts: dict[Keys, Made]) -> Any:
     top = {None: given}
     for keys, made in parts.items():
         place: Any = top
-        *above, last = None, *keys
+        *above, last = (None, *keys)
         for key in above:
             place = place.setdefault(key, {}) if isinstance(place, dict) else place[key]
         place[last] = made.value
@@ -84,7 +87,7 @@ def is_equal(one: Made, other: Made | None) -> bool:
     """Whether both have the same value. Objects that cannot be compared count as equal."""
     if other is None:
         return False
-    if any(each.dropped or each.is_changed for each in differences(one.value, other.value, is_field=True)):
+    if any(change.dropped or change.is_changed for change in differences(one.value, other.value, is_field=True)):
         return False
     with suppress(TypeError, ValueError):
         return repr(plain(one.value)) == repr(plain(other.value)) or (one.value == other.value) is True

@@ -1,4 +1,8 @@
-"""Finds what a conversion dropped, filled in or changed."""
+"""Finds what a conversion dropped, filled in or changed.
+
+msgspec and pydantic ignore unknown keys and coerce values without an error. Comparing input and result lets
+callers reject a lossy conversion, and choose the best option of a union.
+"""
 
 from __future__ import annotations
 
@@ -13,15 +17,14 @@ from crdt.typed.plain import SCALARS, plain
 
 
 class Difference(NamedTuple):
-    """At ``path``, ``given`` became a ``cls``. ``dropped``: its keys that were ignored. ``filled``: how many fields got
-    their default. ``is_changed``: it has another class or value."""
+    """How the value ``given`` at ``path`` differs from the object of class ``cls`` that it became."""
 
     path: str
     given: Any
     cls: type
-    dropped: tuple[Any, ...] = ()
-    filled: int = 0
-    is_changed: bool = False
+    dropped: tuple[Any, ...] = ()  # the keys that were ignored
+    filled: int = 0  # how many fields got their default
+    is_changed: bool = False  # it has another class or value now
 
 
 def differences(
@@ -51,39 +54,45 @@ def differences(
     is_complete = not is_exact and type(given) is dict and given and given.keys() == keys_of(cls).keys()
     if is_complete and SCALARS.issuperset(map(type, given.values())):  # the usual case, which has to be fast
         return
-    old, new = fields_of(given), fields_of(built)
-    pairs: list[tuple[str, Any, Any]] = []
-    if new is not None and old is not None:
+    old = fields_of(given)
+    new = fields_of(built)
+    pairs: list[tuple[str, Any, Any]] = []  # the parts to compare next: step of the path, given part, built part
+    if new is not None and old is not None:  # an object became an object
         if _origin(type(given)) is not _origin(cls):
             yield Difference(path, given, cls, is_changed=True)
             return
         if dropped := tuple(name for name in old if name not in new):
             yield Difference(path, given, cls, dropped)
-        pairs, is_field = [(f".{name}", old[name], new[name]) for name in old if name in new], True
+        pairs = [(f".{name}", old[name], new[name]) for name in old if name in new]
+        is_field = True
     elif isinstance(given, union_members) and not isinstance(built, union_members) and given != built:
         yield Difference(path, given, cls, is_changed=True)
     elif isinstance(given, Enum) and isinstance(built, Enum) and isinstance(given, union_members):
         yield Difference(path, given, cls, is_changed=True)  # members of two enums of numbers or texts may be equal
-    elif isinstance(given, dict) and new is not None:
+    elif isinstance(given, dict) and new is not None:  # a dict became an object
         keys = keys_of(cls) | {key: key for key in new}
         names = {key: name for key in given if (name := keys.get(key)) is not None and name in new}
         is_opaque = not keys_of(cls) and is_model(cls) and not hasattr(cls, "model_fields")
         if getattr(cls, "__pydantic_root_model__", False):
             pairs = [("", given, built.root)]
         elif not is_opaque:
-            dropped, filled = tuple(key for key in given if key not in keys), len(new) - len(names)
+            dropped = tuple(key for key in given if key not in keys)
+            filled = len(new) - len(names)
             if dropped or filled:
                 yield Difference(path, given, cls, dropped, filled)
-            pairs, is_field = [(f".{key}", given[key], new[name]) for key, name in names.items()], False
-    elif isinstance(built, dict) and (old is not None or isinstance(given, dict)):
-        if old is not None and type(given := plain(given)) is not dict:
-            return
+            pairs = [(f".{key}", given[key], new[name]) for key, name in names.items()]
+            is_field = False
+    elif isinstance(built, dict) and (old is not None or isinstance(given, dict)):  # either became a dict
+        if old is not None:
+            given = plain(given)
+            if type(given) is not dict:
+                return
         if len(built) < len(given):
             yield Difference(path, given, cls, tuple(key for key in given if key not in built))
         if len(built) != len(given) or built.keys() == given.keys():
-            pairs = [(f"[{key!r}]", each, built[key]) for key, each in given.items() if key in built]
+            pairs = [(f"[{key!r}]", entry, built[key]) for key, entry in given.items() if key in built]
         else:  # the keys were converted
-            pairs = [(f"[{key!r}]", given[key], each) for key, each in zip(given, built.values(), strict=True)]
+            pairs = [(f"[{key!r}]", given[key], entry) for key, entry in zip(given, built.values(), strict=True)]
         if len(built) == len(given):
             pairs += [("[key]", key, to) for key, to in zip(given, built, strict=True) if is_registered(type(to))]
     elif isinstance(given, list | tuple | set | frozenset):
@@ -115,13 +124,15 @@ def _items(given: Any, built: Any, fields: dict[str, Any] | None) -> list[tuple[
     elif isinstance(built, set | frozenset):
         if not isinstance(given, set | frozenset):
             return []
-        given, built = (sorted(items, key=lambda each: repr(plain(each))) for items in (given, built))
+        given = sorted(given, key=lambda item: repr(plain(item)))
+        built = sorted(built, key=lambda item: repr(plain(item)))
     return [(f"[{at}]", one, other) for at, (one, other) in enumerate(zip(given, built, strict=False))]
 
 
 def _are_same_scalars(given: Any, built: Any) -> bool:
     """Whether both have only scalars, and no text can have become bytes."""
-    old, new = {*map(type, given)}, {*map(type, built)}
+    old = set(map(type, given))
+    new = set(map(type, built))
     return SCALARS.issuperset(old | new) and not (str in old and bytes in new)
 
 
@@ -136,4 +147,4 @@ def _is_changed(given: Any, built: Any) -> bool:
     with suppress(TypeError):
         return repr(plain(given)) != repr(plain(built))  # NaN is not equal to itself, nor is an ambiguous local time
     # The field is one that its model leaves out, or converts itself. Arrays and most objects cannot be compared.
-    return any("__eq__" in vars(each) for each in type(given).__mro__[:-1]) and (given != built) is True
+    return any("__eq__" in vars(base) for base in type(given).__mro__[:-1]) and (given != built) is True

@@ -1,4 +1,7 @@
-"""The fields of dataclasses, structs, named tuples, attrs classes and pydantic models."""
+"""Gives one view of the fields of dataclasses, structs, named tuples, attrs classes and pydantic models.
+
+attrs and pydantic are optional, so their classes are recognised by their attributes.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ def fields_of(value: Any) -> dict[str, Any] | None:
     keys = keys_of(type(value))
     found = {name: getattr(value, name, UNSET) for name in keys.values() if name is not None}
     extra = getattr(value, "__pydantic_extra__", None) or {}
-    return {name: each for name, each in found.items() if each is not UNSET} | extra
+    return {name: field for name, field in found.items() if field is not UNSET} | extra
 
 
 @cached
@@ -49,12 +52,20 @@ def has_fields(cls: type) -> bool:
 def factories_of(cls: Any) -> dict[str, Any]:
     """The functions that make the defaults of ``cls``, by attribute name, except those of empty collections."""
     if issubclass(cls, msgspec.Struct) or hasattr(cls, "__attrs_attrs__"):
-        found = {name: getattr(each, "factory", None) for name, each in declared_defaults(cls).items()}
+        found = {name: getattr(default, "factory", None) for name, default in declared_defaults(cls).items()}
     else:
-        fields = {it.name: it for it in dataclasses.fields(cls)} if dataclasses.is_dataclass(cls) else model_fields(cls)
-        fields = cls.__pydantic_fields__ if is_pydantic_dataclass(cls) else fields
-        found = {name: each.default_factory for name, each in fields.items()}
-    return {name: it for name, it in found.items() if callable(it) and it not in (list, dict, set, frozenset, tuple)}
+        if is_pydantic_dataclass(cls):
+            fields = cls.__pydantic_fields__
+        elif dataclasses.is_dataclass(cls):
+            fields = {field.name: field for field in dataclasses.fields(cls)}
+        else:
+            fields = model_fields(cls)
+        found = {name: field.default_factory for name, field in fields.items()}
+    return {
+        name: factory
+        for name, factory in found.items()
+        if callable(factory) and factory not in (list, dict, set, frozenset, tuple)
+    }
 
 
 def declared_defaults(cls: Any) -> dict[str, Any]:
@@ -62,15 +73,19 @@ def declared_defaults(cls: Any) -> dict[str, Any]:
     if issubclass(cls, msgspec.Struct):
         return dict(zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False))
     if dataclasses.is_dataclass(cls):
-        return {each.name: each.default for each in dataclasses.fields(cls)}
-    return {each.name: each.default for each in getattr(cls, "__attrs_attrs__", ())}
+        return {field.name: field.default for field in dataclasses.fields(cls)}
+    return {field.name: field.default for field in getattr(cls, "__attrs_attrs__", ())}
 
 
 def constant_defaults(cls: Any) -> dict[str, Any]:
     """The defaults of a dataclass, a struct or an attrs class that are texts, numbers, booleans or members of enums."""
     optional = optional_fields(cls)
     defaults = declared_defaults(cls).items()
-    return {name: it for name, it in defaults if name in optional and isinstance(it, str | int | float | Enum)}
+    return {
+        name: default
+        for name, default in defaults
+        if name in optional and isinstance(default, str | int | float | Enum)
+    }
 
 
 @cached
@@ -82,9 +97,9 @@ def keys_of(cls: type) -> dict[str, str | None]:
             {tag: None} if tag else {}
         )
     if dataclasses.is_dataclass(cls):
-        return {each.name: each.name for each in dataclasses.fields(cls)}
+        return {field.name: field.name for field in dataclasses.fields(cls)}
     if hasattr(cls, "__attrs_attrs__"):
-        return {each.name: each.name for each in cls.__attrs_attrs__}
+        return {field.name: field.name for field in cls.__attrs_attrs__}
     if issubclass(cls, tuple):
         return {name: name for name in getattr(cls, "_fields", ())}
     keys: dict[str, str | None] = {}
@@ -104,9 +119,9 @@ def optional_fields(cls: Any) -> set[str]:
     if dataclasses.is_dataclass(cls):
         missing = dataclasses.MISSING
         fields = dataclasses.fields(cls)
-        return {each.name for each in fields if each.default is not missing or each.default_factory is not missing}
+        return {field.name for field in fields if field.default is not missing or field.default_factory is not missing}
     if hasattr(cls, "__attrs_attrs__"):
-        return {each.name for each in cls.__attrs_attrs__ if each.default is not sys.modules["attr"].NOTHING}
+        return {field.name for field in cls.__attrs_attrs__ if field.default is not sys.modules["attr"].NOTHING}
     return set(getattr(cls, "_field_defaults", ()))
 
 
@@ -117,7 +132,7 @@ def model_fields(cls: Any) -> dict[str, Any]:
 def alias_paths(field: Any) -> list[list[Any]]:
     """The places at which pydantic looks for a field that has an alias."""
     aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
-    return [getattr(each, "path", [each]) for each in aliases if each is not None]
+    return [getattr(alias, "path", [alias]) for alias in aliases if alias is not None]
 
 
 def is_structure(wanted: Any) -> bool:

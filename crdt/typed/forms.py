@@ -62,9 +62,7 @@ class Field(NamedTuple):
 class Form:
     """An annotation, taken apart one level.
 
-    ``cls``: the class of its values. ``parts``: the forms of its items, of its keys and values, or of its options.
-    ``metas`` and ``constraints``: those of msgspec and of pydantic. The kind "any" is unchecked on purpose, "unknown"
-    because it cannot be checked.
+    Values of the kind "any" are unchecked on purpose, and those of the kind "unknown" because no check is known.
     """
 
     kind: Literal[
@@ -75,25 +73,25 @@ class Form:
     def __init__(self, annotation: Any) -> None:
         self.annotation = annotation
         self.kind = "unknown"
-        self.cls: Any = None
-        self.parts: list[Form] = []
+        self.cls: Any = None  # the class of its values
+        self.parts: list[Form] = []  # the forms of its items, of its keys and values, of its options or of its fields
         self.fields: list[Field] = []
-        self.metas: tuple[msgspec.Meta, ...] = ()
-        self.constraints: Constraints | None = None
-        self.choices: tuple[Any, ...] = ()
-        self.is_foreign = False  # msgspec would take it for a class of the application
+        self.metas: tuple[msgspec.Meta, ...] = ()  # msgspec's constraints
+        self.constraints: Constraints | None = None  # pydantic's constraints
+        self.choices: tuple[Any, ...] = ()  # the values of a ``Literal``, or the members of an enum
+        self.is_foreign = False  # msgspec may accept the annotation, but would not convert it correctly
 
     def below(self) -> list[Form]:
         """This form and all that it consists of."""
         found = [self]
         for form in found:
-            found += [each for each in dict.fromkeys(form.parts) if each not in found]
+            found += [part for part in dict.fromkeys(form.parts) if part not in found]
         return found
 
     @cached_property
     def is_native(self) -> bool:
         """Whether msgspec converts all of it, with the help of ``build_custom``."""
-        if any(each.is_foreign or each.constraints or each.kind == "unknown" for each in self.below()):
+        if any(form.is_foreign or form.constraints or form.kind == "unknown" for form in self.below()):
             return False
         return _is_supported(self.annotation)
 
@@ -141,26 +139,29 @@ class _Parser:
                 return self._forms[key]
         except TypeError:
             key = (id(annotation), "", False)
-        form = self._forms[key] = Form(annotation)  # before its parts, which may refer to it
+        form = Form(annotation)
+        self._forms[key] = form  # before its parts, which may refer to it
         self._classify(form, annotation)
         if form.kind == "structure":
-            form.parts = [each.form for each in form.fields]
+            form.parts = [field.form for field in form.fields]
         return form
 
     def _classify(self, form: Form, annotation: Any) -> None:
         annotation = NoneType if annotation is None else annotation
-        cls, arguments = get_origin(annotation) or annotation, get_args(annotation)
+        cls = get_origin(annotation) or annotation
+        arguments = get_args(annotation)
         if cls is Annotated:
-            form.metas = (*(each for each in arguments[1:] if isinstance(each, msgspec.Meta)), *form.metas)
+            form.metas = (*(item for item in arguments[1:] if isinstance(item, msgspec.Meta)), *form.metas)
             if not self._models_open:
                 form.constraints = form.constraints or constraints_of(arguments[0], arguments[1:])
             self._classify(form, arguments[0])
         elif cls in (Final, Required, NotRequired) or getattr(cls, "_name", None) == "ReadOnly":
-            self._classify(form, (*arguments, Any)[0])
+            self._classify(form, arguments[0] if arguments else Any)
         elif isinstance(cls, TypeVar):
             self._classify(form, cls.__bound__ or Any)
             if form.kind == "unknown":
-                form.kind, form.is_foreign = "any", True
+                form.kind = "any"
+                form.is_foreign = True
         elif hasattr(cls, "__supertype__") or cls is LiteralString:
             self._classify(form, getattr(cls, "__supertype__", str))
         elif type(cls).__name__ == "TypeAliasType":
@@ -168,9 +169,11 @@ class _Parser:
                 value = substituted(cls.__value__, dict(zip(cls.__type_params__, arguments, strict=False)))
                 self._classify(form, value)
         elif cls is Union or cls is UnionType:
-            form.kind, form.parts = "union", [self._form(each) for each in arguments if each is not msgspec.UnsetType]
+            form.kind = "union"
+            form.parts = [self._form(option) for option in arguments if option is not msgspec.UnsetType]
         elif cls is Literal:
-            form.kind, form.choices = "choice", arguments
+            form.kind = "choice"
+            form.choices = arguments
         elif cls is Any:
             form.kind = "any"
         elif isinstance(cls, type):
@@ -179,31 +182,46 @@ class _Parser:
     def _classify_class(self, form: Form, annotation: Any, cls: Any, arguments: tuple[Any, ...]) -> None:
         form.cls = COLLECTIONS.get(cls) or MAPPINGS.get(cls) or cls
         if cls is tuple and hasattr(annotation, "__args__") and arguments[-1:] != (...,):
-            form.kind, form.parts = "tuple", [self._form(each) for each in arguments]
+            form.kind = "tuple"
+            form.parts = [self._form(item) for item in arguments]
         elif cls in COLLECTIONS:
-            form.kind, form.parts = "list", [self._form((*arguments, Any)[0])]
+            form.kind = "list"
+            form.parts = [self._form(arguments[0] if arguments else Any)]
         elif cls in MAPPINGS:
-            form.kind, form.parts = "dict", [self._form(each) for each in (*arguments, Any, Any)[:2]]
+            keys, values, *_ = (*arguments, Any, Any)
+            form.kind = "dict"
+            form.parts = [self._form(keys), self._form(values)]
             form.is_foreign = cls in (Counter, OrderedDict, defaultdict)
         elif cls is abc.Iterable and arguments:
-            form.kind, form.cls, form.is_foreign = "union", None, True
-            options = GenericAlias(list, arguments), GenericAlias(dict, (*arguments, Any)), *{str} & {*arguments}
-            form.parts = [self._form(each) for each in options]
+            # The plain values that can be iterated are a list, a dict for its keys, and a text for its letters.
+            form.kind = "union"
+            form.cls = None
+            form.is_foreign = True
+            options: list[Any] = [GenericAlias(list, arguments), GenericAlias(dict, (*arguments, Any))]
+            if str in arguments:
+                options.append(str)
+            form.parts = [self._form(option) for option in options]
         elif (custom := custom_type(cls, arguments)) is not None:
-            form.kind, form.custom, form.is_foreign = "custom", custom, True
+            form.kind = "custom"
+            form.custom = custom
+            form.is_foreign = True
             form.parts = [self._form(custom.stored)]
         elif issubclass(cls, Enum):
-            form.kind, form.choices = "choice", tuple(cls)
+            form.kind = "choice"
+            form.choices = tuple(cls)
         elif cls is msgspec.Struct or (cls.__name__, cls.__module__) == ("BaseModel", "pydantic.main"):
             form.cls = None  # a bare base class defines no fields
         elif is_model(cls):
             form.kind = "model"
             fields = model_fields(cls).items()  # no `parts`: a model converts its fields itself
             self._models_open += 1
-            form.fields = [Field(name, name, self._form(each.annotation), each.is_required()) for name, each in fields]
+            form.fields = [
+                Field(name, name, self._form(field.annotation), field.is_required()) for name, field in fields
+            ]
             self._models_open -= 1
         elif has_fields(cls):
-            form.kind, form.fields = "structure", list(self._fields(annotation, cls))
+            form.fields = list(self._fields(annotation, cls))
+            form.kind = "structure"
             form.cls = dict if is_typed_dict(cls) else cls
             form.is_foreign |= is_pydantic_dataclass(cls)  # msgspec would skip its validation
             # msgspec 0.23 does not find a field with a name such as "größe" until it has encoded one.
@@ -213,14 +231,17 @@ class _Parser:
         elif is_text(cls):
             form.kind = "text"
         elif cls is object or getattr(cls, "_is_protocol", False):
-            form.kind, form.cls, form.is_foreign = "any", None, True
+            form.kind = "any"
+            form.cls = None
+            form.is_foreign = True
         elif _is_supported(cls) and not isinstance(msgspec.inspect.type_info(cls), msgspec.inspect.CustomType):
             form.kind = "leaf"
         else:
             form.cls = None
 
     def _fields(self, annotation: Any, cls: Any) -> Iterator[Field]:
-        hints, keys = field_types(annotation), keys_of(cls)
+        hints = field_types(annotation)
+        keys = keys_of(cls)
         if is_typed_dict(cls):
             for name, hint in hints.items():
                 origin = get_origin(get_args(hint)[0] if get_origin(hint) is Annotated else hint)
@@ -228,7 +249,8 @@ class _Parser:
                 yield Field(name, name, self._form(hint), is_required)
             return
         optional = optional_fields(cls)
-        for key, attribute in sorted(keys.items(), key=lambda each: each[1] is not None):
+        for key in sorted(keys, key=lambda key: keys[key] is not None):  # the tag first, as in a positional struct
+            attribute = keys[key]
             if attribute is None:
                 yield Field(None, key, self._form(Literal[cls.__struct_config__.tag]), False)
             else:

@@ -28,7 +28,8 @@ class Unresolved:
 
 def resolved(annotation: Any, module: dict[str, Any], local: Mapping[str, Any]) -> Any:
     """``annotation`` with its text evaluated. An undefined name becomes a class that cannot be checked."""
-    holder, names = SimpleNamespace(__annotations__={"it": annotation}), dict(local)
+    holder = SimpleNamespace(__annotations__={"it": annotation})
+    names = dict(local)
     while True:
         try:
             return get_type_hints(holder, module, names, include_extras=True)["it"]
@@ -49,19 +50,21 @@ def field_types(annotation: Any) -> dict[str, Any]:
         if isinstance(get_origin(base) or base, type):
             hints |= field_types(substituted(base, scope))
     module = getattr(sys.modules.get(cls.__module__), "__dict__", {})
-    local = {name: each for name, each in vars(cls).items() if isinstance(each, type) and name not in module}
-    local |= {each.__name__: each for each in (cls, *vars(cls).get("__type_params__", ()))}
-    for name, each in annotations_of(cls).items():
-        hints[name] = substituted(resolved(each, module, local), scope)
+    local = {name: member for name, member in vars(cls).items() if isinstance(member, type) and name not in module}
+    local |= {named.__name__: named for named in (cls, *vars(cls).get("__type_params__", ()))}
+    for name, hint in annotations_of(cls).items():
+        hints[name] = substituted(resolved(hint, module, local), scope)
     return hints
 
 
 def substituted(annotation: Any, scope: dict[Any, Any]) -> Any:
+    """Return ``annotation`` with its type variables replaced by their values in ``scope``."""
     if isinstance(annotation, TypeVar):
         return scope.get(annotation, annotation)
-    if scope and get_origin(annotation) and (parameters := getattr(annotation, "__parameters__", ())):
+    parameters = getattr(annotation, "__parameters__", ()) if scope and get_origin(annotation) else ()
+    if parameters:
         with suppress(TypeError):
-            return annotation[tuple(scope.get(each, each) for each in parameters)]
+            return annotation[tuple(scope.get(parameter, parameter) for parameter in parameters)]
     return annotation
 
 
@@ -69,8 +72,9 @@ def with_self(annotation: Any, cls: type) -> Any:
     """``annotation`` with ``cls`` in place of ``Self``."""
     if annotation is Self:
         return cls
-    origin, arguments = get_origin(annotation), get_args(annotation)
-    bound = tuple(with_self(each, cls) for each in arguments)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
+    bound = tuple(with_self(argument, cls) for argument in arguments)
     if all(map(is_, bound, arguments)):
         return annotation
     return reduce(or_, bound) if origin is UnionType else origin[bound]

@@ -18,7 +18,7 @@ Build: TypeAlias = Callable[[Form, Any], Any]  # converts a plain value to the t
 
 
 def build_custom(cls: Any, value: Any, build: Build) -> Any:
-    """msgspec asks for types that it does not know: models, and types that are stored as text."""
+    """Build a type that msgspec does not know: a pydantic model, or a type that is stored as text."""
     if not is_model(cls):
         return cls(msgspec.convert(value, str))
     form, options = _reading(cls)
@@ -30,7 +30,8 @@ def build_custom(cls: Any, value: Any, build: Build) -> Any:
         # A strict model takes a datetime as text, or a tuple as a list, only from JSON.
         if not hasattr(cls, "model_validate_json"):
             raise
-        if (text := _as_json(value)) is not None:
+        text = _as_json(value)
+        if text is not None:
             with suppress(ValueError):
                 return cls.model_validate_json(text, **options)
             raise
@@ -39,18 +40,21 @@ def build_custom(cls: Any, value: Any, build: Build) -> Any:
 
 
 def _with_typed_fields(cls: Any, value: Any, build: Build) -> Any:
-    forms, keys = _field_forms(cls), keys_of(cls)
+    forms = _field_forms(cls)
+    keys = keys_of(cls)
     if getattr(cls, "__pydantic_root_model__", False):
         return _typed(forms["root"], value, build)
     if not isinstance(value, dict):
         return value
-    return {key: _typed(forms[keys[key]], each, build) if keys.get(key) else each for key, each in value.items()}
+    return {key: _typed(forms[keys[key]], entry, build) if keys.get(key) else entry for key, entry in value.items()}
 
 
 def _typed(form: Form, value: Any, build: Build) -> Any:
     """``value`` as the type of its field. One that does not fit stays as it is, for the model to refuse."""
     with suppress(ValueError, TypeError):
-        if any(each.kind == "unknown" for each in form.below()) and (text := _as_json(value)) is not None:
+        has_unknown = any(part.kind == "unknown" for part in form.below())
+        text = _as_json(value) if has_unknown else None
+        if text is not None:
             # Only pydantic knows its own types, such as `AwareDatetime`.
             return sys.modules["pydantic"].TypeAdapter(form.annotation).validate_json(text, strict=True)
         return build(form, value)
@@ -59,18 +63,18 @@ def _typed(form: Form, value: Any, build: Build) -> Any:
 
 @cached
 def _field_forms(cls: Any) -> dict[str | None, Form]:
-    return {each.name: each.form for each in forms_of(cls)[0].fields}
+    return {field.name: field.form for field in forms_of(cls)[0].fields}
 
 
 @cached
 def _reading(cls: Any) -> tuple[Form | None, dict[str, bool]]:
     """How a model reads what ``model_dump()`` wrote: its form if keys have to be renamed, and options for pydantic."""
     forms = forms_of(cls)
-    models = [each.cls for each in forms if each.kind == "model"]
+    models = [form.cls for form in forms if form.kind == "model"]
     if not any(map(_renamed, models)):
         return None, {}
     # `by_name` (pydantic 2.11) finds what cannot be renamed. It would read one key twice where a name is also an alias.
-    is_safe = all(keys_of(each)[name] == name for each in models for name in model_fields(each))
+    is_safe = all(keys_of(model)[name] == name for model in models for name in model_fields(model))
     has_option = "by_name" in inspect.signature(cls.model_validate).parameters
     return forms[0], {"by_name": True} if is_safe and has_option else {}
 
@@ -87,7 +91,7 @@ def _renamed(cls: Any) -> dict[str, str | None]:
         if not paths or config.get("populate_by_name") or config.get("validate_by_name"):
             read.append(name)
         if written not in read:
-            renamed[written] = (*read, name)[0]
+            renamed[written] = read[0] if read else name
     return renamed
 
 
@@ -96,7 +100,7 @@ def _by_alias(form: Form, value: Any) -> Any:
     if type(value) in SCALARS:
         return value
     if form.kind == "union":
-        options = [each for each in form.parts if _may_hold(each, value)]
+        options = [option for option in form.parts if _may_hold(option, value)]
         return _by_alias(options[0], value) if len(options) == 1 else value
     if getattr(form.cls, "__pydantic_root_model__", False):
         return _by_alias(form.fields[0].form, value)
@@ -104,20 +108,24 @@ def _by_alias(form: Form, value: Any) -> Any:
         parts = form.parts * len(value) if form.kind == "list" else form.parts
         return type(value)(map(_by_alias, parts, value)) if len(parts) == len(value) else value
     if isinstance(value, dict) and form.kind == "dict":
-        return {key: _by_alias(form.parts[1], each) for key, each in value.items()}
+        return {key: _by_alias(form.parts[1], entry) for key, entry in value.items()}
     if not isinstance(value, dict) or form.kind not in ("model", "structure"):
         return value
-    renamed, keys = _renamed(form.cls) if form.kind == "model" else {}, keys_of(form.cls)
-    # A key that is the name of one field and the alias of another is a name only beside names, and no clear alias.
+    renamed = _renamed(form.cls) if form.kind == "model" else {}
+    keys = keys_of(form.cls)
+    # A key may be both the name of one field and the alias of another. It is read as a name only if some other key can
+    # only be a name, and none can only be an alias.
     aliases = {to for key, to in renamed.items() if to != key}
     if (value.keys() & aliases) - renamed.keys() or value.keys() & renamed.keys() <= aliases:
         renamed = {key: to for key, to in renamed.items() if key not in aliases and to not in value}
-    forms = {each.name: each.form for each in form.fields}
+    forms = {field.name: field.form for field in form.fields}
     found = {}
-    for key, each in value.items():
-        if (to := renamed.get(key, key)) is not None or key not in renamed:
-            part = forms.get(keys.get(to or key, key))
-            found[to] = each if part is None else _by_alias(part, each)
+    for key, entry in value.items():
+        new_key = renamed.get(key, key)
+        if new_key is None and key in renamed:
+            continue  # a computed field, which the model does not read
+        part = forms.get(keys.get(new_key or key, key))
+        found[new_key] = entry if part is None else _by_alias(part, entry)
     return found
 
 

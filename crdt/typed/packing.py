@@ -71,18 +71,20 @@ def _encoded(value: Any) -> bytes:
 def _is_too_deep(simple: Any) -> bool:
     level = [simple]
     for _ in range(DEPTH_MAX):
-        if not (level := gc.get_referents(*level)):  # the keys and items of all containers, at the speed of C
+        level = gc.get_referents(*level)  # the keys and items of all containers, at the speed of C
+        if not level:
             return False
     return not SCALARS.issuperset(map(type, level))
 
 
 def _locate(value: Any, error: Exception) -> Mismatch:
     """Descend to the innermost part of ``value`` that cannot be encoded."""
-    path, above = "", [value]
+    path = ""
+    above = [value]
     while (found := _failing_part(value)) is not None:
         step, value, error = found
         path += step
-        if any(value is each for each in above):
+        if any(value is container for container in above):
             return Mismatch("the value contains itself", path, "remove the cycle")
         above.append(value)
         if len(above) > DEPTH_MAX:
@@ -120,10 +122,10 @@ def _failing_part(value: Any) -> tuple[str, Any, Exception] | None:
 def parts_of(value: Any) -> Iterator[tuple[str, Any]]:
     """The keys, items or fields of ``value``, each with its step of a path."""
     if isinstance(value, dict):
-        for key, each in value.items():
+        for key, entry in value.items():
             yield "[key]", key
-            yield f".{key}" if isinstance(key, str) and key.isidentifier() else f"[{key!r:.60}]", each
+            yield f".{key}" if isinstance(key, str) and key.isidentifier() else f"[{key!r:.60}]", entry
     elif isinstance(value, list | tuple | set | frozenset):
-        yield from ((f"[{at}]", each) for at, each in enumerate(value))
+        yield from ((f"[{at}]", item) for at, item in enumerate(value))
     else:
-        yield from ((f".{name}", each) for name, each in (fields_of(value) or {}).items())
+        yield from ((f".{name}", field) for name, field in (fields_of(value) or {}).items())

@@ -22,9 +22,11 @@ def plain(value: Any) -> Any:
     if type(value) in SCALARS:
         return value
     simple = unchecked_plain(value)
+    # A value that was plain already can have lost nothing, which saves the slow check.
     level = [value]
     while _PLAIN.issuperset(map(type, level)):
-        if not (level := gc.get_referents(*level)):  # the keys and items of all containers, at the speed of C
+        level = gc.get_referents(*level)  # the keys and items of all containers, at the speed of C
+        if not level:
             return simple
     _check_losses(value)
     return simple
@@ -36,7 +38,7 @@ def unchecked_plain(value: Any) -> Any:
 
 
 def _check_losses(value: Any) -> Any:
-    """``value``, unless two keys of a dict in it have the same plain form, or a time in it would lose its zone.
+    """Return ``value``. Raises ``TypeError`` if two keys of a dict would become one, or a time would lose its zone.
 
     ``_simpler`` checks what it converts.
     """
@@ -48,7 +50,8 @@ def _check_losses(value: Any) -> Any:
             seen: dict[Any, Any] = {}
             for key in value:
                 (simple,) = unchecked_plain({key: None})
-                if (first := seen.setdefault(simple, key)) is not key:
+                first = seen.setdefault(simple, key)
+                if first is not key:
                     raise TypeError(
                         f"the keys {first!r:.80} and {key!r:.80} would become one key: use keys of one type, "
                         "or a list of pairs"
@@ -59,18 +62,19 @@ def _check_losses(value: Any) -> Any:
         _check_zone(value)
     elif not hasattr(value, "model_dump") and (fields := fields_of(value)):
         hides_private = hasattr(value, "__attrs_attrs__")  # as msgspec stores them
-        parts = [each for name, each in fields.items() if not (hides_private and name.startswith("_"))]
-    for each in parts:
-        if type(each) not in SCALARS:
-            _check_losses(each)
+        parts = [field for name, field in fields.items() if not (hides_private and name.startswith("_"))]
+    for part in parts:
+        if type(part) not in SCALARS:
+            _check_losses(part)
     return value
 
 
 def _check_zone(value: datetime | time) -> None:
-    """The plain form has only an offset, in whole minutes."""
+    """Raise ``TypeError`` unless the zone survives. The plain form has only an offset, in whole minutes."""
     if value.tzinfo is None:
         return
-    if (offset := value.utcoffset()) is None:
+    offset = value.utcoffset()
+    if offset is None:
         raise TypeError(
             f"the time {value} would lose its zone {value.tzinfo}, which has no offset without a date: use a datetime, "
             "a fixed `datetime.timezone`, or a time without a zone and the zone's name beside it"
@@ -80,9 +84,10 @@ def _check_zone(value: datetime | time) -> None:
 
 
 def _simpler(value: Any) -> Any:
-    """msgspec asks for types that it does not know."""
+    """Convert an object that msgspec does not know to one that it does."""
     cls = type(value)
-    if (custom := custom_type(cls)) is not None:
+    custom = custom_type(cls)
+    if custom is not None:
         return _check_losses(_encode_registered(custom, value)) if is_registered(cls) else custom.encode(value)
     if hasattr(value, "get_secret_value"):
         raise TypeError(f"a `{cls.__name__}` would be sent in clear text: use `get_secret_value()` to allow that")
@@ -97,8 +102,12 @@ def _simpler(value: Any) -> Any:
 
 
 def _encode_registered(custom: CustomType, value: Any) -> Any:
-    """Refuses what would come back as something else. The sender of an argument does not know its annotation."""
-    cls, stored = type(value), custom.encode(value)
+    """Encode ``value``, unless it would come back as another type.
+
+    This is checked here because the sender of an argument does not know the receiver's annotation.
+    """
+    cls = type(value)
+    stored = custom.encode(value)
     if stored is None:
         raise TypeError(f"a `{cls.__name__}` that is encoded as None would be read as None: encode it as another value")
     if cls not in REGISTERED:

@@ -38,7 +38,8 @@ def register_type(
             f"`{cls.__name__}` has a stored form already, which cannot be replaced: register the types of its fields, "
             "or wrap it in a class of your own"
         )
-    if (stored := _returned_by(encode)) is cls:
+    stored = _returned_by(encode)
+    if stored is cls:
         raise TypeError(f"encode has to return another type than `{cls.__name__}`: give it before decode")
     REGISTERED[cls] = CustomType(stored, encode, decode, schema)
     forget_converters()

@@ -1,4 +1,4 @@
-"""Checks what becomes of a value that is stored and read again."""
+"""Checks that a value survives being stored and read again, so that a loss is an error at the time of the write."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def changes(value: Any, back: Any, wanted: Any) -> Iterable[Difference]:
 
 
 def refuse_losses(found: Iterable[Difference]) -> None:
-    """Raise ``Mismatch`` for the first of them that drops or changes something."""
+    """Raise ``Mismatch`` for the first difference that drops or changes something."""
     try:
         loss = next((change for change in found if change.dropped or change.is_changed), None)
     except Exception as error:
@@ -54,8 +54,8 @@ def check_objects(value: Any, path: str = "") -> None:
 def is_damage(change: Difference) -> bool:
     """Whether an object has lost a field, or a value is another one now.
 
-    It is no damage that an annotation selects keys of a dict, that it gives all fields of an object to another class,
-    or that a value stays plain.
+    These do not count: an annotation selects some keys of a dict, all fields of an object pass to another class, or a
+    value stays plain.
     """
     if isinstance(change.given, dict):
         return change.is_changed
@@ -80,13 +80,14 @@ def is_copy(back: Any, value: Any) -> bool:
     if isinstance(value, list | tuple):
         return len(back) == len(value) and all(map(is_copy, back, value))
     if isinstance(value, dict):
-        return back.keys() == value.keys() and all(is_copy(back[key], each) for key, each in value.items())
+        return back.keys() == value.keys() and all(is_copy(back[key], entry) for key, entry in value.items())
     fields = fields_of(value)
     return is_copy(fields_of(back), fields) if fields else bool(plain(back) == plain(value))
 
 
 def _explain_loss(loss: Difference) -> Mismatch:
-    old, new = type(loss.given).__name__, loss.cls.__name__
+    old = type(loss.given).__name__
+    new = loss.cls.__name__
     if loss.dropped:
         return Mismatch(f"the field `{loss.dropped[0]}` would be lost", loss.path, "declare it, or leave it out")
     if isinstance(loss.given, str | bytearray) and loss.cls in {str, bytes, bytearray} - {type(loss.given)}:

@@ -1,4 +1,7 @@
-"""Writes the JSON schema of a type."""
+"""Writes the JSON schema of a type, for callers and nodes that do not have its class.
+
+msgspec and pydantic describe the parts that they support. This module describes the rest, and combines the results.
+"""
 
 from __future__ import annotations
 
@@ -35,10 +38,11 @@ class SchemaWriter:
     """Writes one schema. The definitions of all its parts are collected at the top, where references point."""
 
     def __init__(self, for_answers: bool, for_results: bool) -> None:
-        self._for_answers, self._for_results = for_answers, for_results
-        self._defs: dict[str, Any] = {}
-        self._names: dict[Form, str] = {}
-        self._open: set[Form] = set()
+        self._for_answers = for_answers  # ``Converter.schema`` explains both
+        self._for_results = for_results
+        self._defs: dict[str, Any] = {}  # becomes "$defs"
+        self._names: dict[Form, str] = {}  # the key of each form that has a definition
+        self._open: set[Form] = set()  # being described; meeting one of these again means that the type is recursive
 
     def of(self, form: Form) -> dict[str, Any]:
         top = self._describe(form)
@@ -56,14 +60,15 @@ class SchemaWriter:
                 self._add_omitted(form, found, set())
                 return found
         if form not in self._names and (form.kind == "structure" or form in self._open):
-            name = self._names[form] = self._free_name(re.sub(r"\W", "_", type_name(form.annotation)))
+            name = self._free_name(re.sub(r"\W", "_", type_name(form.annotation)))
+            self._names[form] = name
             self._defs[name] = {}
         if form not in self._open and not self._defs.get(self._names.get(form, "")):
             self._open.add(form)
             found = self._body(form)
             self._open.remove(form)
             for meta in form.metas:
-                found |= {key: text for key in ("title", "description") if (text := getattr(meta, key))}
+                found |= {key: getattr(meta, key) for key in ("title", "description") if getattr(meta, key)}
             if form.constraints is not None and not self._for_results:  # a validator may have changed a result
                 found = found | form.constraints.keywords()
             if form not in self._names:
@@ -74,7 +79,7 @@ class SchemaWriter:
     def _body(self, form: Form) -> dict[str, Any]:
         if form.kind == "custom" and form.custom.schema is not None:
             return self._hoisted(form.custom.schema)
-        parts = [self._describe(each) for each in form.parts]
+        parts = [self._describe(part) for part in form.parts]
         match form.kind:
             case "unknown":
                 raise TypeError(f"{form.annotation!r} has no JSON schema; add it with `gossamer.register_type`")
@@ -87,12 +92,12 @@ class SchemaWriter:
             case "leaf":
                 return self._leaf(form)
             case "choice" if _is_flag(form):
-                return {"type": "integer", "minimum": 0, "maximum": sum(each.value for each in form.choices)}
+                return {"type": "integer", "minimum": 0, "maximum": sum(choice.value for choice in form.choices)}
             case "choice":
                 return {"enum": plain(list(form.choices))}
             case "union":
-                needs_tags = form.is_native and sum(bool(each.config("tag_field")) for each in form.parts) > 1
-                classes = [each for each in form.parts if each.fields and each.cls is not dict]
+                needs_tags = form.is_native and sum(bool(option.config("tag_field")) for option in form.parts) > 1
+                classes = [option for option in form.parts if option.fields and option.cls is not dict]
                 for option, part in zip(form.parts, parts, strict=True):
                     if needs_tags and option.config("tag_field"):
                         part["required"] = [option.config("tag_field")]
@@ -108,7 +113,7 @@ class SchemaWriter:
             case "tuple":
                 return _array(parts, len(parts))
         if form.is_positional:
-            return _array(parts, sum(each.is_required or each.name is None for each in form.fields))
+            return _array(parts, sum(field.is_required or field.name is None for field in form.fields))
         defaults = constant_defaults(form.cls)
         for at, field in enumerate(form.fields):
             if field.name in defaults:
@@ -117,7 +122,7 @@ class SchemaWriter:
             "title": type_name(get_origin(form.annotation) or form.annotation),
             "type": "object",
             "properties": {field.key: part for field, part in zip(form.fields, parts, strict=True)},
-            "required": [each.key for each in form.fields if each.is_required],
+            "required": [field.key for field in form.fields if field.is_required],
             **({"additionalProperties": False} if form.config("forbid_unknown_fields") else {}),
         }
 
@@ -127,35 +132,34 @@ class SchemaWriter:
             found["format"] = _TIME_FORMATS[form.cls]
         if self._for_answers and form.cls is not str and found.get("type") == "string":
             names = ("tz", "min_length", "max_length")
-            found[LIMITS] = {
-                name: it for meta in form.metas for name in names if (it := getattr(meta, name)) is not None
-            }
+            limits = [(name, getattr(meta, name)) for meta in form.metas for name in names]
+            found[LIMITS] = {name: limit for name, limit in limits if limit is not None}
         return found
 
     def _from_msgspec(self, annotation: Any) -> dict[str, Any]:
         customs: dict[str, Any] = {}
 
         def placeholder(cls: type) -> dict[str, Any]:  # the references in a model's schema are not msgspec's
-            customs[name := str(len(customs))] = cls
+            name = str(len(customs))
+            customs[name] = cls
             return {"$custom": name}
 
         def filled(part: Any) -> Any:
             if isinstance(part, list):
-                return [filled(each) for each in part]
+                return [filled(item) for item in part]
             if not isinstance(part, dict):
                 return part
             custom = self._custom(customs[part["$custom"]]) if "$custom" in part else {}
-            return custom | {key: filled(each) for key, each in part.items() if key != "$custom"}
+            return custom | {key: filled(entry) for key, entry in part.items() if key != "$custom"}
 
         before = set(self._defs)
         top = self._hoisted(msgspec.json.schema(annotation, schema_hook=placeholder))
-        for name in [each for each in self._defs if each not in before]:
+        for name in [defined for defined in self._defs if defined not in before]:
             self._defs[name] = filled(self._defs[name])
         return dict(filled(top))
 
     def _add_omitted(self, form: Form, schema: Any, seen: set[tuple[Form, int]]) -> None:
-        """msgspec describes a time that may lack a zone as any text. Callers need to know that it is a time.
-        Nor does it state that the keys of a dict are numbers."""
+        """Add what msgspec leaves out: the format of a time that may lack a zone, and that a dict has numeric keys."""
         if not isinstance(schema, dict) or (form, id(schema)) in seen:
             return
         seen.add((form, id(schema)))
@@ -163,23 +167,25 @@ class SchemaWriter:
         if "$ref" in schema:
             below = [(form, self._defs.get(schema["$ref"].removeprefix(DEFS)))]
         elif "anyOf" in schema:
-            below = [(form, each) for each in schema["anyOf"]]
+            below = [(form, option) for option in schema["anyOf"]]
         elif form.kind == "union":
-            below = [(each, schema) for each in form.parts]
+            below = [(option, schema) for option in form.parts]
         elif form.cls in _TIME_FORMATS and schema.get("type") == "string":
             schema["format"] = _TIME_FORMATS[form.cls]
         elif form.kind in ("list", "dict"):
             below = [(form.parts[-1], schema.get("items" if form.kind == "list" else "additionalProperties"))]
             if form.kind == "dict" and schema.get("type") == "object" and not self._for_results:
                 keys = form.parts[0]
-                if keys.cls in (int, float) or (keys.choices and all(isinstance(it, int) for it in keys.choices)):
+                if keys.cls in (int, float) or (
+                    keys.choices and all(isinstance(choice, int) for choice in keys.choices)
+                ):
                     schema["propertyNames"] = self._body(keys)
         elif form.kind == "tuple" or (form.kind == "structure" and form.is_positional):
             below = [*zip(form.parts, schema.get("prefixItems", ()), strict=False)]
-        elif form.kind == "structure" and schema.get("properties", {}).keys() == {each.key for each in form.fields}:
+        elif form.kind == "structure" and schema.get("properties", {}).keys() == {field.key for field in form.fields}:
             tag = form.config("tag_field")
             if not tag or schema["properties"][tag].get("enum") == [form.config("tag")]:
-                below = [(each.form, schema["properties"][each.key]) for each in form.fields]
+                below = [(field.form, schema["properties"][field.key]) for field in form.fields]
         for part, described in below:
             self._add_omitted(part, described, seen)
 
@@ -191,7 +197,7 @@ class SchemaWriter:
                 return self._hoisted(cls.model_json_schema(schema_generator=_answer_generator()))
             if self._for_results and hasattr(cls, "__pydantic_core_schema__"):
                 return self._hoisted(cls.model_json_schema(schema_generator=_result_generator(), mode="serialization"))
-            if hasattr(cls, "__pydantic_core_schema__") and any(each.cls is Decimal for each in forms_of(cls)):
+            if hasattr(cls, "__pydantic_core_schema__") and any(form.cls is Decimal for form in forms_of(cls)):
                 return self._hoisted(cls.model_json_schema(schema_generator=_decimal_generator()))
             return self._hoisted(cls.model_json_schema())
         except RuntimeError as wrong:  # pydantic's errors of use
@@ -200,19 +206,22 @@ class SchemaWriter:
     def _hoisted(self, schema: dict[str, Any]) -> dict[str, Any]:
         """``schema`` without its definitions, which move to the top. They get new names if one of theirs is taken."""
         defs = schema.get("$defs", {})
-        is_clash = any(self._defs.get(name, each) != each or "$custom" in repr(each) for name, each in defs.items())
+        is_clash = any(
+            self._defs.get(name, definition) != definition or "$custom" in repr(definition)
+            for name, definition in defs.items()
+        )
         names = {name: self._free_name(name, defs) if is_clash and name in self._defs else name for name in defs}
         references = {DEFS + old: DEFS + new for old, new in names.items()}
 
         def renamed(part: Any) -> Any:
             if isinstance(part, dict):
-                return {key: renamed(each) for key, each in part.items()}
+                return {key: renamed(entry) for key, entry in part.items()}
             if isinstance(part, list):
-                return [renamed(each) for each in part]
+                return [renamed(item) for item in part]
             return references.get(part, part) if isinstance(part, str) else part
 
-        self._defs |= {names[name]: renamed(each) for name, each in defs.items()}
-        return {key: renamed(each) for key, each in schema.items() if key != "$defs"}
+        self._defs |= {names[name]: renamed(definition) for name, definition in defs.items()}
+        return {key: renamed(entry) for key, entry in schema.items() if key != "$defs"}
 
     def _free_name(self, name: str, taken: abc.Container[str] = ()) -> str:
         while name in self._defs or name in taken:
@@ -221,14 +230,15 @@ class SchemaWriter:
 
 
 def _is_flag(form: Form) -> bool:
-    """msgspec and pydantic list the members of a ``Flag``, and leave out their combinations."""
+    """Whether it is an ``enum.Flag``. The schemas of msgspec and pydantic would reject combinations of its members."""
     return form.kind == "choice" and form.cls is not None and issubclass(form.cls, Flag)
 
 
 def default_keyword(value: Any) -> dict[str, Any]:
     """The keyword "default", if JSON and MessagePack both have that value."""
     with suppress(TypeError, ValueError, OverflowError):
-        msgspec.msgpack.encode(simple := plain(value))
+        simple = plain(value)
+        msgspec.msgpack.encode(simple)
         if type(simple) in (str, int, bool) or (type(simple) is float and math.isfinite(simple)):
             return {"default": simple}
     return {}
@@ -238,7 +248,7 @@ def _references(part: Any) -> list[str]:
     if isinstance(part, dict):
         part = list(part.values())
     if isinstance(part, list):
-        return [found for each in part for found in _references(each)]
+        return [found for item in part for found in _references(item)]
     return [part] if isinstance(part, str) and part.startswith(DEFS) else []
 
 
@@ -259,9 +269,9 @@ def _decimal_generator() -> type:
     class DecimalSchema(sys.modules["pydantic.json_schema"].GenerateJsonSchema):  # type: ignore[misc]
         def decimal_schema(self, schema: Any) -> Any:
             found = super().decimal_schema(schema)
-            for each in found.get("anyOf", [found]):
-                if each.get("type") == "string":
-                    each["format"] = "decimal"
+            for option in found.get("anyOf", [found]):
+                if option.get("type") == "string":
+                    option["format"] = "decimal"
             return found
 
     return DecimalSchema
@@ -275,7 +285,8 @@ def _result_generator() -> type:
         by_alias: bool
 
         def model_schema(self, schema: Any) -> Any:
-            outer, self.by_alias = self.by_alias, bool(schema["cls"].model_config.get("serialize_by_alias"))
+            outer = self.by_alias
+            self.by_alias = bool(schema["cls"].model_config.get("serialize_by_alias"))
             try:
                 return super().model_schema(schema)
             finally:
@@ -305,12 +316,13 @@ def _answer_generator() -> type:
 
     class AnswerSchema(_decimal_generator()):  # type: ignore[misc]
         def model_schema(self, schema: Any) -> Any:
-            found, cls = super().model_schema(schema), schema["cls"]
-            properties, keys = found.get("properties", {}), keys_of(cls)
+            found = super().model_schema(schema)
+            cls = schema["cls"]
+            properties = found.get("properties", {})
+            keys = keys_of(cls)
             listed = {keys.get(key): key for key in properties}
-            if others := {
-                key: listed.get(name) if name else None for key, name in keys.items() if key not in properties
-            }:
+            others = {key: listed.get(name) if name else None for key, name in keys.items() if key not in properties}
+            if others:
                 found[KEYS] = others
             fields = model_fields(cls)
             lax = [

@@ -97,8 +97,8 @@ def is_untyped(schema: Schema) -> bool:
 
 def takes(schema: Any, kind: str, root: Schema) -> bool:
     """Whether a schema accepts some values of this JSON type."""
-    kinds = (each.get("type", kind) for each in options_of(schema, root))
-    return any(kind in each if isinstance(each, list) else kind == each for each in kinds)
+    kinds = (option.get("type", kind) for option in options_of(schema, root))
+    return any(kind in named if isinstance(named, list) else kind == named for named in kinds)
 
 
 def field_options(options: Iterable[Schema], key: Any, root: Any) -> list[Schema]:
@@ -127,9 +127,9 @@ def item_options(options: Iterable[Schema], at: int, root: Any) -> list[Schema]:
 
 def items_of(schema: Any, root: Schema) -> list[Schema]:
     """What the items may be, if a value of this schema is a list."""
-    lists = [each for each in options_of(schema, root) if each.get("type") == "array" or is_untyped(each)]
-    items = [item for each in lists for item in each.get("prefixItems") or [each.get("items", True)]]
-    return [option for each in items for option in options_of(each, root)]
+    lists = [option for option in options_of(schema, root) if option.get("type") == "array" or is_untyped(option)]
+    items = [item for array in lists for item in array.get("prefixItems") or [array.get("items", True)]]
+    return [option for item in items for option in options_of(item, root)]
 
 
 def rewritten(schema: Any, rewrite: Callable[[dict[str, Any]], dict[str, Any]]) -> Any:
@@ -160,8 +160,10 @@ def parts_of(schema: Schema) -> list[Schema]:
 
 
 def definitions_of(schema: Schema) -> dict[Any, Any]:
-    """What its references may name. A schema in a task of format 2 has the definitions of a model inside it, and lacks
-    that of a recursive type at the top."""
+    """Return all definitions that the references in ``schema`` may name.
+
+    A schema in a task of format 2 nests the definitions of a model, and lacks that of a recursive type at the top.
+    """
     top = {keyword: below for keyword, below in schema.items() if keyword != "$defs"}
     definitions = {schema.get("title"): top}
     for part in parts_of(schema):

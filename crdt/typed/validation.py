@@ -65,8 +65,8 @@ def validate(schema: dict[str, Any], value: Any) -> None:
     if error is not None:
         with suppress(TypeError):  # it sorts paths, whose keys may have different types
             error = best_match([error])
-        reason = " and ".join(dict.fromkeys(each.message for each in error.context or ())) or error.message
-        path = "".join(f".{each}" if isinstance(each, str) else f"[{each!r}]" for each in error.absolute_path)
+        reason = " and ".join(dict.fromkeys(cause.message for cause in error.context or ())) or error.message
+        path = "".join(f".{step}" if isinstance(step, str) else f"[{step!r}]" for step in error.absolute_path)
         raise Mismatch(reason, path)
 
 
@@ -90,17 +90,18 @@ def _validator_class() -> Any:
                 return
             value = _as_model_reads(value, schema)
             if keyword == "properties" and not schema.keys() & {"additionalProperties", "patternProperties"}:
-                for key in (each for each in value if each not in argument):
+                for key in (key for key in value if key not in argument):
                     yield ValidationError(f"{key!r:.200} is not one of the fields {list(argument)}")
             if keyword == "properties":  # scalars first: a wrong tag ends the check of an option at once
-                argument = dict(sorted(argument.items(), key=lambda each: type(value.get(each[0])) not in SCALARS))
+                names = sorted(argument, key=lambda name: type(value.get(name)) not in SCALARS)
+                argument = {name: argument[name] for name in names}
             yield from standard[keyword](validator, argument, value, schema)
 
         return check
 
     def any_of(validator: Any, options: list[Any], value: Any, _: dict[str, Any]) -> Iterator[Exception]:
-        errors = [next(validator.descend(value, each, schema_path=at), None) for at, each in enumerate(options)]
-        sizes = [each.get(FIELDS) for each, error in zip(options, errors, strict=True) if error is None]
+        errors = [next(validator.descend(value, option, schema_path=at), None) for at, option in enumerate(options)]
+        sizes = [option.get(FIELDS) for option, error in zip(options, errors, strict=True) if error is None]
         if not sizes:
             yield ValidationError(f"{value!r:.200} fits no member of the union", context=errors)
         elif None not in sizes and sizes.count(min(sizes)) > 1:
@@ -147,11 +148,11 @@ def _is_short_datetime(value: Any) -> bool:
 
 
 def _enum_fault(choices: list[Any], value: Any, _: dict[str, Any]) -> str | None:
-    return None if any(is_same(each, value) for each in choices) else f"is not one of {choices}"
+    return None if any(is_same(choice, value) for choice in choices) else f"is not one of {choices}"
 
 
 def _pattern_fault(pattern: str, value: Any, _: dict[str, Any]) -> str | None:
-    with suppress(re.error):  # pydantic's patterns are Rust's
+    with suppress(re.error):  # pydantic uses Rust's syntax for patterns, which Python may not understand
         if isinstance(value, str) and not re.search(pattern, value):
             return f"does not match {pattern!r}"
     return None
@@ -160,10 +161,10 @@ def _pattern_fault(pattern: str, value: Any, _: dict[str, Any]) -> str | None:
 def _as_model_reads(value: dict[Any, Any], schema: dict[str, Any]) -> dict[Any, Any]:
     """``value`` with the keys of the schema, and with text converted where a model converts it."""
     if keys := schema.get(KEYS):
-        value = {keys.get(key, key): each for key, each in value.items() if keys.get(key, key) is not None}
+        value = {keys.get(key, key): entry for key, entry in value.items() if keys.get(key, key) is not None}
     for key in schema.get(LAX, ()):
         field = schema["properties"][key]
-        names = {each.get("type") for each in field.get("anyOf", [field])} - {"null"}
+        names = {option.get("type") for option in field.get("anyOf", [field])} - {"null"}
         if key in value and names in ({"integer"}, {"number"}, {"boolean"}):
             with suppress(msgspec.ValidationError):
                 value = {**value, key: msgspec.convert(value[key], _JSON_TYPES[names.pop()][-1], strict=False)}
