@@ -7,8 +7,8 @@
 
 Varints are LEB128, at most 9 bytes, in their shortest form. Credit covers frame bytes and only rises; a sender starts
 with none, and each side opens with one entry for every lane but CONTROL, which needs no credit. Nothing is dropped: a
-full lane takes no frame, and says so. A message above 64 KiB holds one frame, so that handling one is never long.
-Credit and bounds count a packed frame as it is unpacked.
+full lane refuses a frame. A message above 64 KiB holds only one frame, so that no message takes long to handle.
+Credit and limits count a packed frame by its unpacked size.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ from .identity import NodeId
 from .packing import PACKED_FROM, pack, unpack
 
 COALESCED_BYTES_MAX = 64 << 10  # of a message with several frames: a constant of the protocol
-_CREDIT, _PACKED = 0x10, 0x20
+_CREDIT = 0x10
+_PACKED = 0x20
 _UNLIMITED = 1 << 62  # the credit of CONTROL
 _NEVER_PACKED = FRAME_BYTES_MAX + 1
 _QUEUED_EXTRA = 64  # bytes of memory a queued frame costs beside its own: so a bound also bounds tiny frames
@@ -65,19 +66,19 @@ DEFAULT = LanesConfig()
 class _Flow:
     """Queue and credit of one lane, in both directions."""
 
-    __slots__ = ("allowed", "credit", "granted", "held", "lane", "passed", "queue", "queued", "room", "urgent")
+    __slots__ = ("allowed", "credit", "granted", "held", "lane", "passed", "queue", "queued", "receivable", "urgent")
 
     def __init__(self, lane: Lane) -> None:
         self.lane = lane
         self.queue: deque[bytes] = deque()
-        self.urgent = 0  # so many in front of the queue
-        self.queued = 0  # bytes in it, extra included
+        self.urgent = 0  # the number of urgent frames, which are at the front of the queue
+        self.queued = 0  # bytes in the queue, including ``_QUEUED_EXTRA``
         self.allowed = 0 if lane else _UNLIMITED  # frame bytes that the peer lets us send, in all
         self.credit = self.allowed  # of those, how many are left
-        self.passed = 0  # bytes of higher lanes that went before it while it could have gone
+        self.passed = 0  # bytes that higher lanes have sent while this one was ready
         self.granted = 0  # frame bytes that we let the peer send, in all
-        self.room = 0  # of those, how many have not come in
-        self.held = 0  # and how many have, and our owner is not done with
+        self.receivable = 0  # granted bytes that have not arrived
+        self.held = 0  # bytes that have arrived and are not consumed
 
     @property
     def may_send(self) -> bool:
@@ -87,10 +88,9 @@ class _Flow:
 class Lanes:
     """Queues and credit of one link (the credit scheme of QUIC, RFC 9000 section 4.1: absolute and idempotent).
 
-    Law: what ``receive`` gives is, per lane, exactly what ``offer`` took, in order, the urgent before others, as far
-    as messages arrived.
-    Control overtakes direct, direct broadcast, broadcast sync; but a lane that may send and was passed over by
-    ``passed_over_bytes_max`` gets one frame in. Cost: O(1) a frame.
+    In each lane, the peer receives exactly the frames that ``offer`` has accepted, in order, with urgent ones first.
+    The priorities are CONTROL, DIRECT, BROADCAST and SYNC. So that no lane starves, one that is ready sends a frame
+    after higher lanes have sent ``passed_over_bytes_max``. Each frame costs O(1).
     """
 
     __slots__ = (
@@ -106,14 +106,15 @@ class Lanes:
     )
 
     def __init__(self, peer: NodeId, config: LanesConfig, *, packs: bool = False) -> None:
-        """``packs``: frames are compressed where that pays; the peer must know how to read them."""
-        self._peer, self._config = peer, config
+        """With ``packs``, frames are compressed if that makes them smaller. The peer must support that."""
+        self._peer = peer
+        self._config = config
         self._alone_from = PACKED_FROM if packs else _NEVER_PACKED  # bytes of a frame that shares no message
         self._flows = tuple(map(_Flow, Lane))
         self.control_extra = 0  # bytes that the control lane may hold beyond its limit
         self._waiting = 0  # frames in all queues
-        self._refused: dict[Lane, None] = {}  # lanes that said no and have not said yes since
-        self._due: tuple[_Flow, ...] = ()  # whose credit is to be told with the next message
+        self._refused: dict[Lane, None] = {}  # lanes that have refused a frame, until ``writable`` returns them
+        self._due: tuple[_Flow, ...] = ()  # lanes whose new credit goes with the next message
         self._left_min = _left_min(config.window_bytes)
         for flow in self._flows[Lane.DIRECT :]:
             self._grant(flow)
@@ -124,9 +125,12 @@ class Lanes:
         return bool(self._due) or (self._waiting > 0 and any(flow.may_send for flow in self._flows))
 
     def offer(self, lane: Lane, frame: bytes, urgent: bool = False) -> bool:
-        """Queue ``frame``, an ``urgent`` one before all that are not and with room of its own. False: the lane is full,
-        nothing was taken, and ``writable`` will name it once."""
-        flow, size = self._flows[lane], len(frame)
+        """Queue ``frame``. An urgent one overtakes the others, and may exceed the lane's limit.
+
+        Returns False if the lane is full. ``writable`` then returns that lane once, when it has space again.
+        """
+        flow = self._flows[lane]
+        size = len(frame)
         if not 0 < size <= FRAME_BYTES_MAX:
             raise Misuse(f"a frame has 1 to {FRAME_BYTES_MAX} bytes, got {size}")
         if flow.queued and not self.has_room(lane, size, urgent):
@@ -141,13 +145,13 @@ class Lanes:
         return True
 
     def alone(self, lane: Lane, frame: bytes) -> bytes | None:
-        """The conduit message of ``frame`` when nothing waits before it: what ``offer`` and ``take`` would make of it.
-        ``None``: it has to be offered, nothing changed."""
-        flow, size = self._flows[lane], len(frame)
+        """Do ``offer`` and ``take`` in one step if nothing is queued. None means that ``frame`` has to be offered."""
+        flow = self._flows[lane]
+        size = len(frame)
         if self._waiting or self._due or not 0 < size <= FRAME_BYTES_MAX or size > flow.credit:
             return None
         flow.credit -= size
-        return _opening(lane, size) + frame if size < self._alone_from else self._only(lane, frame)
+        return _frame_header(lane, size) + frame if size < self._alone_from else self._only(lane, frame)
 
     def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
         """Whether ``offer`` would take a frame of ``size`` bytes now. False counts as refused: ``writable`` follows."""
@@ -161,7 +165,7 @@ class Lanes:
         return True
 
     def withdraw(self, lane: Lane, frame: bytes) -> bool:
-        """Take back ``frame``, which ``offer`` took. False: it left. O(what waits in the lane)."""
+        """Remove a queued frame, in time linear in the queue. Return False if it was sent already."""
         flow = self._flows[lane]
         try:
             at = flow.queue.index(frame)
@@ -174,11 +178,12 @@ class Lanes:
         return True
 
     def writable(self) -> list[Lane]:
-        """Lanes that refused a frame and are down to half their bound since; each is named once."""
+        """Return the lanes that have refused a frame and have since drained to half their limit, each only once."""
         if not self._refused:
             return []
-        control, other = self._config.control_bytes_max, self._config.outbound_bytes_max
-        free = [each for each in self._refused if self.queued(each) * 2 <= (other if each else control)]
+        control = self._config.control_bytes_max
+        other = self._config.outbound_bytes_max
+        free = [lane for lane in self._refused if self.queued(lane) * 2 <= (other if lane else control)]
         for lane in free:
             del self._refused[lane]
         return sorted(free)
@@ -225,28 +230,33 @@ class Lanes:
                 lower.passed = lower.passed + length if lower.may_send else 0
             if length >= self._alone_from:
                 return self._only(flow.lane, frame)
-            parts.append(_opening(flow.lane, length))
+            parts.append(_frame_header(flow.lane, length))
             parts.append(frame)
             size += length + len(parts[-2])
         return b"".join(parts) or None
 
     def _take_run(self, flow: _Flow, parts: list[bytes], size: int) -> int:
-        """All that waits is in ``flow``: add what fits to the ``parts`` of a message. Its ``size`` then."""
-        lane, queue, credit = flow.lane, flow.queue, flow.credit
-        size_max, alone_from = self._config.message_bytes, self._alone_from
+        """Move frames from the only lane that has any to the ``parts`` of a message, and return its new size."""
+        lane = flow.lane
+        queue = flow.queue
+        credit = flow.credit
+        size_max = self._config.message_bytes
+        alone_from = self._alone_from
         while queue and (length := len(queue[0])) < alone_from and size + length <= size_max and length <= credit:
-            opening = _opening(lane, length)
-            parts += opening, queue.popleft()
-            size += length + len(opening)
+            header = _frame_header(lane, length)
+            parts += header, queue.popleft()
+            size += length + len(header)
             credit -= length
         if taken := self._waiting - len(queue):
             flow.queued -= flow.credit - credit + taken * _QUEUED_EXTRA
-            self._waiting, flow.credit, flow.passed = len(queue), credit, 0
+            self._waiting = len(queue)
+            flow.credit = credit
+            flow.passed = 0
             flow.urgent = max(0, flow.urgent - taken)
         return size
 
     def _take_only(self) -> bytes | None:
-        """One frame waits, and no lane is passed over for it: what nearly every message of a quiet link is."""
+        """Take the only queued frame, if it has credit. This is the usual case on a quiet link."""
         for flow in self._flows:
             if flow.queued and (size := len(flow.queue[0])) <= flow.credit:
                 flow.credit -= size
@@ -255,16 +265,19 @@ class Lanes:
         return None
 
     def _only(self, lane: int, frame: bytes) -> bytes:
-        """A message of one frame. Each is compressed by itself: its size tells nothing of what others hold."""
+        """Return a message of one frame. Frames are compressed separately, so a size reveals nothing about others."""
         if len(frame) >= self._alone_from and lane != Lane.CONTROL and (packed := pack(frame)) is not None:
             return bytes((_PACKED | lane,)) + packed
-        return _opening(lane, len(frame)) + frame
+        return _frame_header(lane, len(frame)) + frame
 
     def receive(self, message: bytes) -> list[tuple[Lane, bytes]]:
-        """The frames in one conduit message, and its credit taken in. Raises ``PeerFault`` on any rule broken;
-        then nothing of this message counts but the link must end."""
+        """Apply the credit in a conduit message, and return its frames.
+
+        Raises ``PeerFault`` if it breaks a rule. The link must then be closed, since a part may have been applied.
+        """
         frames: list[tuple[Lane, bytes]] = []
-        at, end = 0, len(message)
+        at = 0
+        end = len(message)
         if not 0 < end <= MESSAGE_BYTES_MAX:
             raise PeerFault(self._peer, f"a conduit message has 1 to {MESSAGE_BYTES_MAX} bytes")
         if _PACKED < message[0] < _PACKED + 4:
@@ -276,48 +289,51 @@ class Lanes:
             elif (number := message[at + 1]) < 0x80:  # the two usual lengths, without a call
                 at += 2
             elif 0 < (high := message[at + 2]) < 0x80:
-                number, at = number + (high - 1) * 0x80, at + 3
+                number += (high - 1) * 0x80  # the 1 cancels the continuation bit of the first byte
+                at += 3
             else:
                 number, at = self._read_varint(message, at + 1)
             if kind < 4:
-                flow, begin = self._flows[kind], at
+                flow = self._flows[kind]
+                begin = at
                 at += number
                 if not 0 < number <= FRAME_BYTES_MAX or at > end:
                     raise PeerFault(self._peer, "a frame lies inside its message and has 1 B to 1 MiB")
                 if frames and end > COALESCED_BYTES_MAX:
                     raise PeerFault(self._peer, f"a message above {COALESCED_BYTES_MAX} bytes holds one frame")
                 if kind:  # CONTROL needs no credit
-                    if number > flow.room:
+                    if number > flow.receivable:
                         raise PeerFault(self._peer, f"nothing is sent without credit ({flow.lane.name})")
-                    flow.room -= number
+                    flow.receivable -= number
                     flow.held += number
                 frames.append((flow.lane, message[begin:at]))
             elif _CREDIT < kind < _CREDIT + 4:
                 flow = self._flows[kind - _CREDIT]
                 if number <= flow.allowed:
                     raise PeerFault(self._peer, f"credit only rises ({flow.lane.name})")
-                flow.credit, flow.allowed = flow.credit + number - flow.allowed, number
+                flow.credit += number - flow.allowed
+                flow.allowed = number
             else:
                 raise PeerFault(self._peer, f"there is no entry of kind {kind}")
         return frames
 
     def _unpacked(self, flow: _Flow, message: bytes) -> tuple[Lane, bytes]:
-        frame = unpack(memoryview(message)[1:], min(FRAME_BYTES_MAX, flow.room))
+        frame = unpack(memoryview(message)[1:], min(FRAME_BYTES_MAX, flow.receivable))
         if frame is None:
             raise PeerFault(self._peer, f"a packed frame is whole, and within its credit ({flow.lane.name})")
-        flow.room -= len(frame)
+        flow.receivable -= len(frame)
         flow.held += len(frame)
         return flow.lane, frame
 
     def consumed(self, lane: Lane, size: int) -> bool:
-        """Our owner is done with ``size`` bytes. True: credit is due, so a message should be taken soon."""
+        """Release ``size`` received bytes. Return True if new credit is due, so that ``take`` should be called."""
         if not lane:
             return False  # CONTROL
         flow = self._flows[lane]
         if not 0 <= size <= flow.held:
             raise Misuse(f"{lane.name}: more bytes consumed than came in")
         flow.held -= size
-        if flow.room + flow.held <= self._left_min:
+        if flow.receivable + flow.held <= self._left_min:
             self._grant(flow)
             return True
         return False
@@ -325,9 +341,9 @@ class Lanes:
     # -- inside ------------------------------------------------------------------------------------------------------
 
     def _grant(self, flow: _Flow) -> None:
-        more = self._config.window_bytes - flow.room - flow.held
+        more = self._config.window_bytes - flow.receivable - flow.held
         flow.granted += more
-        flow.room += more
+        flow.receivable += more
         if flow not in self._due:
             self._due += (flow,)
 
@@ -353,12 +369,13 @@ class Lanes:
 
 @lru_cache(16)  # so links share the number, which each reads for every frame
 def _left_min(window: int) -> int:
-    """Credit is told in steps of a quarter, but never so late that a largest frame would wait for it in vain."""
+    """Return the level at which credit is renewed: after a quarter of the window is consumed, or earlier if a frame of
+    the largest size would otherwise wait forever."""
     return window - max(1, min(window // 4, window - FRAME_BYTES_MAX))
 
 
 @lru_cache(4096)
-def _opening(lane: int, size: int) -> bytes:
+def _frame_header(lane: int, size: int) -> bytes:
     return bytes((lane,)) + _varint(size)
 
 

@@ -1,9 +1,9 @@
 """A link to another node, after the handshake: frames in both directions, by priority. It works by callbacks, without
 tasks.
 
-The first frame after a quiet moment goes at once, and costs the loop no turn; what follows within ``QUIET_NS``, or
-longer where sending is slow, is gathered: one message a turn, for as long as each turn brings more. The conduit's
-backlog sets the pace, so that what is urgent waits behind 64 KiB at the most.
+The first frame after a pause is sent at once, without a turn of the loop. Frames that follow within ``QUIET_NS``, or
+longer if sending is slow, are coalesced and sent once a turn, for as long as each turn brings more. Frames stay in
+their lanes while the conduit has a backlog, so that an urgent frame can still overtake them.
 """
 
 from __future__ import annotations
@@ -16,13 +16,15 @@ from .errors import PeerFault
 from .handshake import CLIENT_VERSION, ON_DEMAND_VERSION, PACKED_SINCE, Proven
 from .lanes import Lanes, LanesConfig
 
-CONDUIT_BYTES_MAX = 64 << 10  # kept in the conduit at most, that control cannot overtake: 64 ms on a poor radio link
-QUIET_NS = MILLISECOND // 10  # about a turn of a busy loop; answers to what just left take longer than that
-QUIET_SENDS = 3  # plus so many times what sending took: else a slow or busy core finds each frame of a burst alone
+CONDUIT_BYTES_MAX = 64 << 10  # the backlog that control frames cannot overtake: 64 ms on a poor radio link
+QUIET_NS = MILLISECOND // 10  # about one turn of a busy loop, and less than a round trip
+# The pause grows by this multiple of the time that sending took. Otherwise a slow processor would see a pause before
+# each frame of a burst, and never coalesce them.
+QUIET_SENDS = 3
 
 
 def ignore(*_: object) -> None:
-    """Where callbacks go before an owner is there, and after the end."""
+    """The callback of a link or conduit that has no owner."""
 
 
 @dataclass(slots=True)
@@ -65,30 +67,41 @@ class EstablishedLink:
         self, env: Env, conduit: Conduit, proven: Proven, *, dialed: bool, rtt_ns: int, lanes: LanesConfig,
         on_end: Callable[[EstablishedLink, str], None],
     ) -> None:  # fmt: skip
-        self._env, self._conduit, self._on_end = env, conduit, on_end
+        self._env = env
+        self._conduit = conduit
+        self._on_end = on_end  # called after ``on_close``
         packs = conduit.is_far if lanes.compress is None else lanes.compress
         self._lanes = Lanes(proven.peer, lanes, packs=packs and proven.version >= PACKED_SINCE)
-        self.peer, self.boot, self.dialed = proven.peer, proven.boot, dialed
+        self.peer = proven.peer
+        self.boot = proven.boot
+        self.dialed = dialed  # this node has opened the connection
         self.credential = proven.credential
         self.is_client = proven.version == CLIENT_VERSION  # one of its ends is no member
         if self.is_client:
             conduit.is_client = True
         self.is_on_demand = proven.version == ON_DEMAND_VERSION  # outside the overlay; its owner may change that
-        self.remote, self.rtt_ns = conduit.remote, rtt_ns
+        self.remote = conduit.remote
+        self.rtt_ns = rtt_ns
         self.on_frame: Callable[[Lane, bytes], None] = ignore
         self.on_writable: Callable[[Lane], None] = ignore
         self.on_close: Callable[[str], None] = ignore
         self.fault: PeerFault | None = None  # the rule the peer broke, when the cause is "banned"
         self.traffic = Traffic()  # the dialer replaces it by that of all its links
-        self._is_open, self._is_blocked = True, False
-        self._closing: str | None = None
+        self._is_open = True
+        self._is_blocked = False  # waits for the conduit to drain
+        self._closing: str | None = None  # the cause, once ``close`` was called
         self._flush_timer: Timer | None = None
-        self._quiet_at = 0  # from when on a frame goes at once again
-        conduit.on_message, conduit.on_drained, conduit.on_close = self._on_message, self._on_drained, self._on_closed
+        self._quiet_at = 0  # from this time on, a frame is sent at once again
+        conduit.on_message = self._on_message
+        conduit.on_drained = self._on_drained
+        conduit.on_close = self._on_closed
         self._flush_soon()
 
     def try_send(self, lane: Lane, frame: bytes, urgent: bool = False) -> bool:
-        """See ``base.Link``. CONTROL never refuses: a peer that takes none of a whole lane is dead, and cut off."""
+        """Send or queue a frame. Return False if its lane is full.
+
+        CONTROL never refuses a frame. A peer that lets this lane fill up has failed, so the link is closed instead.
+        """
         if not self._is_open:
             return True
         is_quiet = False
@@ -119,20 +132,20 @@ class EstablishedLink:
         self._lanes.control_extra = max(self._lanes.control_extra, size)
 
     def gather(self) -> None:
-        """See ``base.Link``."""
+        """Hold the frames of this turn back, so that they are sent together."""
         if self._flush_timer is None and self._is_open and not self._is_blocked:
             self._flush_timer = self._env.call_at(self._env.mono(), self._flush_gathered)
 
     def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
-        """See ``base.Link``."""
+        """Whether ``try_send`` would accept ``size`` bytes now. If not, ``on_writable`` follows."""
         return not self._is_open or self._lanes.has_room(lane, size, urgent)
 
     def unsent(self, lane: Lane) -> tuple[bytes, ...]:
-        """The frames that wait in ``lane``; after the end those that never left."""
+        """Return the frames that wait in ``lane``. On a closed link, these were never sent."""
         return self._lanes.waiting(lane)
 
     def withdraw(self, lane: Lane, frame: bytes) -> bool:
-        """See ``base.Link``."""
+        """Remove a queued frame. Return False if it was sent already, or the link is closed."""
         if not self._is_open or not self._lanes.withdraw(lane, frame):
             return False
         for free in self._lanes.writable():
@@ -140,7 +153,7 @@ class EstablishedLink:
         return True
 
     def queued(self, lane: Lane) -> int:
-        """Bytes that wait in ``lane``: for people and for the choice of a peer, not a promise."""
+        """Return the bytes that wait in ``lane``. This does not show whether another frame fits."""
         return self._lanes.queued(lane)
 
     @property
@@ -149,12 +162,12 @@ class EstablishedLink:
         return self._lanes.unread
 
     def consumed(self, lane: Lane, size: int) -> None:
-        """See ``base.Link``."""
+        """Report that received bytes were processed, so that the peer gets credit for more."""
         if self._lanes.consumed(lane, size) and self._is_open and self._flush_timer is None and not self._is_blocked:
             self._flush_soon()
 
     def close(self, cause: str) -> None:
-        """See ``base.Link``. ``on_close`` follows on a later turn."""
+        """Close the link. ``on_close`` follows in a later turn."""
         if self._closing is None and self._is_open:
             self._closing = cause
             self._env.call_at(self._env.mono(), lambda: self.end(cause))
@@ -178,8 +191,7 @@ class EstablishedLink:
         self._flush(is_complete=True)
 
     def _flush(self, is_complete: bool = False) -> None:
-        """A turn is over: send what it brought. If it brought nothing, or a group that ``is_complete``, the next
-        frame need not wait for company."""
+        """Send the frames of the last turn. Coalescing ends if there were none, or if their group ``is_complete``."""
         self._flush_timer = None
         if not self._is_open:
             return
@@ -190,9 +202,10 @@ class EstablishedLink:
                 self.on_writable(lane)
 
     def _pour(self) -> bool:
-        """Hand messages to the conduit as far as it takes them; whether there were any. Calls nobody back."""
-        conduit, lanes = self._conduit, self._lanes
-        poured = False
+        """Send until the conduit is full, and return whether anything was sent. This runs no callbacks."""
+        conduit = self._conduit
+        lanes = self._lanes
+        has_sent = False
         while True:
             if conduit.backlog >= CONDUIT_BYTES_MAX:
                 self._is_blocked = True  # until on_drained
@@ -202,8 +215,8 @@ class EstablishedLink:
                 break
             conduit.send(message)
             self.traffic.sent += len(message)
-            poured = True
-        return poured
+            has_sent = True
+        return has_sent
 
     def _on_drained(self) -> None:
         self._is_blocked = False
@@ -247,5 +260,5 @@ class EstablishedLink:
 
 
 def detach(conduit: Conduit) -> None:
-    """Its owner hears nothing more of it."""
+    """Remove the callbacks of the conduit's owner."""
     conduit.on_message = conduit.on_close = conduit.on_drained = ignore

@@ -27,10 +27,10 @@ def start_later(
     loop: asyncio.AbstractEventLoop | None = None,
     context: Context | None = None,
 ) -> asyncio.Task[T]:
-    """Run ``work`` beside the caller on ``loop`` (None: the running one), from its next turn on.
+    """Run ``work`` in a task from the next turn of ``loop`` on. The default is the running loop.
 
-    Not through the loop's task factory: with ``asyncio.eager_task_factory`` (Python 3.12), which programs set for their
-    whole loop, a short task ends inside that call, and its maker then records as running what is over.
+    This bypasses the loop's task factory. With ``asyncio.eager_task_factory``, a short task would end inside this call,
+    and the caller would then record a finished task as running.
     """
     loop = loop or asyncio.get_running_loop()
     if context is None and OBSERVER.get() is not None:

@@ -1,8 +1,8 @@
 """Connects and accepts over WebSocket and TLS 1.3 (aiohttp).
 
-Not promised: who is at the other end. That is for the handshake inside (``transport.handshake``), which signs the hash
-of the server's certificate. Everything a stranger can cause here ends in a closed socket, in bounded time and memory:
-see ``transport.connection_limits`` for what happens before the upgrade, ``transport.listener`` for the upgrade.
+This layer does not authenticate the peer. The handshake inside does (``transport.handshake``), and signs the hash of
+the server's certificate. An unknown client can use only bounded time and memory before its socket is closed:
+``transport.connection_limits`` has the limits before the upgrade, and ``transport.listener`` those of the upgrade.
 """
 
 from __future__ import annotations
@@ -31,15 +31,16 @@ from .sockets import open_listeners, tune_socket
 from .system.network import close_quietly
 from .tasks import start_later
 
-LET_GO_S = 0.25  # guess: how long a dial that was called off may still be connecting, behind the scenes,
-END_S = 0.1  # and at the transport's end
+LET_GO_S = 0.25  # how long a cancelled dial may continue to connect in the background (an estimate)
+END_S = 0.1  # the same limit when the transport closes
 
 
 class WebSocketTransport:
     """``transport.base.Transport`` over ``wss``. Make and close it on one running loop."""
 
     def __init__(self, *, interfaces: Interfaces = system_interfaces, names: HostResolver = NAMES) -> None:
-        self.interfaces, self._names = interfaces, names
+        self.interfaces = interfaces
+        self._names = names
         self._loop = asyncio.get_running_loop()
         self._listeners: list[WebSocketListener] = []  # closed ones too, while conduits they accepted may live
         self._conduits: dict[WebSocketConduit, None] = {}
@@ -47,7 +48,8 @@ class WebSocketTransport:
         self._session: aiohttp.ClientSession | None = None
         self._connector: _Connector  # there is one when there is a session
         self._context: tuple[ssl.SSLContext, bytes] | None = None
-        self._closed = self._abandoned = False
+        self._closed = False
+        self._abandoned = False
 
     async def listen(self, address: str, on_conduit: Callable[[Conduit], None]) -> WebSocketListener:
         """Accept at ``HOST:PORT``; host ``*``, or none, is every interface, IPv4 and (where there is) IPv6 on one port.
@@ -62,7 +64,7 @@ class WebSocketTransport:
             self._context = server_context()
         listener = WebSocketListener(
             listeners, *self._context, interfaces=self.interfaces, serve=partial(self._serve, on_conduit),
-            free_slot=self._cut_one_that_ends,
+            free_slot=self._abort_closing_conduit,
         )  # fmt: skip
         self._listeners.append(listener)
         return listener
@@ -76,14 +78,14 @@ class WebSocketTransport:
         return dial
 
     def explain(self) -> Mapping[str, Any]:
-        """Open conduits and what came to each door: plain values."""
+        """Return the number of open conduits and the counters of each listener, as plain values."""
         return {
             "conduits": len(self._conduits),
-            "doors": [{"addresses": list(each.addresses), **each.explain()} for each in self._listeners],
+            "doors": [{"addresses": list(listener.addresses), **listener.explain()} for listener in self._listeners],
         }
 
     async def close(self) -> None:
-        """End everything it opened: doors, dials, conduits (orderly for ``CLOSE_S``), the session. No task is left."""
+        """Close all listeners, dials and conduits, and leave no task. Conduits get ``CLOSE_S`` for an orderly end."""
         self._closed = True
         for listener in self._listeners:
             await listener.close()
@@ -93,7 +95,7 @@ class WebSocketTransport:
             if self._conduits:
                 runs = {task for task in self._tasks if task.get_name().startswith("conduit")}
                 await asyncio.wait(runs, timeout=2 * CLOSE_S)
-        finally:  # also when whoever closes it has no more patience
+        finally:  # also if the caller is cancelled
             for task in list(self._tasks):
                 task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -105,23 +107,22 @@ class WebSocketTransport:
             self._session = None
 
     def abandon(self) -> None:
-        """Its process is a fork of the one it lives in, or its loop is closed: it dials nobody any more, and what
-        ``forks`` does not let go of is left as it is."""
+        """Stop dialling, without closing anything. This is for a forked process, and for a loop that is closed."""
         self._abandoned = True
         if self._session is not None:
             self._session.detach()  # else aiohttp complains that it was not closed
 
     async def _serve(self, on_conduit: Callable[[Conduit], None], conduit: WebSocketConduit) -> None:
-        """Hand an accepted conduit to its owner and see it through."""
+        """Pass an accepted conduit to its owner, and run it until it closes."""
         if self._closed:
             conduit.close("shutting down")
         else:
             on_conduit(conduit)
         await asyncio.wait({self._run(conduit)})
 
-    def _cut_one_that_ends(self) -> bool:
-        """Make room: a conduit that is only saying goodbye goes now. False: there is none."""
-        ending = next((each for each in self._conduits if each.is_closing), None)
+    def _abort_closing_conduit(self) -> bool:
+        """Free a connection slot by aborting a conduit that is closing. Return False if there is none."""
+        ending = next((conduit for conduit in self._conduits if conduit.is_closing), None)
         if ending is not None:
             ending.abort("closed")
         return ending is not None
@@ -160,7 +161,7 @@ class WebSocketTransport:
         dial.done = True
         try:
             on_done(conduit)
-        finally:  # also when the owner failed: then nobody else would end it
+        finally:  # even if ``on_done`` raises, since nothing else would close the conduit
             self._run(conduit)
 
     async def _open(self, address: str, host: str, port: int) -> WebSocketConduit:
@@ -206,18 +207,18 @@ class _Resolver(AbstractResolver):
         found = await self._names.find(host, family, socket.AI_ADDRCONFIG)
         return [
             ResolveResult(
-                hostname=host, host=f"{each.host}%{each.scope}" if each.scope else each.host, port=port,
-                family=each.family, proto=0, flags=socket.AI_NUMERICHOST,
+                hostname=host, host=f"{address.host}%{address.scope}" if address.scope else address.host, port=port,
+                family=address.family, proto=0, flags=socket.AI_NUMERICHOST,
             )
-            for each in found
+            for address in found
         ]  # fmt: skip
 
     async def close(self) -> None:
-        """The names outlive a transport."""
+        """Do nothing: the resolver outlives the transport."""
 
 
 def _scoped(address: tuple[Any, ...]) -> tuple[Any, ...]:
-    """An address with its scope as a number: one with a scope in its text asyncio has looked up like a name.
+    """Return the address with a numeric scope, because asyncio resolves a host with a scope in its text like a name.
 
     Other loops keep the text, since uvloop discards the number.
     """
@@ -228,43 +229,43 @@ def _scoped(address: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def _socket_for(place: tuple[Any, ...]) -> socket.socket:
-    """To dial ``place``, a row of ``getaddrinfo``."""
+    """Create the socket for a row of ``getaddrinfo``."""
     family, kind, protocol, _, _ = place
     return hold(close_quietly(socket.socket(family, kind, protocol)))
 
 
 class _Connector(aiohttp.TCPConnector):
-    """aiohttp's, but no TLS handshake is cut in the middle: it ends, and then the connection does.
+    """A connector that lets the TLS handshake of a cancelled dial finish, and then closes the connection.
 
-    uvloop (0.23) writes the last words of a handshake that ends in the turn in which it is cut to the closed socket,
-    and calls that fatal, with a traceback: one start in four showed it. The method is private in aiohttp; should it go,
-    only that comes back.
+    If a handshake completes in the turn in which it is cancelled, uvloop 0.23 writes to the closed socket and logs a
+    fatal error. The overridden method is private in aiohttp. If it is removed, that error returns to the log.
     """
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self._let_go: set[asyncio.Task[Any]] = set()  # called off, and still connecting
+        self._let_go: set[asyncio.Task[Any]] = set()  # cancelled dials that are still connecting
 
     async def _wrap_create_connection(self, *args: Any, addr_infos: Sequence[tuple[Any, ...]], **options: Any) -> Any:
         places: list[Any] = [(*row, _scoped(address)) for *row, address in addr_infos]
         connecting = start_later(super()._wrap_create_connection(*args, addr_infos=places, **options), "connecting")
         try:
-            await asyncio.wait([connecting])  # as shield, which from Python 3.14 on logs what fails when nobody waits
+            await asyncio.wait([connecting])  # ``shield`` would log an unawaited failure, from Python 3.14 on
         except asyncio.CancelledError:
             self._let_go.add(connecting)
             patience = self._loop.call_later(LET_GO_S, connecting.cancel)
             connecting.add_done_callback(lambda _: patience.cancel())
-            connecting.add_done_callback(self._gone)
+            connecting.add_done_callback(self._discard_connection)
             raise
         return connecting.result()
 
-    def _gone(self, connecting: asyncio.Task[Any]) -> None:
+    def _discard_connection(self, connecting: asyncio.Task[Any]) -> None:
         self._let_go.discard(connecting)
         if not connecting.cancelled() and connecting.exception() is None:
-            connecting.result()[0].abort()
+            transport, _ = connecting.result()
+            transport.abort()
 
     async def finish(self) -> None:
-        """End what is still connecting: handshakes by themselves, who waits for an answer after ``END_S``."""
+        """Give the cancelled dials ``END_S`` to finish their handshakes, and then abort them."""
         if self._let_go:
             await asyncio.wait(self._let_go, timeout=END_S)
         for connecting in self._let_go:
@@ -273,7 +274,7 @@ class _Connector(aiohttp.TCPConnector):
 
 
 class _Dial:
-    """Something under way that can be called off."""
+    """The handle with which a dial is cancelled."""
 
     __slots__ = ("done", "task")
 
@@ -300,7 +301,7 @@ def _transport_of(socket_: aiohttp.ClientWebSocketResponse) -> asyncio.Transport
 
 
 def _fault_of(failed: Exception) -> tuple[DialFault, str]:
-    """What a failed dial tells about the other end."""
+    """Classify the exception of a failed dial."""
     detail = printable(str(failed)) or type(failed).__name__
     match failed:
         case TimeoutError():

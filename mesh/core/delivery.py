@@ -1,6 +1,6 @@
 """Creates the components that send and receive messages of programs, and connects them.
 
-program ──▶ direct, streams, outbox ──▶ send ──▶ link, else sealed over others (relay), else this node itself (loopback)
+program ──▶ direct, streams, outbox ──▶ out ──▶ a link, other members (relay), or this node itself (loopback)
 program ◀── handlers, feeds, inbox ◀── runtime ◀──┘
 """
 
@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 
 from mesh.base.dispatch import Handler, join
 from mesh.base.messages import Note
-from mesh.messaging.calls.answers import Answers
+from mesh.messaging.calls.answers import AnswerStore
 from mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.requests import Direct
@@ -39,10 +39,10 @@ from mesh.trust.policy import request_need
 
 
 class Delivery:
-    """One node's messages to and from others.
+    """Owns the messaging components of one node, and passes the events of links and members on to them.
 
-    ``is_present`` says whether a member may be reached, ``called`` which members of a name may be. ``dial`` asks for a
-    link to one; False: none can be had. ``deliver`` gets the messages that came without a link.
+    ``is_present`` returns whether a member is online, and ``called`` returns the reachable members with a name.
+    ``dial``, ``deliver`` and ``on_silent`` are as in ``Outgoing``.
     """
 
     def __init__(
@@ -50,40 +50,44 @@ class Delivery:
         dialer: Dialer, neighbours: Mapping[NodeId, EstablishedLink], spaces: Spaces, registry: Registry,
         run: int, incarnation_of: Callable[[NodeId], int],
         is_present: Callable[[NodeId], bool], called: Callable[[str], list[NodeId]], dial: Callable[[NodeId], bool],
-        deliver: Handler, tell: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None], drop: Drops,
+        deliver: Handler, emit: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None],
+        on_silent: Callable[[NodeId], None], drop: Drops,
     ) -> None:  # fmt: skip
-        first = env.rng("questions").getrandbits(31)
+        first = env.rng("questions").getrandbits(31)  # so that a reply to an earlier run matches no request
         self.causes = TraceContexts(env.rng("causes"))
         self.out = Outgoing(
             env, identity, mesh, dialer=dialer, neighbours=neighbours, is_present=is_present,
             dial=dial, deliver=deliver, on_space=self._has_space, drop=drop, run=run, incarnation_of=incarnation_of,
+            on_silent=on_silent,
         )  # fmt: skip
         self.relay = self.out.relay
         self.direct = Direct(self.out, first=first, timeout=timeout_of(env))
         self.streams = StreamReaders(env, self.out, on_fault=on_fault, first=first)
-        self.answers = Answers(env, storage if durable else None, spaces.journal, spaces.batch.add)
+        self.answers = AnswerStore(env, storage if durable else None, spaces.journal, spaces.batch.add)
         self.begun = asyncio.Event()  # set once the program can use the node
-        self.held = held = Shares(BYTES_MAX, BYTES_LEAST)
+        self.held = Shares(BYTES_MAX, BYTES_LEAST)  # one limit for handlers and streams
         self.handlers = Handlers(
             env, registry, self.out, handler_s=config.handler_s, answers=self.answers,
-            items_of=self.streams.items_of, held=held, begun=self.begun, drop=drop,
+            items_of=self.streams.items_of, held=self.held, begun=self.begun, drop=drop,
         )  # fmt: skip
         self.feeds = StreamSenders(
             env, registry, self.out, on_fault=on_fault, items_of=self.streams.items_of,
-            held=held, begun=self.begun, first=first, drop=drop,
+            held=self.held, begun=self.begun, first=first, drop=drop,
         )  # fmt: skip
         self.outbox = Outbox(
             env, storage, spaces.journal, config, out=self.out, is_present=is_present, why_gone=spaces.quorum.why_gone,
-            called=called, dead=DeadLetterQueue(storage, spaces.journal, config, emit=tell, drop=drop),
+            called=called, dead=DeadLetterQueue(storage, spaces.journal, config, emit=emit, drop=drop),
             drop=drop,
         )  # fmt: skip
         self.inbox = Inbox(env, storage, self.out, take=self.handlers.take, commit=spaces.batch.add)
         users = (self.handlers, self.direct, self.streams, self.feeds, self.outbox)
-        self.out.link_soon.users += [each.peers for each in users]
-        self.out.retransmission.awaited, self.out.retransmission.served = self.direct, self.handlers
+        # These send through ``out``, so they do not exist yet when it is created.
+        self.out.link_soon.users += [user.peers for user in users]
+        self.out.retransmission.awaited = self.direct
+        self.out.retransmission.served = self.handlers
         self._resequencer = Resequencer(env, self.handlers.on_send_of, drop)
         parts = (*users, self.inbox, self._resequencer, self.out.link_soon, self.out.retransmission)
-        self.handles = join(*(each.handles for each in parts), {Note: self._on_note})
+        self.handles = join(*(part.handles for part in parts), {Note: self._on_note})
         self.listeners: dict[str, Callable[[NodeId, bytes], object]] = {}  # of extensions, by the name of a ``Note``
         self._drop = drop
         self._guard = registry.guard
@@ -97,7 +101,7 @@ class Delivery:
             self._drop(DropReason.NO_HANDLER)
 
     def load(self) -> None:
-        """Take up what the disk holds. Raises ``StorageFault``."""
+        """Load the durable messages and stored answers. Raises ``StorageFault``."""
         self.outbox.load()
         self.inbox.load()
         self.answers.load()
@@ -105,13 +109,13 @@ class Delivery:
     # -- links -------------------------------------------------------------------------------------------------------
 
     def linked(self, peer: NodeId) -> None:
-        """There is a link to ``peer``, or it is this node, which starts."""
+        """Resume sending to ``peer``, which has a new link. At the start, this is called for the node itself."""
         self.inbox.linked(peer)
         self.outbox.linked(peer)
         self.out.linked(peer)
 
     def lost(self, link: EstablishedLink, *, is_well: bool) -> None:
-        """``link`` ended. ``is_well``: its peer is there all the same, and so is the way over others."""
+        """Handle a closed link. If its peer ``is_well``, open requests continue over relays instead of failing."""
         peer = link.peer
         self.out.link_soon.remove(peer)
         for lane in LANES:
@@ -125,7 +129,7 @@ class Delivery:
         self.outbox.lost(peer)
 
     def gone(self, peer: NodeId) -> None:
-        """``peer`` is down: what was asked of it over others has no link whose end would tell."""
+        """Fail the relayed requests of a member that is down. They have no link whose end would fail them."""
         self.out.gone(peer)
         if not self.out.is_near(peer):
             self.out.link_soon.forget(peer)
@@ -133,7 +137,7 @@ class Delivery:
             self.handlers.lost(peer)
 
     def writable(self, peer: NodeId, lane: Lane) -> None:
-        """There is room again for what goes to ``peer``."""
+        """Resume sending on a lane that has space again."""
         if lane is Lane.DIRECT:
             self.outbox.writable(peer)
         self.out.writable(peer, lane)
@@ -145,7 +149,7 @@ class Delivery:
     # -- the end -----------------------------------------------------------------------------------------------------
 
     def finish(self) -> None:
-        """Letters rest: what is not acknowledged comes again in the next life. Questions are told to come again."""
+        """Refuse new requests as busy, and stop durable messages. Unacknowledged ones are repeated after a restart."""
         self.handlers.finish()
         self.feeds.finish()
         self.inbox.close()
@@ -153,7 +157,7 @@ class Delivery:
         self.answers.close()
 
     def close(self) -> None:
-        """Whoever waits is told that the node stopped."""
+        """Cancel all handlers, and fail the calls that still wait."""
         self.out.stop()
         self.direct.close()
         self._resequencer.close()

@@ -37,18 +37,18 @@ from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import MESSAGE, request_need
 
-ACK_S = 10.0  # how long a message may take to be acknowledged, as a question to be answered
+ACK_S = 10.0  # the default time limit of ``send(ack=True)``, as for a request
 
 MessageHandlerT = TypeVar("MessageHandlerT", bound=MessageHandler)
 RequestHandlerT = TypeVar("RequestHandlerT", bound=RequestHandler)
 if TYPE_CHECKING:
     import typing_extensions
 
-    Answer = typing_extensions.TypeVar("Answer", default=Any)  # for who does not say what it is
+    Answer = typing_extensions.TypeVar("Answer", default=Any)  # ``Any`` without ``returns=``
 
 
 class Messenger:
-    """The messages of a node: sending, and registering handlers. ``docs/messages.md`` says what each call promises."""
+    """The methods of a node that send messages and register handlers. ``docs/messages.md`` has their guarantees."""
 
     _runtime: Runtime | None
 
@@ -67,7 +67,7 @@ class Messenger:
 
     @abstractmethod
     def _running(self, what: str) -> Runtime:
-        """What runs behind the node. Raises ``Closed``."""
+        """Return the runtime, or raise ``Closed`` for the call ``what`` if the node is not running."""
 
     @overload
     def on_message(self, handler: MessageHandlerT) -> MessageHandlerT: ...
@@ -143,12 +143,12 @@ class Messenger:
         """Send ``body`` to one node, where it is handled at most once. This waits only until the message is queued.
 
         ``priority``: "high" is sent before other messages to that node, "low" after everything else. ``ttl``: the
-        message is dropped if it was not sent within so many seconds. If that happens during this call, it raises
+        message is dropped if it was not sent within ``ttl`` seconds. If that happens during this call, it raises
         ``Expired``; later it is counted in ``node.dropped``. Also raises ``UnknownMember``, ``AmbiguousName``,
         ``NotReached``, ``ChainTooLong`` and ``ValueRefused``: nothing was sent.
 
         ``ack=True``: return when the handler has succeeded, within ``ttl`` seconds (default 10). Until then the message
-        is sent again if the node cannot be reached. Also raises what ``request`` raises; each error says whether the
+        is sent again if the node cannot be reached. Also raises what ``request`` raises; each error shows whether the
         handler may have run.
 
         ``durable=True``: return the id of the message when it is on this node's disk. It is then sent until the handler
@@ -182,7 +182,8 @@ class Messenger:
             raise ValueError(
                 "ack=True cannot be combined with durable=True: a durable message is acknowledged after this call"
             )
-        raw, context = encode_body(body), runtime.delivery.causes.of(cause, key)
+        raw = encode_body(body)
+        context = runtime.delivery.causes.of(cause, key)
         context = self._stamped(runtime, context, ttl, priority)
         with self._registry.hooks.calling("send", "", peer, context, cause) as about:
             if ack:
@@ -248,7 +249,7 @@ class Messenger:
             runtime.guard.require(request_need(name))
         context = runtime.delivery.causes.of(cause)
         calling = self._registry.hooks.calling
-        variables = copy_context()  # whoever reads goes in and out of this call
+        variables = copy_context()  # for the hooks, whose variables must not leak into the code between two reads
 
         def begin(peer: NodeId, scope: contextlib.ExitStack) -> tuple[bytes, int]:
             about = scope.enter_context(calling("stream", name, peer, context, cause, variables))
@@ -287,7 +288,7 @@ class Messenger:
         cause: Cause = None,
     ) -> Answer:
         """Call the handler ``name`` on one node, and return its answer. Raises what ``send`` raises, and
-        ``AnswerLost``, ``RequestTimeout``, ``NoHandler``, ``BodyInvalid``, ``HandlerFailed`` or ``Busy``; each says
+        ``AnswerLost``, ``RequestTimeout``, ``NoHandler``, ``BodyInvalid``, ``HandlerFailed`` or ``Busy``; each shows
         whether the handler may have run.
 
         ``body`` may be an async iterator: the handler then reads its items (``Request[AsyncIterator[Order]]``) as they
@@ -309,7 +310,7 @@ class Messenger:
         try:
             peer = self._resolve(runtime, to)
         except UnknownMember:
-            if name.startswith("mesh/"):  # extensions go on with other members instead
+            if name.startswith("mesh/"):  # an extension tries another member instead of waiting
                 raise
             began_ns = runtime.env.mono()
             peer = await self._resolve_once_joined(runtime, to, timeout)
@@ -342,7 +343,7 @@ class Messenger:
         """``await`` this: send ``body`` to all subscribers in the mesh. Each receives it at most once and in order, or
         counts it as missed.
 
-        Returns when the message is queued. ``on_full`` says what to do when this node publishes faster than the network
+        Returns when the message is queued. ``on_full`` sets what to do when this node publishes faster than the network
         can send: "wait", "error" (raises ``PublishFull``) or "drop_oldest" (counted in ``node.dropped``). A "high"
         priority message is not delayed to be signed together with others. ``cause`` is as in ``send``; without one, and
         outside of a handler, the message carries no trace. Raises ``ValueError`` (topic) and ``ValueRefused`` (body):
@@ -359,7 +360,7 @@ class Messenger:
     async def _publish(
         self, runtime: Runtime, topic: str, body: Any, context: Context, cause: Cause, on_full: OnFull, urgent: bool
     ) -> None:
-        """The same within a span and the hooks."""
+        """Publish inside a span and the hooks."""
         with self._registry.hooks.calling("publish", topic, None, context, cause) as about:
             await runtime.topics.publish(topic, body, about, on_full, urgent)
 
@@ -412,8 +413,11 @@ class Messenger:
         return DropCounts(self._dropped)
 
     def _resolve(self, runtime: Runtime, to: NodeId | str, *, may_be_unknown: bool = False) -> NodeId:
-        """The node that is meant. Raises ``AmbiguousName`` and ``UnknownMember``; a letter may wait for one that is not
-        known yet, but not for a name."""
+        """Return the id of the receiver. Raises ``AmbiguousName`` and ``UnknownMember``.
+
+        ``may_be_unknown`` accepts an id that is not known yet, for which a durable message can wait. A name must always
+        be known.
+        """
         peer = to if isinstance(to, NodeId) else self._named(runtime, to)
         if not may_be_unknown and not runtime.knows(peer):
             raise runtime.joining.explained(UnknownMember(str(peer)))
@@ -441,13 +445,14 @@ class Messenger:
             with contextlib.suppress(ValueError):
                 return NodeId.parse(to)
             raise runtime.joining.explained(UnknownMember(to))
-        if len(found) > 1:  # of those that do not come back any will do: it is refused by its reason
-            found = [each for each in found if not runtime.spaces.quorum.why_gone(each)] or found[:1]
+        if len(found) > 1:  # if none of them will return, any one serves to report that
+            found = [node for node in found if not runtime.spaces.quorum.why_gone(node)] or found[:1]
         if len(found) > 1 and not any(map(runtime.stack.is_present, found)):  # earlier runs of a node without a disk
             members = map(runtime.stack.swim.table.get, found)
-            found = [
-                it for it, each in zip(found, members, strict=True) if each is None or each.record.durable
-            ] or found[:1]
+            durable = [
+                node for node, member in zip(found, members, strict=True) if member is None or member.record.durable
+            ]
+            found = durable or found[:1]
         if len(found) > 1:
             raise AmbiguousName(to, found)
         return found[0]

@@ -292,13 +292,13 @@ class Runtime:
             called=self.stack.called,
             dial=self._dial,
             deliver=self._deliver,
-            tell=self.emit,
+            emit=self.emit,
             on_fault=self._on_fault,
+            on_silent=lambda peer: self.feed(do.Unreachable(peer)),
             drop=self._drop,
         )
         delivery.out.link_soon.on_ready.add(lambda peer: self.serving.go(peer))
         delivery.out.link_soon.holders.append(self.spaces.holders.partners)
-        delivery.out.retransmission.on_silent = lambda peer: self.feed(do.Unreachable(peer))
         return delivery
 
     def _connect_spaces(self, services: Services) -> None:
@@ -341,7 +341,7 @@ class Runtime:
             config.messaging,
             config.state,
             feed=self.feed,
-            tell=self.emit,
+            emit=self.emit,
             on_fault=self._on_fault,
             send=self._send,
             outlets=self.neighbours.values,

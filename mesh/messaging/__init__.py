@@ -1,5 +1,4 @@
-"""What nodes say to each other: to one, asked, streamed, durable, on topics. ``docs/messages.md`` says what each call
-promises."""
+"""Messages between nodes: requests, streams, durable messages and topics. ``docs/messages.md`` has their guarantees."""
 
 from mesh.messaging.content.received import Message, Request
 

@@ -19,7 +19,7 @@ class MessagingConfig:
     # Milliseconds that a published message waits for further ones to share its frame. An urgent message does not wait.
     linger_ms: float = 1.0
     # Bytes of published messages that may wait to be signed. Beyond that, `publish` waits, raises or drops, as
-    # `on_full` says.
+    # `on_full` specifies.
     pending_bytes_max: int = 256 << 10
     # Bytes that may be queued for one peer before this node's publishing waits for it. The default is 8 ms at 30 MB/s.
     lane_bytes: int = 256 << 10

@@ -1,10 +1,10 @@
 """Stores the answers to requests with an idempotency key on disk, so that a repeat after a restart gets the same one.
 
-    answers  number (8 bytes)    sender, handler, key, until when (wall ms), what was answered
+    answers  number (8 bytes)    sender, handler, key, expiry (wall clock, in ms), encoded answer
 
-An answer is one commit with what its handler wrote to this node's spaces since its last await (``riders.py``), together
-with all others of that moment, and leaves the node only after it: a handler that writes only to spaces has its effect
-once, whoever falls and whenever. One that had not ended when its node fell left no answer, and runs again for a repeat.
+An answer is committed together with what its handler has written to this node's spaces since its last ``await``, and
+is sent only after that commit. So those writes take effect once, whenever either node crashes. A handler that had not
+finished when its node crashed has left no answer, and runs again for a repeat.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from functools import partial
 
 import msgspec
 
-from mesh.messaging.calls.idempotency import WINDOW_NS, Once, Slot
+from mesh.messaging.calls.idempotency import WINDOW_NS, IdempotencyTable, Slot
 from mesh.messaging.durable.message import number_bytes
 from mesh.state.disk.journal import Journal, nothing
 from mesh.state.disk.other_records import Commit
@@ -22,8 +22,10 @@ from mesh.transport.base import MILLISECOND, SECOND, Env, Storage, StorageFault,
 from mesh.transport.identity import NodeId
 
 ANSWERS = "answers"
-CUT_AT = 256  # forgotten answers leave the disk so many at a time, in a commit of their own,
-CUT_AFTER_NS = SECOND  # or after so long; until then a restart takes them up, and forgets them again
+# Forgotten answers are deleted from disk in batches: when there are CUT_AT of them, or after CUT_AFTER_NS. A restart
+# before that loads them, and forgets them again.
+CUT_AT = 256
+CUT_AFTER_NS = SECOND
 
 Done = Callable[[StorageFault | None], None]
 
@@ -36,86 +38,96 @@ class _Record(msgspec.Struct, array_like=True):
     body: bytes
 
 
-class Answers:
-    """``once``, and its answers on the disk of ``storage``; None: there is none, they end with the process."""
+class AnswerStore:
+    """Persists the answers of the idempotency table ``once``. Without a ``storage``, they end with the process."""
 
     def __init__(self, env: Env, storage: Storage | None, journal: Journal, commit: Commit) -> None:
-        self._env, self._storage, self._journal, self._commit = env, storage, journal, commit
-        self._gone: list[int] = []  # forgotten, and still on disk
-        self._cutting: Timer | None = None
+        self._env = env
+        self._storage = storage
+        self._journal = journal
+        self._commit = commit  # adds records to the commit that holds the pending writes to spaces
+        self._forgotten: list[int] = []  # the numbers of forgotten answers that are still on disk
+        self._delete_timer: Timer | None = None
         self._is_closed = False
-        self.once = Once()
+        self.once = IdempotencyTable()
 
     def load(self) -> None:
-        """Take up what the disk holds. Raises ``StorageFault``."""
+        """Load the stored answers. Raises ``StorageFault``."""
         if self._storage is None:
             return
-        mono, wall = self._env.mono(), self._env.now()
+        mono = self._env.mono()
+        wall = self._env.now()
         for key, raw in self._storage.scan(ANSWERS, b""):
-            record, number = _decode(raw), int.from_bytes(key, "big")
-            left = min(record.until * MILLISECOND - wall, WINDOW_NS)  # a clock that was set back buys no more time
+            record = _decode(raw)
+            number = int.from_bytes(key, "big")
+            # A clock that was set back must not extend the life of an answer beyond one window.
+            left = min(record.until * MILLISECOND - wall, WINDOW_NS)
             self.once.restore(number, (NodeId(record.sender), record.handler, record.key), record.body, mono + left)
-        self._tidy()
+        self._schedule_delete()
 
     @property
     def fault(self) -> StorageFault | None:
-        """Why nothing can be remembered now: whatever ran would be forgotten, and run again."""
+        """Why no answer can be stored now, or None. A handler that ran meanwhile would run again for a repeat."""
         return self._journal.fault
 
     def keep(self, slot: Slot, body: bytes, done: Done) -> None:
-        """Remember what was answered; ``done`` once that is on disk, with what the handler wrote to spaces, or with
-        why the disk refused both: then it is forgotten."""
+        """Store an answer, and call ``done`` when it is on disk together with the handler's writes to spaces.
+
+        If the commit fails, the answer is forgotten and ``done`` receives the fault.
+        """
         number = self.once.keep(slot, body, self._env.mono())
-        self._tidy()
-        if self._storage is None or self._journal.is_closed:  # the latter: its handler stopped this very node
+        self._schedule_delete()
+        if self._storage is None or self._journal.is_closed:  # the handler may have stopped this node
             done(None)
             return
         until = max(0, self._env.now() + WINDOW_NS) // MILLISECOND
-        record = _encode(_Record(bytes(slot[0]), slot[1], slot[2], until, body))
+        sender, handler, key = slot
+        record = _encode(_Record(bytes(sender), handler, key, until, body))
         self._commit(
             [(ANSWERS, number_bytes(number), record)], [], saved=partial(done, None),
             lost=partial(self._on_lost, slot, done),
         )  # fmt: skip
 
     def commit_writes(self, lost: Callable[[StorageFault], None]) -> None:
-        """Have what a handler wrote to spaces on disk; ``lost`` if that was refused, and taken back."""
+        """Commit a handler's writes to spaces. Call ``lost`` if the commit fails and they are rolled back."""
         self._commit([], [], saved=nothing, lost=lost)
 
     def _on_lost(self, slot: Slot, done: Done, fault: StorageFault) -> None:
         self.once.forget(slot)
-        self._tidy()
+        self._schedule_delete()
         done(fault)
 
-    def _tidy(self) -> None:
-        """What was forgotten is to leave the disk, before long."""
-        gone = self.once.gone()
-        if self._storage is None or not gone or self._is_closed:
-            return  # what is left on disk then, the next start forgets again
-        self._gone += gone
-        if len(self._gone) >= CUT_AT:
-            self._cut()
-        elif self._cutting is None:
-            self._cutting = self._env.call_at(self._env.mono() + CUT_AFTER_NS, self._cut)
+    def _schedule_delete(self) -> None:
+        """Schedule the deletion of forgotten answers from disk."""
+        forgotten = self.once.take_forgotten()
+        if self._storage is None or not forgotten or self._is_closed:
+            return  # the next start forgets again what is left on disk
+        self._forgotten += forgotten
+        if len(self._forgotten) >= CUT_AT:
+            self._delete()
+        elif self._delete_timer is None:
+            self._delete_timer = self._env.call_at(self._env.mono() + CUT_AFTER_NS, self._delete)
 
-    def _cut(self) -> None:
-        self._rest()
-        gone, self._gone = self._gone, []
-        cuts = [(ANSWERS, number_bytes(first), number_bytes(last + 1)) for first, last in _runs(sorted(gone))]
+    def _delete(self) -> None:
+        self._cancel_timer()
+        forgotten = self._forgotten
+        self._forgotten = []
+        cuts = [(ANSWERS, number_bytes(first), number_bytes(last + 1)) for first, last in _runs(sorted(forgotten))]
         self._journal.append([], cuts, saved=nothing)
 
     def close(self) -> None:
-        """Plan nothing more."""
+        """Schedule no further deletions."""
         self._is_closed = True
-        self._rest()
+        self._cancel_timer()
 
-    def _rest(self) -> None:
-        if self._cutting is not None:
-            self._cutting.cancel()
-            self._cutting = None
+    def _cancel_timer(self) -> None:
+        if self._delete_timer is not None:
+            self._delete_timer.cancel()
+            self._delete_timer = None
 
 
 def _runs(numbers: list[int]) -> list[tuple[int, int]]:
-    """Rising numbers as runs without a hole: the first and the last of each."""
+    """Group ascending numbers into consecutive ranges, and return the first and last number of each."""
     runs: list[tuple[int, int]] = []
     for number in numbers:
         if runs and number == runs[-1][1] + 1:

@@ -17,7 +17,7 @@ from mesh.base.errors import AccessDenied, Closed, MeshError
 from mesh.base.extensions import MANIFESTS
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
-from mesh.messaging.calls.answers import Answers
+from mesh.messaging.calls.answers import AnswerStore
 from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import ItemsOf
@@ -34,7 +34,7 @@ from mesh.messaging.content.failures import (
     LOST,
     MANY,
     NO_HANDLER,
-    Fault,
+    HandlerFault,
     denial_body,
     fault_of,
     shortened,
@@ -51,45 +51,49 @@ from mesh.transport.deadlines import timeout_of
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
-HANDLERS_MAX = 1024  # at once for all peers; the next question is answered "busy", the next message dropped
-OF_ONE_PEER_MAX = 512  # so that one that asks without end leaves room for others
+HANDLERS_MAX = 1024  # running at once; beyond that, a request is answered "busy" and a message is dropped
+OF_ONE_PEER_MAX = 512  # so that one peer cannot occupy all handlers
 LONG_POLLS = frozenset(name for manifest in MANIFESTS for name in manifest.long_polls)
-POLLS_MAX = 32_768  # requests to a voter have this limit instead, since each idle watch waits in one
-BYTES_MAX, BYTES_LEAST = 128 << 20, 1 << 20  # of what others said, while it is worked on: half for one peer alone …
-STREAMED = 512 << 10  # … a streamed body counted as its window and one item more
-CALLED_OFF_MAX = 4096  # questions called off that did not come yet, or were over: the oldest are forgotten
+POLLS_MAX = 32_768  # long polls have this limit instead, since each idle watch waits in one
+BYTES_MAX = 128 << 20  # of the bodies that are being handled; one peer may use half of it
+BYTES_LEAST = 1 << 20  # each peer may use this much, whatever the others use
+STREAMED = 512 << 10  # the bytes counted for a streamed body: its window and one more item
+CANCELLED_MAX = 4096  # cancellations of requests that have not arrived or have ended; the oldest are forgotten
 TIMED_OUT_S = 1.0  # a caller that gives up this close to its deadline, and in its last tenth, has timed out
-PARTLY_MAX = 1024  # senders whose letter some handlers took, and others did not; the oldest are forgotten
+PARTLY_MAX = 1024  # senders with a durable message on which only some handlers succeeded; the oldest are forgotten
 NONE = b"\xc0"  # None as MessagePack
 DECLINED = "declined"  # marks a reply under a key that is not stored; it is sent without this mark
 
 
 class Handlers:
-    """The handlers of one node, and those that are running.
-
-    ``items_of`` gives the body of a request that is streamed. Links may open while the node still starts: handlers wait
-    until it has ``begun``. ``held`` counts the bytes that handlers work on, by peer, and replies that wait for space.
-    """
+    """Admits the messages and requests that reach one node, runs their handlers, and sends the replies."""
 
     def __init__(
-        self, env: Env, registry: Registry, out: Outgoing, *, handler_s: float, answers: Answers,
+        self, env: Env, registry: Registry, out: Outgoing, *, handler_s: float, answers: AnswerStore,
         items_of: ItemsOf, held: Shares, begun: asyncio.Event, drop: Drops,
     ) -> None:  # fmt: skip
-        self._env, self._out, self._items_of, self._drop = env, out, items_of, drop
-        self._begun, self._is_over = begun, False
+        self._env = env
+        self._out = out
+        self._items_of = items_of  # opens the body of a request that is streamed
+        self._drop = drop
+        self._begun = begun  # links can open while the node still starts, so handlers wait for this
+        self._is_stopping = False
         self._registry = registry
         self._timeout = timeout_of(env)
-        self.handler_s = handler_s
-        self._answers, self.once = answers, answers.once
-        self._held = held
+        self.handler_s = handler_s  # the default time limit
+        self._answers = answers
+        self.once = answers.once
+        self._held = held  # by peer, the bytes of bodies that are being handled and of replies that wait for space
+        # By peer and request number. A task that its peer cannot cancel has a negative number.
         self._running: dict[tuple[NodeId, int], Timer] = {}
-        self._sizes: dict[tuple[NodeId, int], int] = {}
-        self._polls: set[tuple[NodeId, int]] = set()  # those of ``_running`` that count as no handler
-        self._of_peer: dict[NodeId, int] = {}
-        self._keyed: dict[tuple[NodeId, int], Slot] = {}  # who waits for an answer under a key
-        self._called_off: dict[tuple[NodeId, int], None] = {}  # its word for that may overtake a question
-        self._partly: dict[NodeId, tuple[str, list[Handler]]] = {}  # letters that some handlers took, and others not
-        self._number = 0
+        self._sizes: dict[tuple[NodeId, int], int] = {}  # what each task counts in ``_held``
+        self._polls: set[tuple[NodeId, int]] = set()  # the tasks that are long polls
+        self._of_peer: dict[NodeId, int] = {}  # the number of tasks, without long polls
+        self._keyed: dict[tuple[NodeId, int], Slot] = {}  # requests that wait for an answer under an idempotency key
+        self._cancelled: dict[tuple[NodeId, int], None] = {}  # kept because an ``Abandon`` can overtake its request
+        # By sender: the id of a durable message that will be retried, and the handlers that have succeeded on it.
+        self._partly: dict[NodeId, tuple[str, list[Handler]]] = {}
+        self._number = 0  # of the last task
         self.handles: Handled = {Send: self._on_send, RequestMessage: self._on_request, Abandon: self._on_abandon}
 
     def _on_send(self, peer: NodeId, message: Send) -> None:
@@ -112,12 +116,12 @@ class Handlers:
         if slot := self._keyed.pop(task, None):
             self.once.leave(slot, task)
         elif not self._cancel(task):
-            if len(self._called_off) >= CALLED_OFF_MAX:
-                del self._called_off[next(iter(self._called_off))]
-            self._called_off[task] = None
+            if len(self._cancelled) >= CANCELLED_MAX:
+                del self._cancelled[next(iter(self._cancelled))]
+            self._cancelled[task] = None
 
     def on_send_of(self, sender: NodeId, body: bytes, about: bytes = b"") -> None:
-        """A message of ``sender`` that nobody waits for."""
+        """Start the handlers for a message that needs no reply."""
         if self._registry.denial(sender, ""):
             self._drop(DropReason.DENIED)
         elif not self._registry.on_message:
@@ -129,20 +133,24 @@ class Handlers:
 
     def _on_request(self, peer: NodeId, message: RequestMessage) -> None:
         number = message.number
-        if self._called_off.pop((peer, number), self) is None or (peer, number) in self._running:
-            return  # nobody waits for it, or it came before
+        if (peer, number) in self._cancelled:
+            del self._cancelled[peer, number]
+            return
+        if (peer, number) in self._running:
+            return  # a duplicate
         if denial := self._registry.denial(peer, message.name):
-            self._tell(peer, Reply(number, DENIED, denial_body(denial)))
+            self._refuse(peer, Reply(number, DENIED, denial_body(denial)))
             return
         handler = self._registry.by_name.get(message.name)
         try:
             context = read_about(message.about)
-        except ValueRefused as wrong:
-            self._tell(peer, Reply(number, INVALID, encode_value(str(wrong))))
+        except ValueRefused as error:
+            self._refuse(peer, Reply(number, INVALID, encode_value(str(error))))
             return
         slot = (peer, message.name, context.key) if context.key else None
         size = size_of(message)
-        if slot is not None and self.once.is_under_way(slot):  # looked at first: its answer may not be on disk yet
+        # This comes first because the table has an answer before it is on disk, and it must not be sent until then.
+        if slot is not None and self.once.is_under_way(slot):
             self._wait_for(slot, peer, number)
         elif (
             slot is not None
@@ -151,13 +159,13 @@ class Handlers:
         ):
             self._start(peer, number, partial(self._reply, peer, Reply(number, "", known)), 0)
         elif handler is None if message.name else not self._registry.on_message:
-            self._tell(peer, Reply(number, NO_HANDLER, NONE))
+            self._refuse(peer, Reply(number, NO_HANDLER, NONE))
         elif handler is not None and handler.is_stream:
-            self._tell(peer, Reply(number, MANY, NONE))
+            self._refuse(peer, Reply(number, MANY, NONE))
         elif message.name in LONG_POLLS and slot is None:
             self._start_poll(peer, number, partial(self._answer, peer, message, handler, context), size)
         elif self._is_full(peer, size) or (slot is not None and self._answers.fault is not None):
-            self._tell(peer, Reply(number, BUSY, NONE))
+            self._refuse(peer, Reply(number, BUSY, NONE))
         elif slot is None:
             self._start(peer, number, partial(self._answer, peer, message, handler, context), size)
         else:
@@ -166,13 +174,13 @@ class Handlers:
             self._start(peer, None, partial(self._answer_once, peer, message, handler, context, slot), size)
 
     def _wait_for(self, slot: Slot, peer: NodeId, number: int) -> None:
-        """Answer ``number`` with the others that ask under this key, once its handler ends."""
+        """Add the request to those that are answered when the handler for this idempotency key ends."""
         if self.once.join(slot, (peer, number)):
             self._keyed[peer, number] = slot
         else:
-            self._tell(peer, Reply(number, BUSY, NONE))
+            self._refuse(peer, Reply(number, BUSY, NONE))
 
-    # -- at work -----------------------------------------------------------------------------------------------------
+    # -- running handlers --------------------------------------------------------------------------------------------
 
     def fill(self) -> tuple[int, int]:
         """The running handlers, and their limit."""
@@ -183,20 +191,20 @@ class Handlers:
         return max(self._of_peer.values(), default=0), OF_ONE_PEER_MAX
 
     def _is_full(self, peer: NodeId, size: int) -> bool:
-        """Whether nothing of so many bytes can be begun for ``peer``."""
+        """Whether a body of ``size`` bytes from ``peer`` has to be refused."""
         running = len(self._running) - len(self._polls)
         is_crowded = running >= HANDLERS_MAX or self._of_peer.get(peer, 0) >= OF_ONE_PEER_MAX
-        return self._is_over or is_crowded or not self._held.has_room(peer, size)
+        return self._is_stopping or is_crowded or not self._held.has_space(peer, size)
 
     def _start_poll(self, peer: NodeId, number: int, work: Callable[[], Awaitable[None]], size: int) -> None:
-        if self._is_over or len(self._polls) >= POLLS_MAX or not self._held.has_room(peer, size):
-            self._tell(peer, Reply(number, BUSY, NONE))
+        if self._is_stopping or len(self._polls) >= POLLS_MAX or not self._held.has_space(peer, size):
+            self._refuse(peer, Reply(number, BUSY, NONE))
         else:
             self._polls.add((peer, number))
             self._start(peer, number, work, size)
 
     def _start(self, peer: NodeId, number: int | None, work: Callable[[], Awaitable[None]], size: int) -> None:
-        """Run ``work`` on ``size`` bytes; one that a peer may call off goes by its ``number``."""
+        """Run ``work`` in a task that counts for ``size`` bytes. With a ``number``, the peer can cancel it."""
         self._number += 1
         task = (peer, -self._number if number is None else number)
         if task not in self._polls:
@@ -212,90 +220,99 @@ class Handlers:
             self._ended(task)
 
     def _ended(self, task: tuple[NodeId, int]) -> Timer | None:
-        """It is no longer among those at work."""
-        if (timer := self._running.pop(task, None)) is not None:
-            self._held.take(task[0], -self._sizes.pop(task))
+        """Release what the task has used, and return its handle. Return None if it has ended before."""
+        handle = self._running.pop(task, None)
+        if handle is not None:
+            peer, _ = task
+            self._held.take(peer, -self._sizes.pop(task))
             if task in self._polls:
                 self._polls.remove(task)
-            elif self._of_peer[task[0]] > 1:
-                self._of_peer[task[0]] -= 1
+            elif self._of_peer[peer] > 1:
+                self._of_peer[peer] -= 1
             else:
-                del self._of_peer[task[0]]
-        return timer
+                del self._of_peer[peer]
+        return handle
 
     def _cancel(self, task: tuple[NodeId, int]) -> bool:
-        """End it; whether it was at work."""
-        if (timer := self._ended(task)) is None:  # looked at first: one that never began would not end by itself
+        """Cancel the task, and return whether it was running."""
+        # Release it here: a task that is cancelled before its first step never reaches its ``finally``.
+        handle = self._ended(task)
+        if handle is None:
             return False
-        timer.cancel()
+        handle.cancel()
         return True
 
-    def _tell(self, peer: NodeId, reply: Reply) -> None:
-        """Answer in a word, without a handler."""
+    def _refuse(self, peer: NodeId, reply: Reply) -> None:
+        """Send an error reply without starting a task."""
         if not self._out.send_soon(peer, reply):
             self._drop(DropReason.ANSWER_LOST)
 
     async def _reply(self, peer: NodeId, reply: Reply) -> None:
-        self._held.take(peer, len(reply.body))  # who does not read its answers can ask less and less
+        # The reply counts against the peer's share, so a peer that does not read cannot fill this node's memory.
+        self._held.take(peer, len(reply.body))
         try:
             await self._out.send(peer, reply)
         except MeshError:
-            self._drop(DropReason.ANSWER_LOST)  # whoever asked learns that by itself
+            self._drop(DropReason.ANSWER_LOST)  # the caller notices the lost link, or times out
         finally:
             self._held.take(peer, -len(reply.body))
 
     async def _handle(self, peer: NodeId, body: bytes, about: bytes) -> None:
-        """A message that nobody waits for."""
+        """Handle a message that needs no reply, and count a failure as a drop."""
         fault = await self.take(peer, body, about)
-        if fault is not None and fault.error != BUSY:  # busy: it came before, and is being handled
+        if fault is not None and fault.error != BUSY:  # BUSY marks a duplicate that is still being handled
             self._drop(DROPPED[fault.error])
 
-    async def take(self, peer: NodeId, body: bytes, about: bytes, letter: str = "") -> Fault | None:
-        """Have the message handlers take one message; return None when they did, or had under the same key. What went
-        wrong otherwise: it is logged."""
+    async def take(self, peer: NodeId, body: bytes, about: bytes, letter: str = "") -> HandlerFault | None:
+        """Run the message handlers for one message. ``letter`` is its id if it is durable.
+
+        Returns None if they succeed, or have succeeded under the same idempotency key. Otherwise returns the fault.
+        """
         if letter and (denial := self._registry.denial(peer, "")):
-            return Fault(DENIED, str(denial))
+            return HandlerFault(DENIED, str(denial))
         if not self._registry.on_message:
-            return Fault(NO_HANDLER, "")
+            return HandlerFault(NO_HANDLER, "")
         try:
             context = read_about(about)
-        except ValueRefused as wrong:
-            return fault_of(wrong, f"a message of {peer.short}", NOTHING)
+        except ValueRefused as error:
+            return fault_of(error, f"a message of {peer.short}", NOTHING)
         if (letter or context.key) and (broken := self._answers.fault) is not None:
-            return Fault(DISK, f"nothing ran, it could not be remembered: {broken}")
+            return HandlerFault(DISK, f"nothing ran, it could not be remembered: {broken}")
         if not context.key:
-            return await self._hand_out(peer, body, context, letter)
+            return await self._run_message_handlers(peer, body, context, letter)
         slot: Slot = (peer, "", context.key)
         if self.once.is_under_way(slot):
-            return Fault(BUSY, "a message with the same key is being handled")
+            return HandlerFault(BUSY, "a message with the same key is being handled")
         if self.once.answer(slot, self._env.mono()) is not None:
             return None
         self.once.begin(slot)
         try:
-            if (fault := await self._hand_out(peer, body, context, letter)) is None:
-                self._answers.keep(slot, NONE, _nobody_waits)
+            if (fault := await self._run_message_handlers(peer, body, context, letter)) is None:
+                self._answers.keep(slot, NONE, _ignore_commit)
             return fault
         finally:
             self.once.end(slot)
 
-    async def _hand_out(
+    async def _run_message_handlers(
         self, peer: NodeId, body: bytes, context: Context, letter: str = "", until: float = inf
-    ) -> Fault | None:
-        """One message, to each handler whose annotation its body fits, one after the other: all have their turn, until
-        ``until`` (loop time). What went wrong with the first that failed; with none that it fits, that.
+    ) -> HandlerFault | None:
+        """Pass a message to each handler whose annotation fits its body, one after the other, until the loop time
+        ``until``. Return the first failure, or the type error if no annotation fits.
 
-        A letter that comes again goes to those only that did not take it yet, as long as this is remembered.
+        A durable message that is retried skips the handlers that are known to have succeeded on it.
         """
         await self._begun.wait()
         if self._registry.taps:
             self._registry.taps(Message(body, peer, letter, context))
-        known, took = self._partly.pop(peer, ("", [])) if letter else ("", [])
-        if known != letter:
-            took = []
-        fault: Fault | None = None
+        retried_id, succeeded = self._partly.pop(peer, ("", [])) if letter else ("", [])
+        if retried_id != letter:
+            succeeded = []
+        fault: HandlerFault | None = None
         misfit: BodyRefused | None = None
         for handler in self._registry.on_message:
-            if handler in took or handler not in self._registry.on_message:  # one before it took it away
+            if (
+                handler in succeeded or handler not in self._registry.on_message
+            ):  # an earlier handler may have removed it
                 continue
             span = None
             try:
@@ -305,55 +322,55 @@ class Handlers:
                     limit = min(limit, until - asyncio.get_running_loop().time())
                 with self._registry.hooks.handling("send", "", message) as span:
                     await run_handler(handler.call, message, limit, self._timeout)
-            except BodyRefused as wrong:
-                misfit = misfit or wrong
-            except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
-                cancel_if_stopping(wrong, self._out)
-                failed = fault_of(wrong, f"a message of {peer.short}", context, span)
+            except BodyRefused as error:
+                misfit = misfit or error
+            except Exception as error:  # noqa: BLE001 - a handler may raise anything; it is logged and reported
+                cancel_if_stopping(error, self._out)
+                failed = fault_of(error, f"a message of {peer.short}", context, span)
                 fault = fault or failed
             else:
-                took.append(handler)
-        if fault is None and misfit is not None and not took:
+                succeeded.append(handler)
+        if fault is None and misfit is not None and not succeeded:
             return fault_of(misfit, f"a message of {peer.short}", context)
-        if fault is not None and letter and took:
+        if fault is not None and letter and succeeded:
             if len(self._partly) >= PARTLY_MAX:
                 del self._partly[next(iter(self._partly))]
-            self._partly[peer] = letter, took
+            self._partly[peer] = letter, succeeded
             self._answers.commit_writes(lost=partial(self._forget_partly, peer))
         return fault
 
     def _forget_partly(self, peer: NodeId, fault: StorageFault) -> None:
-        """What those that took the letter wrote to spaces was taken back: it goes to all of them again."""
+        """The writes of the handlers that succeeded were rolled back, so all handlers have to run again."""
         self._partly.pop(peer, None)
 
     async def _answer(self, peer: NodeId, message: RequestMessage, handler: Handler | None, context: Context) -> None:
-        """A question whose asker may call it off."""
-        reply = await self._ask(peer, message, handler, context)
+        """Answer a request without an idempotency key. Its caller can cancel this."""
+        reply = await self._run_request(peer, message, handler, context)
         if reply is None:
-            self._drop(DropReason.HANDLER_TIMEOUT)  # so is its asker, who no longer waits
+            self._drop(DropReason.HANDLER_TIMEOUT)  # the caller has timed out too, and needs no reply
         else:
             await self._reply(peer, reply)
 
     async def _answer_once(
         self, peer: NodeId, message: RequestMessage, handler: Handler | None, context: Context, slot: Slot
     ) -> None:
-        """A question under a key: to its end, for whoever waits for it by then."""
+        """Run a request with an idempotency key to its end, and answer all repeats that wait for it by then."""
         reply: Reply | None = None
         try:
-            reply = await self._ask(peer, message, handler, context)
+            reply = await self._run_request(peer, message, handler, context)
             if reply is not None and not reply.error:
-                reply = await self._kept(slot, reply)
+                reply = await self._store_reply(slot, reply)
             elif reply is not None and reply.error == DECLINED:
                 reply = Reply(reply.number, "", reply.body)
         finally:
             waiting = self.once.end(slot)
-        for asker, number in waiting:
+        for caller, number in waiting:
             if reply is not None:
-                await self._reply(asker, Reply(number, reply.error, reply.body))
-            self._keyed.pop((asker, number), None)
+                await self._reply(caller, Reply(number, reply.error, reply.body))
+            self._keyed.pop((caller, number), None)
 
-    async def _kept(self, slot: Slot, reply: Reply) -> Reply:
-        """``reply`` once it is remembered; what to say instead when the disk refused it."""
+    async def _store_reply(self, slot: Slot, reply: Reply) -> Reply:
+        """Return ``reply`` when it is on disk, or an error reply if writing it fails."""
         kept: asyncio.Future[StorageFault | None] = asyncio.get_running_loop().create_future()
         self._answers.keep(slot, reply.body, lambda fault: None if kept.done() else kept.set_result(fault))
         if (fault := await kept) is None:
@@ -361,18 +378,23 @@ class Handlers:
         words = f"it ran, but could not be remembered, and what it wrote to spaces was taken back: {fault}"
         return Reply(reply.number, DISK, encode_value(shortened(words)))
 
-    async def _ask(
+    async def _run_request(
         self, peer: NodeId, message: RequestMessage, handler: Handler | None, context: Context
     ) -> Reply | None:  # fmt: skip
-        """The answer of ``handler`` (None: it is a message, and those for messages take it), or what went wrong. None:
-        the asker's own time is up; one that has a key waits for no time."""
-        number, budget = message.number, message.budget_ms / 1000
+        """Run ``handler`` and return its reply. Without a handler, this is a message that wants an acknowledgement.
+
+        Returns None if the caller's timeout has passed. That timeout does not apply with an idempotency key.
+        """
+        number = message.number
+        budget = message.budget_ms / 1000
         loop = asyncio.get_running_loop()
         deadline = loop.time() + budget
         if not self._begun.is_set():
             await self._begun.wait()
         if handler is None:
-            fault = await self._hand_out(peer, message.body, context, until=inf if context.key else deadline)
+            fault = await self._run_message_handlers(
+                peer, message.body, context, until=inf if context.key else deadline
+            )
             if fault is None:
                 return Reply(number, "", NONE)
             is_over = fault.error == LATE and not context.key and loop.time() >= deadline
@@ -395,47 +417,50 @@ class Handlers:
             return Reply(number, "", encode_body(answer))
         except OutOfTime as late:
             return None if limit >= budget and not context.key else Reply(number, FAILED, encode_value(str(late)))
-        except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
-            cancel_if_stopping(wrong, self._out)
+        except Exception as error:  # noqa: BLE001 - a handler may raise anything; it is logged and reported
+            cancel_if_stopping(error, self._out)
             is_own = message.name in self._registry.hooks.own
-            if isinstance(wrong, AccessDenied) and is_own:  # a program's handler may have done part of its work
-                return Reply(number, DENIED, denial_body(wrong))
-            fault = fault_of(wrong, f"the question {message.name!r} of {peer.short}", context, span)
+            if isinstance(error, AccessDenied) and is_own:  # a program's handler may have done part of its work
+                return Reply(number, DENIED, denial_body(error))
+            fault = fault_of(error, f"the question {message.name!r} of {peer.short}", context, span)
             return Reply(number, fault.error, encode_value(fault.words))
 
-    # -- ends --------------------------------------------------------------------------------------------------------
+    # -- lost peers and shutdown -------------------------------------------------------------------------------------
 
     def peers(self) -> list[NodeId]:
         """The members for whose requests a handler runs."""
         return [peer for peer, number in (*self._running, *self._keyed) if number >= 0]
 
     def lost(self, peer: NodeId) -> None:
-        """There is no way to ``peer`` any more: handlers that work for its questions are cancelled."""
-        for task in [each for each in self._running if each[0] == peer and each[1] >= 0]:
-            self._cancel(task)
-        for asker in [each for each in self._keyed if each[0] == peer]:
-            self.once.leave(self._keyed.pop(asker), asker)
+        """Cancel the requests of ``peer``, which is unreachable. Handlers with an idempotency key continue."""
+        for sender, number in list(self._running):
+            if sender == peer and number >= 0:
+                self._cancel((sender, number))
+        for sender, number in list(self._keyed):
+            if sender == peer:
+                slot = self._keyed.pop((sender, number))
+                self.once.leave(slot, (sender, number))
 
     def finish(self) -> None:
-        """The node ends: begin no more, what they would do with it fails."""
-        self._is_over = True
+        """Start no further handlers. The node is stopping, so their calls to it would fail."""
+        self._is_stopping = True
 
     def close(self) -> None:
-        """End every handler; nothing is answered any more."""
+        """Cancel all handlers without a reply."""
         for task in list(self._running):
             self._cancel(task)
 
 
-def cancel_if_stopping(wrong: Exception, out: Outgoing) -> None:
+def cancel_if_stopping(error: Exception, out: Outgoing) -> None:
     """A handler that finds its node closed while the queues drain has not failed: the stop has ended it."""
-    if out.is_draining and isinstance(wrong, Closed):
-        raise asyncio.CancelledError from wrong
+    if out.is_draining and isinstance(error, Closed):
+        raise asyncio.CancelledError from error
 
 
-def size_of(question: RequestMessage | StreamOpen) -> int:
-    """The bytes it takes to work on it."""
-    return len(question.body) + len(question.about) + (STREAMED if question.items else 0)
+def size_of(request: RequestMessage | StreamOpen) -> int:
+    """Return the bytes that a request counts against its peer's share."""
+    return len(request.body) + len(request.about) + (STREAMED if request.items else 0)
 
 
-def _nobody_waits(fault: StorageFault | None) -> None:
-    """A message's answer: nobody is told. Refused by the disk it is forgotten, so a repeat runs."""
+def _ignore_commit(fault: StorageFault | None) -> None:
+    """A message has no reply to hold back. If its key could not be stored, a repeat runs the handlers again."""

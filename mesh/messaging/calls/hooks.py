@@ -1,4 +1,4 @@
-"""Hooks around each call and each handler, for traces and metrics: ``node.instrument``."""
+"""CallHooks around each call and each handler, for traces and metrics: ``node.instrument``."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from mesh.messaging.content.trace import Cause, handler_span, sender_span
 from mesh.transport.identity import NodeId
 
 OWN = "mesh/"  # the names of the requests of extensions begin with this
-CALLED_OFF = (asyncio.CancelledError, GeneratorExit)  # by the program, or because nobody waits for it any more
+CANCELLED = (asyncio.CancelledError, GeneratorExit)
 
 Kind: TypeAlias = Literal["send", "request", "stream", "publish", "broadcast"]
 
@@ -51,7 +51,7 @@ class CallInfo:
 Hook = Callable[[CallInfo], AbstractContextManager[Any]]
 
 
-class Hooks(Callbacks[Hook]):
+class CallHooks(Callbacks[Hook]):
     """The hooks of one node. While it runs, ``spans`` records a span around them."""
 
     spans: Spans | None = None
@@ -71,39 +71,44 @@ class Hooks(Callbacks[Hook]):
         cause: Cause = None,
         variables: Variables | None = None,
     ) -> AbstractContextManager[bytes]:
-        """Around a call; gives what travels beside it. ``variables`` as in ``Around``."""
+        """Return a context manager for an outgoing call, which gives the encoded metadata to send with it."""
         if kind != "publish" and name in self.own:
             return nullcontext(context.about)
         span = None if self.spans is None else sender_span(self.spans, kind, name, peer, context, cause)
         if not self._callbacks:
             return span or nullcontext(context.about)
-        return Calling(self, CallInfo(kind, name, peer, False, context.trace), span, context, variables)
+        return CallScope(self, CallInfo(kind, name, peer, False, context.trace), span, context, variables)
 
-    def handling(self, kind: Kind, name: str, what: Message[Any] | Request[Any]) -> AbstractContextManager[Span | None]:
-        """Around a handler's run; gives its span."""
+    def handling(
+        self, kind: Kind, name: str, received: Message[Any] | Request[Any]
+    ) -> AbstractContextManager[Span | None]:
+        """Return a context manager for a run of a handler, which gives its span."""
         if name in self.own:
             return _NOTHING
-        span = None if self.spans is None else handler_span(self.spans, name, what)
+        span = None if self.spans is None else handler_span(self.spans, name, received)
         if not self._callbacks:
             return span or _NOTHING
-        return Around(self, CallInfo(kind, name, what.sender, True, what.trace), span)
+        return HookScope(self, CallInfo(kind, name, received.sender, True, received.trace), span)
 
 
 _NOTHING: AbstractContextManager[None] = nullcontext()
 
 
-class Around:
-    """One call, within all hooks: the first is the outermost. They see the exception that it ends with, and change
-    nothing by what they raise or return.
+class HookScope:
+    """Runs all hooks around one call, the first one outermost. A hook sees the call's exception, but cannot change the
+    outcome by received it raises or returns.
 
-    ``variables``: run them in a context of their own, for a call that its program goes in and out of (a stream).
+    ``variables`` is a context in which to run the hooks. A stream needs one, since other code runs between its reads.
     """
 
-    __slots__ = ("_began", "_call", "_hooks", "_inside", "_span", "_variables")
+    __slots__ = ("_began", "_call", "_entered", "_hooks", "_span", "_variables")
 
-    def __init__(self, hooks: Hooks, call: CallInfo, span: Span | None, variables: Variables | None = None) -> None:
-        self._hooks, self._call, self._span, self._variables = hooks, call, span, variables
-        self._inside: list[tuple[Callback[Hook], AbstractContextManager[Any]]] = []
+    def __init__(self, hooks: CallHooks, call: CallInfo, span: Span | None, variables: Variables | None = None) -> None:
+        self._hooks = hooks
+        self._call = call
+        self._span = span
+        self._variables = variables
+        self._entered: list[tuple[Callback[Hook], AbstractContextManager[Any]]] = []
 
     def __enter__(self) -> Any:
         if self._span is not None:
@@ -117,44 +122,50 @@ class Around:
             try:
                 scope = self._run(hook.call, self._call)
                 self._run(scope.__enter__)
-            except Exception as wrong:  # noqa: BLE001 - a program's hook may raise anything
-                hook.failed(wrong)
+            except Exception as error:  # noqa: BLE001 - a program's hook may raise anything
+                hook.failed(error)
             else:
-                self._inside.append((hook, scope))
+                self._entered.append((hook, scope))
 
     def __exit__(
-        self, kind: type[BaseException] | None, wrong: BaseException | None, trace: TracebackType | None
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         call = self._call
         call.duration_s = asyncio.get_running_loop().time() - self._began
-        call.outcome = "ok" if kind is None else "cancelled" if kind in CALLED_OFF else kind.__name__
-        while self._inside:
-            hook, scope = self._inside.pop()
+        if kind is None:
+            call.outcome = "ok"
+        elif kind in CANCELLED:
+            call.outcome = "cancelled"
+        else:
+            call.outcome = kind.__name__
+        while self._entered:
+            hook, scope = self._entered.pop()
             try:
-                self._run(scope.__exit__, kind, wrong, trace)
-            except Exception as raised:  # noqa: BLE001 - the same
-                if raised is not wrong:
+                self._run(scope.__exit__, kind, error, trace)
+            except Exception as raised:  # noqa: BLE001 - a program's hook may raise anything
+                if raised is not error:
                     hook.failed(raised)
         if self._span is not None:
-            self._span.__exit__(kind, wrong, trace)
+            self._span.__exit__(kind, error, trace)
 
     def _run(self, function: Callable[..., Any], *values: Any) -> Any:
         return function(*values) if self._variables is None else self._variables.run(function, *values)
 
 
-class Calling(Around):
-    """The same for a call of this node: gives what travels beside it, under the trace that the hooks chose."""
+class CallScope(HookScope):
+    """The scope of an outgoing call. It gives the encoded metadata, with the trace that the hooks have chosen."""
 
     __slots__ = ("_context",)
 
     def __init__(
-        self, hooks: Hooks, call: CallInfo, span: Sending | None, context: Context, variables: Variables | None
+        self, hooks: CallHooks, call: CallInfo, span: Sending | None, context: Context, variables: Variables | None
     ) -> None:
         super().__init__(hooks, call, span, variables)
         self._context = context
 
     def __enter__(self) -> bytes:
-        span, context = self._span, self._context
+        span = self._span
+        context = self._context
         if isinstance(span, Sending):
             span.__enter__()
             context = span.context
@@ -165,5 +176,6 @@ class Calling(Around):
             context = replace(context, trace=chosen)
             if span is not None:  # the receiver's span names this one as its parent
                 span.parent_id = span.parent_id if chosen.id == span.trace_id else ""
-                span.trace_id, span.span_id = chosen.id, chosen.span
+                span.trace_id = chosen.id
+                span.span_id = chosen.span
         return context.about

@@ -1,10 +1,10 @@
 """Idempotency keys: the handler runs once, however often a request or message is repeated under the same key.
 
-Whoever repeats gets what the first one got: at once if it is answered, together with it if it is under way. Handlers
-under a key run to their end, also when the caller gave up, so that a repeat after a timeout finds the answer. A handler
-that failed is forgotten, so a repeat tries again. Keys are the sender's own: nobody answers for another's.
+A repeat gets the first answer: at once if it is known, or else when the running handler ends. A handler with a key runs
+to its end even if the caller has given up, so that a repeat after a timeout finds the answer. A failure is not
+remembered, so a repeat tries again. Each sender has its own keys, and cannot get the answers of another.
 
-Answers are numbered as they come, and never renumbered: that is how ``answers.py`` keeps them on disk.
+Answers are numbered in order and keep their numbers, under which ``answers.py`` stores them on disk.
 """
 
 from __future__ import annotations
@@ -14,15 +14,16 @@ from typing import NamedTuple, TypeAlias
 from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
 
-ANSWERS_MAX = 4096  # remembered; past it the oldest are forgotten, and so
-BYTES_MAX = 8 << 20  # past so many bytes of answers
-WINDOW_NS = 600 * SECOND  # and after so long
-SHARE = 2  # one sender has at most half of either: past that its own oldest go, and nobody else's
-EXTRA = 512  # bytes of memory an answer costs beside its body
-ASKERS_MAX = 64  # that wait for one handler under one key; the next is told to come again
+# Beyond any of these three limits, the oldest answers are forgotten.
+ANSWERS_MAX = 4096
+BYTES_MAX = 8 << 20
+WINDOW_NS = 600 * SECOND
+SHARE = 2  # one sender may use half of the answers and bytes; beyond that, it evicts only its own
+EXTRA = 512  # bytes of memory that an answer costs beside its body
+ASKERS_MAX = 64  # requests that wait under one key; a further one is answered "busy"
 
 Slot: TypeAlias = tuple[NodeId, str, str]  # sender, handler ("" for messages), key
-Asker: TypeAlias = tuple[NodeId, int]  # a peer, and the number it asks under
+Asker: TypeAlias = tuple[NodeId, int]  # a peer and the number of its request
 
 
 class _Answer(NamedTuple):
@@ -35,8 +36,8 @@ class _Answer(NamedTuple):
         return len(self.body) + EXTRA
 
 
-class _Held:
-    """Answers in the order in which they came, and what they weigh."""
+class _AnswerQueue:
+    """Answers in the order of their creation, and their total size."""
 
     __slots__ = ("bytes", "slots")
 
@@ -54,24 +55,24 @@ class _Held:
         return answer
 
     def excess(self, share: int) -> Slot | None:
-        """The oldest, if there are more than a ``share`` of what may be remembered."""
+        """Return the oldest slot if these answers exceed ``1 / share`` of a limit."""
         if len(self.slots) * share <= ANSWERS_MAX and self.bytes * share <= BYTES_MAX:
             return None
         return next(iter(self.slots))
 
 
-class Once:
-    """The keys of one node's handlers: under way, or answered. Time is monotonic ns, given."""
+class IdempotencyTable:
+    """The idempotency keys of one node, each either under way or answered. Times are monotonic nanoseconds."""
 
     def __init__(self) -> None:
-        self._waiting: dict[Slot, list[Asker]] = {}  # under way, and who asked again meanwhile
-        self._all = _Held()
-        self._of: dict[NodeId, _Held] = {}
-        self._number = 0
-        self._gone: list[int] = []
+        self._waiting: dict[Slot, list[Asker]] = {}  # the keys under way, and the requests that wait for them
+        self._all = _AnswerQueue()
+        self._of: dict[NodeId, _AnswerQueue] = {}  # the same answers, by sender
+        self._number = 0  # of the last answer
+        self._forgotten: list[int] = []
 
     def answer(self, slot: Slot, now: int) -> bytes | None:
-        """What was answered to it, if that is remembered."""
+        """Return the stored answer, if there is one."""
         self._expire(now)
         found = self._all.slots.get(slot)
         return None if found is None else found.body
@@ -83,11 +84,11 @@ class Once:
         return slot in self._waiting
 
     def begin(self, slot: Slot) -> None:
-        """It is under way now; ``end`` follows, whatever happens."""
+        """Mark the key as under way. The caller must call ``end``, even after a failure."""
         self._waiting[slot] = []
 
     def join(self, slot: Slot, asker: Asker) -> bool:
-        """Let ``asker`` be among those that ``end`` gives back. False: there are enough of them already."""
+        """Add a request to those that wait for the key. Return False if too many wait."""
         waiting = self._waiting[slot]
         if len(waiting) >= ASKERS_MAX:
             return False
@@ -95,28 +96,29 @@ class Once:
         return True
 
     def leave(self, slot: Slot, asker: Asker) -> None:
-        """``asker`` waits for it no more."""
+        """Remove a request from those that wait for the key."""
         if asker in self._waiting.get(slot, ()):
             self._waiting[slot].remove(asker)
 
     def end(self, slot: Slot) -> list[Asker]:
-        """It is over; ``keep`` was called before if it did not fail. Who waited for it."""
+        """End the run, and return the requests that wait for it. After a success, call ``keep`` first."""
         return self._waiting.pop(slot)
 
     # -- answered ----------------------------------------------------------------------------------------------------
 
     def keep(self, slot: Slot, body: bytes, now: int) -> int:
-        """Remember what was answered; the number of this answer."""
+        """Remember an answer, and return its number."""
         self._number += 1
         self.restore(self._number, slot, body, now + WINDOW_NS)
         return self._number
 
     def restore(self, number: int, slot: Slot, body: bytes, until: int) -> None:
-        """Remember an answer of an earlier life. They come in the order of their numbers, before all others."""
+        """Add an answer and evict what exceeds the limits. Answers must be added in the order of their numbers."""
         self._number = max(self._number, number)
         self.forget(slot)
         answer = _Answer(number, until, body)
-        held = self._of.setdefault(slot[0], _Held())
+        sender, _, _ = slot
+        held = self._of.setdefault(sender, _AnswerQueue())
         self._all.add(slot, answer)
         held.add(slot, answer)
         while (old := held.excess(SHARE)) is not None:
@@ -125,18 +127,20 @@ class Once:
             self.forget(old)
 
     def forget(self, slot: Slot) -> None:
-        """It was not answered, as far as anybody knows."""
+        """Remove the answer, so that a repeat runs the handler again."""
         if (answer := self._all.take(slot)) is not None:
-            held = self._of[slot[0]]
+            sender, _, _ = slot
+            held = self._of[sender]
             held.take(slot)
             if not held.slots:
-                del self._of[slot[0]]
-            self._gone.append(answer.number)
+                del self._of[sender]
+            self._forgotten.append(answer.number)
 
-    def gone(self) -> list[int]:
-        """The numbers of answers that were forgotten since this was asked last."""
-        gone, self._gone = self._gone, []
-        return gone
+    def take_forgotten(self) -> list[int]:
+        """Return the numbers of the answers that were forgotten since the last call."""
+        forgotten = self._forgotten
+        self._forgotten = []
+        return forgotten
 
     def _expire(self, now: int) -> None:
         while self._all.slots:

@@ -1,7 +1,7 @@
 """Sends a message or a request to one node, and waits for the reply until the timeout.
 
-A message is handled once or not at all. A question is answered, fails with a typed error, or its
-time runs out; its handler is cancelled when nobody waits for it any more.
+A message is handled at most once. A request is answered, fails with a typed error, or times out. Its handler is
+cancelled when the caller no longer waits.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ PRIORITIES = ("high", "normal", "low")
 Priority = Literal["high", "normal", "low"]
 # The lane of each priority, and whether its messages overtake those that wait there.
 _LANES = {"high": (Lane.DIRECT, True), "normal": (Lane.DIRECT, False), "low": (Lane.SYNC, False)}
-AGAIN_S = 0.2  # how often a way is looked for (guess: a link comes up in less)
+AGAIN_S = 0.2  # between attempts to reach a peer; an estimate of the time that a new link needs
 
 
 class Direct:
@@ -38,8 +38,10 @@ class Direct:
     def __init__(self, out: Outgoing, *, first: int, timeout: Timeout) -> None:
         self._timeout = timeout
         self._out = out
+        # By number: the peer, the name and the answer.
         self._waiting: dict[int, tuple[NodeId, str, asyncio.Future[Any]]] = {}
-        self._first = self._number = first
+        self._first = first
+        self._number = first  # of the last request
         self.messages_sent = 0
         self.handles: Handled = {Reply: self._on_reply}
 
@@ -53,11 +55,14 @@ class Direct:
     async def send(
         self, peer: NodeId, body: bytes, about: bytes, ttl_s: float | None = None, priority: Priority = "normal"
     ) -> None:
-        """Queue ``body`` for ``peer``; waits only for room on the way. Raises ``NotReached`` and ``Expired``: nothing
-        was sent. What has not left this node after ``ttl_s`` never does, here or with those on the way. A low priority
-        goes behind topics and repair, and has room of its own."""
+        """Queue ``body`` for ``peer``, waiting only for space. ``NotReached`` and ``Expired`` mean nothing was sent.
+
+        This node and the relays drop a message that is still queued after ``ttl_s``. A message of low priority uses the
+        lane of anti-entropy, behind topics.
+        """
         self.messages_sent += 1
-        message, (lane, urgent) = Send(body, about), _LANES[priority]
+        message = Send(body, about)
+        lane, urgent = _LANES[priority]
         ttl_ns = 0 if ttl_s is None else max(1, int(ttl_s * SECOND))
         out = self._out
         if out.is_near(peer) and out.link_soon(peer) is None and out.try_send(peer, message, lane, urgent, ttl_ns):
@@ -72,8 +77,10 @@ class Direct:
     async def deliver(
         self, peer: NodeId, body: bytes, about: bytes, timeout_s: float, priority: Priority = "normal"
     ) -> None:
-        """Return when the message handler of ``peer`` took ``body``. While there is no way, nothing was sent, and it is
-        tried again until ``timeout_s`` is over. Raises what ``request`` raises."""
+        """Return when the message handlers of ``peer`` have succeeded. Raises what ``request`` raises.
+
+        ``NotReached`` means that nothing was sent, so it is safe to retry on it until ``timeout_s`` has passed.
+        """
         loop = asyncio.get_running_loop()
         until = loop.time() + timeout_s
         while True:
@@ -92,9 +99,11 @@ class Direct:
         self, peer: NodeId, name: str, body: bytes, about: bytes, timeout_s: float | None,
         priority: Priority = "normal", items: int = 0,
     ) -> Any:  # fmt: skip
-        """The answer of ``peer``'s handler ``name`` ("": the one for messages); ``items``: see ``messages.Request``.
-        Raises ``NotReached``, ``AnswerLost``, ``RequestTimeout``, ``NoHandler``, ``HandlerFailed`` or ``Busy``; each
-        says what became of the question."""
+        """Call the handler ``name`` of ``peer``, or with "" its message handlers, and return the answer.
+
+        ``items`` is the number of a streamed body, or 0. Raises ``NotReached``, ``AnswerLost``, ``RequestTimeout``,
+        ``NoHandler``, ``HandlerFailed`` or ``Busy``.
+        """
         timeout_s = min(BUDGET_MS_MAX / 1000 if timeout_s is None else timeout_s, BUDGET_MS_MAX / 1000)
         budget_ms = max(0, int(timeout_s * 1000))
         lane, urgent = _LANES[priority]
@@ -106,7 +115,8 @@ class Direct:
                 await self._out.send_linked(
                     peer, RequestMessage(number, name, budget_ms, body, about, items), lane, urgent
                 )
-                self._waiting[number] = peer, name or ON_MESSAGE, answer  # what was not sent is not lost with a link
+                # Registered only now, so that a lost link does not fail a request that was never sent on it.
+                self._waiting[number] = peer, name or ON_MESSAGE, answer
                 return await answer
         except TimeoutError:
             if number not in self._waiting:
@@ -120,14 +130,17 @@ class Direct:
     # -- the link's side -------------------------------------------------------------------------------------------
 
     def lost(self, peer: NodeId) -> None:
-        """``peer`` is gone, or its link is: its questions fail."""
+        """Fail the requests to ``peer``, which is down or has lost its link."""
         for asked, name, answer in list(self._waiting.values()):
             if asked == peer and not answer.done():
                 answer.set_exception(AnswerLost(peer, name))
 
     def is_open(self, peer: NodeId, number: int) -> bool:
         """Whether that request waits for a reply of ``peer``."""
-        return (asked := self._waiting.get(number)) is not None and asked[0] == peer and not asked[2].done()
+        if number not in self._waiting:
+            return False
+        asked, _, answer = self._waiting[number]
+        return asked == peer and not answer.done()
 
     def give_up(self, peer: NodeId, number: int) -> None:
         """Fail that request: no reply will come."""
@@ -141,21 +154,22 @@ class Direct:
 
     def peers(self) -> list[NodeId]:
         """The members whose replies are outstanding."""
-        return [each[0] for each in self._waiting.values()]
+        return [peer for peer, _, _ in self._waiting.values()]
 
     def _on_reply(self, peer: NodeId, reply: Reply) -> None:
-        """``peer`` answered."""
-        asked = self._waiting.get(reply.number)
-        if asked is None or asked[0] != peer or asked[2].done():
-            return  # too late, or not asked of this peer: nobody waits
-        _, name, answer = asked
+        waiting = self._waiting.get(reply.number)
+        if waiting is None:
+            return  # the caller has given up
+        asked, name, answer = waiting
+        if asked != peer or answer.done():  # numbers can be guessed, so only the peer that was asked may answer
+            return
         if reply.error:
             answer.set_exception(failure(peer, name, reply.error, reply.body))
             return
         try:
             answer.set_result(decode_value(reply.body, extended=True))
-        except ValueRefused as wrong:
-            answer.set_exception(HandlerFailed(peer, name, f"its answer cannot be decoded: {wrong}"))
+        except ValueRefused as error:
+            answer.set_exception(HandlerFailed(peer, name, f"its answer cannot be decoded: {error}"))
 
     def close(self) -> None:
         """Fail every request that waits for its reply."""

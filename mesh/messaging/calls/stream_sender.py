@@ -26,7 +26,7 @@ from mesh.messaging.content.failures import (
     LOST,
     NO_HANDLER,
     ONE,
-    Fault,
+    HandlerFault,
     denial_body,
     fault_of,
     shortened,
@@ -42,23 +42,27 @@ from mesh.transport.codec import encode_value
 from mesh.transport.deadlines import timeout_of
 from mesh.transport.identity import NodeId
 
-FEEDS_MAX = 1024  # generators at work here at once; the next is answered "busy"
+FEEDS_MAX = 1024  # generators that run at once; a further stream is answered "busy"
 OF_ONE_PEER_MAX = 512
 
 
-class _Feed:
-    """How far one generator of ours may send; over others also what its reader has not got yet."""
+class _OutgoingStream:
+    """The sending end of one stream."""
 
-    __slots__ = ("allowed", "beat", "end", "heard", "is_far", "kept", "room", "sent", "seq", "size", "task")
+    __slots__ = ("allowed", "beat", "end", "has_credit", "heard", "is_relayed", "kept", "sent", "seq", "size", "task")
 
     task: Timer
 
-    def __init__(self, allowed: int, is_far: bool, now: int, size: int) -> None:
-        self.allowed, self.is_far, self.heard, self.size = allowed, is_far, now, size
-        self.sent = self.seq = 0
-        self.room = asyncio.Event()
-        self.kept: deque[StreamItem] = deque()  # at most one window and one item
-        self.end: StreamEnd | None = None
+    def __init__(self, allowed: int, is_relayed: bool, now: int, size: int) -> None:
+        self.allowed = allowed  # bytes that the reader has granted in all
+        self.is_relayed = is_relayed
+        self.heard = now  # when the last grant arrived
+        self.size = size  # what the stream counts against its peer's share
+        self.sent = 0  # bytes
+        self.seq = 0  # the number of the last item
+        self.has_credit = asyncio.Event()
+        self.kept: deque[StreamItem] = deque()  # relayed and not acknowledged: at most one window and one item
+        self.end: StreamEnd | None = None  # of a relayed stream, for repeats
         self.beat: Timer | None = None
 
 
@@ -70,52 +74,63 @@ class StreamSenders:
         self, env: Env, registry: Registry, out: Outgoing, *, on_fault: Callable[[NodeId, str], None],
         items_of: ItemsOf, held: Shares, begun: asyncio.Event, first: int, drop: Drops,
     ) -> None:  # fmt: skip
-        self._env, self._registry, self._out = env, registry, out
-        self._on_fault, self._items_of, self._drop = on_fault, items_of, drop
-        self._held, self._begun, self._is_over = held, begun, False
-        self._feeds: dict[tuple[NodeId, int], _Feed] = {}
+        self._env = env
+        self._registry = registry
+        self._out = out
+        self._on_fault = on_fault  # reports a peer that has broken the protocol
+        self._items_of = items_of
+        self._drop = drop
+        self._held = held
+        self._begun = begun
+        self._is_stopping = False
+        self._feeds: dict[tuple[NodeId, int], _OutgoingStream] = {}
         self._of_peer: Counter[NodeId] = Counter()
-        self._offers: dict[int, UploadStream] = {}
+        self._offers: dict[int, UploadStream] = {}  # streamed bodies that their receiver has not opened yet
         self._number = first
         self.handles: Handled = {StreamOpen: self._on_open, StreamGrant: self._on_grant, StreamStop: self._on_stop}
 
     @contextmanager
     def offer(self, peer: NodeId, items: AsyncIterable[Any]) -> Iterator[int]:
-        """While this lasts ``peer`` may read ``items``, once: the body of a question, which names them by this number.
-        What they raise, this raises."""
+        """Let ``peer`` read ``items`` once during the block. Gives the number by which a request names them.
+
+        An exception of ``items`` is raised here, instead of the error that it causes on ``peer``.
+        """
         self._number += 1
-        number, offer = self._number, UploadStream(peer, items)
+        number = self._number
+        offer = UploadStream(peer, items)
         self._offers[number] = offer
         try:
             yield number
-        except MeshError as told:
-            if offer.wrong is None:
+        except MeshError as remote_error:
+            if offer.error is None:
                 raise
-            raise offer.wrong from told
+            raise offer.error from remote_error
         finally:
             self._offers.pop(number, None)
             for key in [key for key, feed in self._feeds.items() if feed is offer.feed]:
                 self._cancel(key)
-                self._out.send_soon(peer, StreamEnd(key[1], LOST, b"\xc0"))
-        if offer.wrong is not None:
-            raise offer.wrong
+                _, stream_number = key
+                self._out.send_soon(peer, StreamEnd(stream_number, LOST, b"\xc0"))
+        if offer.error is not None:
+            raise offer.error
 
-    # -- the reader's side -------------------------------------------------------------------------------------------
+    # -- messages from the reader ------------------------------------------------------------------------------------
 
     def fill(self) -> tuple[int, int]:
         """The streams that are being sent, and their limit."""
         return len(self._feeds), FEEDS_MAX
 
     def _on_open(self, peer: NodeId, message: StreamOpen) -> None:
-        key, handler = (peer, message.number), self._maker(peer, message)
-        is_far = not self._out.is_near(peer)
-        size = size_of(message) + (STREAMED if is_far else 0)  # kept until the reader has it
+        key = (peer, message.number)
+        handler = self._take_handler(peer, message)
+        is_relayed = not self._out.is_near(peer)
+        size = size_of(message) + (STREAMED if is_relayed else 0)  # relayed items are kept until they are acknowledged
         is_crowded = len(self._feeds) >= FEEDS_MAX or self._of_peer[peer] >= OF_ONE_PEER_MAX
         if key in self._feeds:
             self._on_fault(peer, "a stream has a number of its own")
         elif message.name and (denial := self._registry.denial(peer, message.name)):
             self._out.send_soon(peer, StreamEnd(message.number, DENIED, denial_body(denial)))
-        elif self._is_over or is_crowded or not self._held.has_room(peer, size):
+        elif self._is_stopping or is_crowded or not self._held.has_space(peer, size):
             self._out.send_soon(peer, StreamEnd(message.number, BUSY, b"\xc0"))
         elif handler is None:
             self._out.send_soon(peer, StreamEnd(message.number, NO_HANDLER if message.name else LOST, b"\xc0"))
@@ -124,8 +139,8 @@ class StreamSenders:
         else:
             self._of_peer[peer] += 1
             self._held.take(peer, size)
-            feed = self._feeds[key] = _Feed(message.credit, is_far, self._env.mono(), size)
-            if feed.is_far:
+            feed = self._feeds[key] = _OutgoingStream(message.credit, is_relayed, self._env.mono(), size)
+            if feed.is_relayed:
                 self._beat(key)
             if isinstance(handler, UploadStream):
                 handler.feed = feed
@@ -133,8 +148,8 @@ class StreamSenders:
                 self._feed(peer, message, handler, feed), f"stream {message.number} to {peer.short}"
             )
 
-    def _maker(self, peer: NodeId, message: StreamOpen) -> Handler | None:
-        """A handler of that name; without one, what was offered to ``peer``, which is its once."""
+    def _take_handler(self, peer: NodeId, message: StreamOpen) -> Handler | None:
+        """Return the named handler. Without a name, remove and return the body that was offered to ``peer``."""
         if message.name:
             return self._registry.by_name.get(message.name)
         offer = self._offers.get(message.items)
@@ -145,7 +160,7 @@ class StreamSenders:
 
     def _on_grant(self, peer: NodeId, message: StreamGrant) -> None:
         if (feed := self._feeds.get((peer, message.number))) is None:
-            if not self._out.is_near(peer):  # it ended, and our word for that got lost; or this node is a new one
+            if not self._out.is_near(peer):  # the ``StreamEnd`` was lost, or this node has restarted
                 self._out.send_soon(peer, StreamEnd(message.number, LOST, b"\xc0"))
             return
         feed.heard = self._env.mono()
@@ -154,8 +169,8 @@ class StreamSenders:
             feed.kept.popleft()
         if message.total > feed.allowed:
             feed.allowed = message.total
-            feed.room.set()
-        elif is_behind:  # a beat, not an increase: what it lacks is most likely lost
+            feed.has_credit.set()
+        elif is_behind:  # a grant without new credit is a heartbeat, so the missing items are probably lost
             for item in feed.kept:
                 if not self._out.retransmission.is_under_way(peer, StreamItem, item.number, item.seq):
                     self._out.try_send(peer, item)
@@ -163,20 +178,24 @@ class StreamSenders:
             self._out.try_send(peer, feed.end)
 
     def _beat(self, key: tuple[NodeId, int]) -> None:
-        """Over others: say that it is still made, and give up a reader that says nothing for long."""
-        feed, now = self._feeds[key], self._env.mono()
+        """Send the heartbeat of a relayed stream, or cancel it if its reader has been silent for too long."""
+        peer, number = key
+        feed = self._feeds[key]
+        now = self._env.mono()
         if now - feed.heard > SILENCE_S * SECOND:
             self._drop(DropReason.STREAM_LOST)
             self._cancel(key)
             return
-        self._out.try_send(key[0], StreamItem(key[1], b"\xc0", 0), Lane.DIRECT, True)
+        self._out.try_send(peer, StreamItem(number, b"\xc0", 0), Lane.DIRECT, True)
         feed.beat = self._env.call_at(now + int(BEAT_S * SECOND), lambda: self._beat(key))
 
-    # -- at work -----------------------------------------------------------------------------------------------------
+    # -- running generators ------------------------------------------------------------------------------------------
 
-    async def _feed(self, peer: NodeId, message: StreamOpen, handler: Handler, feed: _Feed) -> None:
-        key, context, span = (peer, message.number), NOTHING, None
-        fault: Fault | None = None
+    async def _feed(self, peer: NodeId, message: StreamOpen, handler: Handler, feed: _OutgoingStream) -> None:
+        key = (peer, message.number)
+        context = NOTHING
+        span = None
+        fault: HandlerFault | None = None
 
         async def send_all(request: Request[Any]) -> None:
             async with aclosing(handler.call(request)) as values:
@@ -190,49 +209,51 @@ class StreamSenders:
             body = self._items_of(peer, message, handler) if is_streamed else handler.wanted.read(message.body)
             request = Request(body, peer, inf, context, self._registry.caller(peer))
             hooks = self._registry.hooks.handling("stream", message.name, request) if message.name else nullcontext()
-            with hooks as span:  # the items of a call of ours are a part of that
+            with hooks as span:  # a streamed body is already inside the hooks of its request
                 await run_handler(send_all, request, handler.timeout or inf, timeout_of(self._env))
-        except (AnswerLost, Closed, NotReached) as wrong:  # a way is gone: tell whoever still listens
-            cancel_if_stopping(wrong, self._out)
-            fault = Fault(FAILED, shortened(summary(wrong)))
-        except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
+        except (AnswerLost, Closed, NotReached) as error:  # a lost connection is reported, but not logged
+            cancel_if_stopping(error, self._out)
+            fault = HandlerFault(FAILED, shortened(summary(error)))
+        except Exception as error:  # noqa: BLE001 - a handler may raise anything; it is logged and reported
             what = f"the stream {message.name!r} of {peer.short}"
-            fault = handler.fault(wrong) if isinstance(handler, UploadStream) else fault_of(wrong, what, context, span)
+            fault = handler.fault(error) if isinstance(handler, UploadStream) else fault_of(error, what, context, span)
         finally:
-            if not feed.is_far:
+            if not feed.is_relayed:
                 self._forget(key)
-        error, words = fault or ("", "")
-        end = StreamEnd(message.number, error, encode_value(words), feed.seq)
-        if feed.is_far:
-            feed.end = end  # goes again until the reader stops it
+        code, text = fault or ("", "")
+        end = StreamEnd(message.number, code, encode_value(text), feed.seq)
+        if feed.is_relayed:
+            feed.end = end  # repeated until the reader sends ``StreamStop``
         try:
             await self._out.send(peer, end)  # behind the items, in the same lane
         except MeshError:
-            if not feed.is_far:
+            if not feed.is_relayed:
                 self._drop(DropReason.STREAM_LOST)  # the link ended: the reader learns that by itself
 
-    async def _send_one(self, key: tuple[NodeId, int], feed: _Feed, body: bytes) -> None:
+    async def _send_one(self, key: tuple[NodeId, int], feed: _OutgoingStream, body: bytes) -> None:
         while feed.sent >= feed.allowed:
-            feed.room.clear()
-            await feed.room.wait()
+            feed.has_credit.clear()
+            await feed.has_credit.wait()
         feed.sent += len(body) + ITEM_EXTRA
         feed.seq += 1
-        item = StreamItem(key[1], body, feed.seq)
-        if feed.is_far:
-            with suppress(NotReached):  # the reader's next beat asks for it
-                await self._out.send(key[0], item)
+        peer, number = key
+        item = StreamItem(number, body, feed.seq)
+        if feed.is_relayed:
+            with suppress(NotReached):  # the reader's next heartbeat asks for it
+                await self._out.send(peer, item)
             feed.kept.append(item)
         else:
-            await self._out.send(key[0], item)
+            await self._out.send(peer, item)
 
-    # -- ends --------------------------------------------------------------------------------------------------------
+    # -- lost peers and shutdown -------------------------------------------------------------------------------------
 
-    def _forget(self, key: tuple[NodeId, int]) -> _Feed | None:
+    def _forget(self, key: tuple[NodeId, int]) -> _OutgoingStream | None:
         if (feed := self._feeds.pop(key, None)) is not None:
-            self._held.take(key[0], -feed.size)
-            self._of_peer[key[0]] -= 1
-            if not self._of_peer[key[0]]:
-                del self._of_peer[key[0]]
+            peer, _ = key
+            self._held.take(peer, -feed.size)
+            self._of_peer[peer] -= 1
+            if not self._of_peer[peer]:
+                del self._of_peer[peer]
             if feed.beat is not None:
                 feed.beat.cancel()
         return feed
@@ -246,15 +267,16 @@ class StreamSenders:
         return [peer for peer, _ in self._feeds]
 
     def lost(self, peer: NodeId) -> None:
-        """The link to ``peer`` ended: generators that worked over it are closed."""
-        for key in [key for key, feed in self._feeds.items() if key[0] == peer and not feed.is_far]:
-            self._cancel(key)
+        """Close the generators whose streams used the link to ``peer``."""
+        for (reader, number), feed in list(self._feeds.items()):
+            if reader == peer and not feed.is_relayed:
+                self._cancel((reader, number))
 
     def finish(self) -> None:
-        """The node ends: begin no more of them."""
-        self._is_over = True
+        """Accept no further streams, because the node is stopping."""
+        self._is_stopping = True
 
     def close(self) -> None:
-        """End them all."""
+        """Close all generators."""
         for key in list(self._feeds):
             self._cancel(key)

@@ -6,36 +6,37 @@ from collections.abc import AsyncGenerator, AsyncIterable
 from typing import Any
 
 from mesh.base.error_texts import summary
-from mesh.messaging.content.failures import FAILED, Fault, shortened
+from mesh.messaging.content.failures import FAILED, HandlerFault, shortened
 from mesh.messaging.content.handler import Handler
 from mesh.messaging.content.received import handling
 from mesh.transport.identity import NodeId
 
 
 class UploadStream(Handler):
-    """What ``peer`` may open once, as if it were a handler's stream. ``wrong``: what making the items raised; that is
-    for the program that asked, in the first place."""
+    """A stream handler that ``peer`` may open once, to read the body of a request from this node."""
 
-    __slots__ = ("_cause", "_items", "feed", "peer", "wrong")
+    __slots__ = ("_cause", "_items", "error", "feed", "peer")
 
     def __init__(self, peer: NodeId, items: AsyncIterable[Any]) -> None:
         super().__init__(self._make)
-        self.peer, self._items, self._cause = peer, items, handling.get()
-        self.feed: object = None  # what sends them, once ``peer`` reads
-        self.wrong: Exception | None = None
+        self.peer = peer
+        self._items = items
+        self._cause = handling.get()
+        self.feed: object = None  # the outgoing stream, once ``peer`` has opened it
+        self.error: Exception | None = None  # raised by ``items``, and raised again to the caller of the request
 
-    def fault(self, wrong: Exception) -> Fault:
-        """What ``peer`` is told of it."""
-        self.wrong = wrong
-        return Fault(FAILED, shortened(summary(wrong)))
+    def fault(self, error: Exception) -> HandlerFault:
+        """Keep the error for the caller, and return the fault to send to ``peer``."""
+        self.error = error
+        return HandlerFault(FAILED, shortened(summary(error)))
 
     async def _make(self, request: object) -> AsyncGenerator[Any, None]:
-        handling.set(self._cause)  # what the items need follows from what the asker handles, not from the question
+        handling.set(self._cause)  # calls that the iterator makes continue the trace of the caller
         try:
-            async for each in self._items:
-                yield each
-        except Exception as wrong:
-            self.wrong = wrong
+            async for item in self._items:
+                yield item
+        except Exception as error:
+            self.error = error
             raise
         finally:
             if isinstance(self._items, AsyncGenerator):

@@ -12,8 +12,8 @@ T = TypeVar("T")
 
 
 def answer_as(wanted: type[T], answer: Any, peer: NodeId, name: str) -> T:
-    """``answer`` of ``peer``'s handler ``name`` as a ``wanted``. Raises ``HandlerFailed``, which names the field."""
+    """Convert an answer to the type ``wanted``. Raises ``HandlerFailed``, which names the field that does not fit."""
     try:
         return body_as(answer, wanted)  # type: ignore[no-any-return]
-    except BodyRefused as wrong:
-        raise HandlerFailed(peer, name, f"it ran, but its answer does not have the expected type: {wrong}") from None
+    except BodyRefused as error:
+        raise HandlerFailed(peer, name, f"it ran, but its answer does not have the expected type: {error}") from None

@@ -26,11 +26,11 @@ _encode_checked = msgspec.msgpack.Encoder(order="deterministic").encode  # as ``
 
 
 class BodyRefused(Exception):
-    """A body is not what the handler's annotation says; the text names the field."""
+    """A body does not fit the handler's annotation. The text names the field."""
 
 
 def encode_body(body: Any) -> bytes:
-    """The bytes of ``body``, which is any typed value. Raises ``ValueRefused``."""
+    """Encode a plain or typed value. Raises ``ValueRefused``."""
     if type(body) is Encoded:
         return body.raw
     try:
@@ -67,16 +67,15 @@ def _decode_or_invalid(raw: bytes) -> Any:
 
 
 def body_as(value: Any, wanted: Any) -> Any:
-    """``value`` as a ``wanted``: a dataclass, ``list[int]`` … Raises ``BodyRefused``, and ``TypeError``
-    for a type that nothing can be checked against."""
+    """Convert ``value`` to the type ``wanted``. Raises ``BodyRefused``, or ``TypeError`` for an unsupported type."""
     try:
         return as_type(value, wanted)
-    except ValueRefused as wrong:
-        raise BodyRefused(wrong.rule) from None
+    except ValueRefused as error:
+        raise BodyRefused(error.rule) from None
 
 
-class Wanted:
-    """What a handler takes, as its annotation says: ``Request[Order]``, ``Request[AsyncIterator[Order]]``, or anything.
+class BodyType:
+    """The type of body that a handler accepts, from an annotation such as ``Request[Order]``.
 
     Raises ``TypeError`` for an annotation that cannot be understood or checked.
     """
@@ -91,16 +90,16 @@ class Wanted:
         self._type = None if wanted is Any or isinstance(wanted, TypeVar) else _checked(wanted, function)
 
     def read(self, raw: bytes) -> Any:
-        """The body in ``raw``. Raises ``ValueRefused``, and ``BodyRefused`` when it is another than is wanted."""
+        """Decode a body. Raises ``ValueRefused`` if it is malformed, and ``BodyRefused`` if it has another type."""
         value = decode_value(raw, True)  # also the extended form; a keyword would slow each message
         if self._is_stream:
             raise BodyRefused("Expected a stream of items, got one value - $; send an async iterator")
         return value if self._type is None else body_as(value, self._type)
 
-    def each(self) -> Callable[[Any], Any] | None:
-        """For a body that is streamed: what makes of each item what the handler takes, None if that is the item.
+    def item_converter(self) -> Callable[[Any], Any] | None:
+        """Return a function that converts each item of a streamed body, or None if any item is accepted.
 
-        Raises ``BodyRefused`` for a handler that takes one value; what it gives raises ``ValueError``.
+        Raises ``BodyRefused`` if the handler expects a single value. The function raises ``ValueError``.
         """
         if self._type is None:
             return None
@@ -112,18 +111,18 @@ class Wanted:
         number = next(numbers)
         try:
             return body_as(value, self._type)
-        except BodyRefused as wrong:
-            raise ValueError(f"item {number} does not fit the type that the handler expects: {wrong}") from None
+        except BodyRefused as error:
+            raise ValueError(f"item {number} does not fit the type that the handler expects: {error}") from None
 
 
 def _body_of(function: Callable[[Any], Any]) -> Any:
-    """What is said of the body; ``Any``: nothing."""
+    """Return the type of the body in the handler's annotation, or ``Any`` if it has none."""
     try:
         signature = inspect.signature(function, eval_str=True)
-    except NameError as wrong:
+    except NameError as error:
         plain = list(inspect.signature(function).parameters.values())[:1]
         if plain and "[" in str(plain[0].annotation):
-            raise TypeError(f"cannot resolve the annotation {plain[0].annotation!r} of {function!r}: {wrong}") from None
+            raise TypeError(f"cannot resolve the annotation {plain[0].annotation!r} of {function!r}: {error}") from None
         return Any  # Request or Message under another name, known to type checkers only: nothing to check
     for parameter in list(signature.parameters.values())[:1]:
         if get_origin(parameter.annotation) in (Message, Request):
@@ -138,17 +137,17 @@ def _body_of(function: Callable[[Any], Any]) -> Any:
 
 
 def _is_body(annotation: Any) -> bool:
-    """Whether it can only be meant for a body."""
+    """Whether the annotation describes a body, where that of a message or request is expected."""
     if annotation in (Message, Request):
         return False
     return annotation in (int, str, float, bytes, bool, list, dict) or is_dataclass(annotation)
 
 
 def _checked(wanted: Any, function: Callable[[Any], Any]) -> Any:
-    """``wanted``, if bodies can be checked against it."""
+    """Return ``wanted``, or raise ``TypeError`` if bodies cannot be checked against it."""
     try:
         check_type(wanted)
-    except TypeError as wrong:
-        text = str(wrong).split("\n")[0]
+    except TypeError as error:
+        text = str(error).split("\n")[0]
         raise TypeError(f"cannot check bodies against the annotation of {function!r}: {text}") from None
     return wanted

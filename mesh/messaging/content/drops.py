@@ -9,37 +9,39 @@ from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import SECOND, Env, Timer
 
-TOLD_EVERY_NS = 1 * SECOND
+REPORT_INTERVAL_NS = 1 * SECOND
 
 
 class Drops:
-    """Of one node, by reason. ``counts`` is what its program sees; ``tell`` gets a ``Dropped`` for each reason that
-    came up, once a second at most."""
+    """Counts each drop at once, and emits at most one ``Dropped`` a second for each reason."""
 
-    def __init__(self, env: Env, counts: Counter[DropReason], tell: Callable[[Fact], None]) -> None:
-        self._env, self._counts, self._tell = env, counts, tell
-        self._untold: Counter[DropReason] = Counter()
-        self._told = -TOLD_EVERY_NS  # monotonic ns of the last time
-        self._telling: Timer | None = None
+    def __init__(self, env: Env, counts: Counter[DropReason], emit: Callable[[Fact], None]) -> None:
+        self._env = env
+        self._counts = counts  # shown as ``node.dropped``
+        self._emit = emit
+        self._unreported: Counter[DropReason] = Counter()
+        self._reported_ns = -REPORT_INTERVAL_NS  # monotonic
+        self._timer: Timer | None = None
         self._is_closed = False
 
     def __call__(self, reason: DropReason, count: int = 1) -> None:
-        """``count`` messages were not delivered."""
+        """Count messages that were not delivered."""
         self._counts[reason] += count
-        self._untold[reason] += count
-        if self._telling is None and not self._is_closed:
-            self._telling = self._env.call_at(max(self._env.mono(), self._told + TOLD_EVERY_NS), self._tell_all)
+        self._unreported[reason] += count
+        if self._timer is None and not self._is_closed:
+            self._timer = self._env.call_at(max(self._env.mono(), self._reported_ns + REPORT_INTERVAL_NS), self._report)
 
-    def _tell_all(self) -> None:
-        self._telling = None
-        self._told = self._env.mono()
-        untold, self._untold = self._untold, Counter()
-        for reason, count in sorted(untold.items()):
-            self._tell(Dropped(reason, count))
+    def _report(self) -> None:
+        self._timer = None
+        self._reported_ns = self._env.mono()
+        unreported = self._unreported
+        self._unreported = Counter()
+        for reason, count in sorted(unreported.items()):
+            self._emit(Dropped(reason, count))
 
     def close(self) -> None:
-        """Tell what is not told yet. What is dropped from now on is counted only."""
+        """Emit the remaining events. Later drops are only counted."""
         self._is_closed = True
-        if self._telling is not None:
-            self._telling.cancel()
-            self._tell_all()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._report()

@@ -32,9 +32,18 @@ from mesh.transport.identity import NodeId
 
 log = logging.getLogger("gossamer")
 
-NO_HANDLER, FAILED, BUSY, INVALID, BODY = "no-handler", "failed", "busy", "invalid", "body"
-LATE, DISK, LOST, DENIED = "late", "disk", "lost", "denied"
-ONE, MANY = "one", "many"  # there is such a handler, but it gives one answer, or a stream of them
+# The error codes on the wire.
+NO_HANDLER = "no-handler"
+FAILED = "failed"  # the handler raised an exception
+BUSY = "busy"
+INVALID = "invalid"  # a value or the metadata cannot be encoded or decoded
+BODY = "body"  # the body does not fit the handler's annotation
+LATE = "late"  # the handler timed out
+DISK = "disk"  # the receiver cannot write to its disk
+LOST = "lost"  # no reply will follow
+DENIED = "denied"
+ONE = "one"  # a stream was requested, but the handler returns one answer
+MANY = "many"  # one answer was requested, but the handler yields a stream
 DROPPED = {  # how ``node.dropped`` counts a message that was not handled
     NO_HANDLER: DropReason.NO_HANDLER, FAILED: DropReason.HANDLER_FAILED, INVALID: DropReason.INVALID_VALUE,
     BODY: DropReason.INVALID_BODY, LATE: DropReason.HANDLER_TIMEOUT, DISK: DropReason.DISK_REFUSED,
@@ -43,37 +52,37 @@ DROPPED = {  # how ``node.dropped`` counts a message that was not handled
 WORDS_MAX = 1000
 
 
-class Fault(NamedTuple):
-    """What went wrong with one message: a word for its kind, and what to tell."""
+class HandlerFault(NamedTuple):
+    """Why a message was not handled: an error code, and a text for its sender."""
 
     error: str
     words: str
 
 
-def fault_of(wrong: Exception, what: str, context: Context, span: Span | None = None) -> Fault:
-    """What ``wrong`` means, raised by a handler at ``what``; logged, under its trace and the handler's ``span``."""
+def fault_of(wrong: Exception, what: str, context: Context, span: Span | None = None) -> HandlerFault:
+    """Log the exception of a handler with its trace and span, and return the fault. ``what`` names the message."""
     where = f" (trace {context.trace.id})" if context.trace else ""
     ids = {"trace.id": context.trace.id} if context.trace else {}
     note = partial(write, log, extra={FIELDS: {"trace.id": span.trace_id, "span.id": span.span_id} if span else ids})
     match wrong:
         case BodyRefused():
             note(logging.WARNING, "%s%s is not what the handler takes: %s", what, where, wrong)
-            return Fault(BODY, str(wrong))
+            return HandlerFault(BODY, str(wrong))
         case ValueRefused():
             note(logging.WARNING, "%s%s: %s", what, where, wrong)
-            return Fault(INVALID, str(wrong))
+            return HandlerFault(INVALID, str(wrong))
         case OutOfTime():
             note(logging.WARNING, "%s%s: %s", what, where, wrong)
-            return Fault(LATE, str(wrong))
+            return HandlerFault(LATE, str(wrong))
         case SpaceReadOnly() | BacklogFull() | StorageFailed():  # this node's disk, not the message
             note(logging.WARNING, "the handler failed on %s%s: %s", what, where, wrong)
-            return Fault(DISK, str(wrong))
+            return HandlerFault(DISK, str(wrong))
     note(logging.ERROR, "the handler failed on %s%s", what, where, wrong=wrong)
-    return Fault(FAILED, shortened(summary(wrong)))
+    return HandlerFault(FAILED, shortened(summary(wrong)))
 
 
 def shortened(words: str) -> str:
-    """At most ``WORDS_MAX`` characters: the beginning, and the end, where the first cause of a chain of them stands."""
+    """Cut a text to ``WORDS_MAX`` characters. The end is kept too, since it names the root of a chain of errors."""
     words = words.encode(errors="backslashreplace").decode()  # a lone surrogate could not be sent
     if len(words) <= WORDS_MAX:
         return words
@@ -86,7 +95,7 @@ def denial_body(denial: AccessDenied) -> bytes:
 
 
 def failure(peer: NodeId, name: str, error: str, body: bytes) -> MeshError:
-    """The error that ``peer`` answered with when it was asked for ``name``; ``body`` is its text as a value."""
+    """Return the exception for an error reply of ``peer`` to the request ``name``. ``body`` is its encoded text."""
     match error:
         case "no-handler":
             return NoHandler(peer, name)
@@ -101,15 +110,15 @@ def failure(peer: NodeId, name: str, error: str, body: bytes) -> MeshError:
     try:
         value = decode_value(body)
         if error == DENIED and isinstance(value, list) and len(value) == 3:
-            return AccessDenied(*(_harmless(str(each)) for each in value))
-        words = _harmless(str(value))
-    except ValueRefused as wrong:
-        words = f"in words that are no value: {wrong}"
+            return AccessDenied(*(_escaped(str(field)) for field in value))
+        words = _escaped(str(value))
+    except ValueRefused as malformed:
+        words = f"in words that are no value: {malformed}"
     return BodyInvalid(peer, name, words) if error == BODY else HandlerFailed(peer, name, words)
 
 
-def _harmless(words: str) -> str:
-    """A peer's words for an exception, which ends on a terminal as a rule: what would speak to that is escaped."""
+def _escaped(words: str) -> str:
+    """Escape the control characters in a peer's text, because exceptions are usually printed to a terminal."""
     return "".join(
-        each if each.isprintable() or each == "\n" else each.encode("unicode_escape").decode("ascii") for each in words
+        char if char.isprintable() or char == "\n" else char.encode("unicode_escape").decode("ascii") for char in words
     )

@@ -33,15 +33,18 @@ _acting: ContextVar[tuple[object, Who] | None] = ContextVar("gossamer.acting", d
 
 
 class Guard:
-    """See the module."""
+    """Decides whether a caller has a right. Decisions are cached until the statements in ``trust`` change."""
 
-    def __init__(self, env: Env, me: NodeId, trust: Trust, tell: Callable[[Fact], None]) -> None:
-        self._env, self.me, self._trust, self._tell = env, me, trust, tell
+    def __init__(self, env: Env, me: NodeId, trust: Trust, emit: Callable[[Fact], None]) -> None:
+        self._env = env
+        self.me = me
+        self._trust = trust
+        self._emit = emit
         self.on_change = trust.on_change
         self._decided = lru_cache(CACHED_MAX)(self._decide)  # these three take the version of ``trust`` as a key
         self._principals = lru_cache(CACHED_MAX)(self._principal)
         self._topics = lru_cache(CACHED_MAX)(lambda topic, version: topic_need(topic, trust.private))
-        self._repeats: dict[tuple[str, str], int] = {}
+        self._repeats: dict[tuple[str, str], int] = {}  # the repeats of recent denials, by caller and action
         self._timer: Timer | None = None
         self._is_shut_out = False
         self.on_shut_out = trust.on_shut_out  # when ``is_shut_out`` changes
@@ -63,11 +66,11 @@ class Guard:
         return self._is_shut_out or self._trust.is_revoked(self.me)
 
     def member_denial(self, action: str) -> AccessDenied | None:
-        """The error for ``action`` if this node is out."""
+        """Return the error for ``action`` if this node is revoked or shut out."""
         return AccessDenied(self._trust.standings[self.me].name, action, SHUT_OUT) if self.is_out else None
 
     def require_member(self, action: str) -> None:
-        """Raise ``AccessDenied`` if this node is out."""
+        """Raise ``AccessDenied`` if this node is revoked or shut out."""
         if denial := self.member_denial(action):
             raise denial
 
@@ -104,13 +107,16 @@ class Guard:
             self.require_member(need.action)
 
     def topic(self, topic: str) -> Need:
-        """What a message on ``topic`` needs."""
+        """Return the right that is needed to publish on ``topic``."""
         return self._topics(topic, self._trust.version)
 
     # -- who has called ----------------------------------------------------------------------------------------------
 
     def principal(self, member: NodeId, acting_for: Who = "") -> Principal | None:
-        """``member``, or the caller for which it acts. A reader vouches for no other. None without an invitation."""
+        """Return the principal of ``member``, or of the caller for which it acts. None if that has no invitation.
+
+        A member cannot lend a higher role than its own, and a reader cannot act for another caller.
+        """
         return self._principals(member, acting_for, self._trust.version)
 
     def _principal(self, member: NodeId, acting_for: Who, version: int) -> Principal | None:
@@ -136,11 +142,14 @@ class Guard:
     def actor(self) -> Who:
         """For whom the current asyncio task acts: by default this node."""
         acting = _acting.get()
-        return acting[1] if acting is not None and acting[0] is asyncio.current_task() else self.me
+        if acting is None:
+            return self.me
+        task, who = acting
+        return who if task is asyncio.current_task() else self.me
 
     @property
     def caller(self) -> Principal | None:
-        """The same as others see it."""
+        """The principal of ``actor``, as other members see it."""
         return self.principal(self.me, self.actor)
 
     # -- reports -----------------------------------------------------------------------------------------------------
@@ -155,13 +164,15 @@ class Guard:
             return
         self._repeats[key] = 0
         self._timer = self._timer or self._env.call_at(self._env.mono() + REPORT_NS, self.flush)
-        self._tell(RightDenied(name, action, 1))
+        self._emit(RightDenied(name, action, 1))
 
     def flush(self) -> None:
         """Report the repeats that were only counted so far."""
         if self._timer is not None:
             self._timer.cancel()
-        repeats, self._repeats, self._timer = self._repeats, {}, None
+        repeats = self._repeats
+        self._repeats = {}
+        self._timer = None
         for key, count in repeats.items():
             if count:
-                self._tell(RightDenied(*key, count))
+                self._emit(RightDenied(*key, count))

@@ -10,12 +10,12 @@ from math import inf
 from typing import Any
 
 from mesh.base.messages import TEXT_CHARS_MAX
-from mesh.messaging.content.body import Wanted
+from mesh.messaging.content.body import BodyType
 from mesh.messaging.content.received import Message, Request, at_work, handling
 from mesh.transport.deadlines import Timeout
 
-MessageHandler = Callable[[Any], object]  # async, or not
-RequestHandler = Callable[[Any], object]  # the same, or an async generator
+MessageHandler = Callable[[Any], object]  # a plain or async function
+RequestHandler = Callable[[Any], object]  # a plain or async function, or an async generator
 
 
 class OutOfTime(Exception):
@@ -27,12 +27,11 @@ class OutOfTime(Exception):
 
 
 class CancelledInside(Exception):
-    """A handler ended because something it awaited was cancelled, not because anybody called it off."""
+    """A handler ended because something that it awaited was cancelled, although the handler itself was not."""
 
 
 def check_name(name: str) -> None:
-    """Raise ``ValueError`` unless handlers can be called ``name``. A peer would take another for a fault of this node,
-    and end the link."""
+    """Raise ``ValueError`` for an invalid request name. A peer that received one would close the link."""
     if not isinstance(name, str) or not 0 < len(name) <= TEXT_CHARS_MAX:
         raise ValueError(
             f'a question has a name of 1 to {TEXT_CHARS_MAX} letters, as in request(to, "sum", …), not {name!r:.80}; '
@@ -41,11 +40,10 @@ def check_name(name: str) -> None:
 
 
 class Handler:
-    """A handler, the bodies it is ``wanted`` for, and how long it may take (None: as long as is usual for what it
-    handles). ``is_stream``: it is an async generator, and answers ``node.stream``.
+    """A registered function, with the type of its bodies and its time limit.
 
-    Raises ``TypeError`` for an annotation that cannot be understood or checked, and ``ValueError`` for a time that is
-    none: when it is registered, not when it is called.
+    An unsupported annotation raises ``TypeError``, and an invalid timeout ``ValueError``. So these mistakes show at
+    registration, and not at the first message.
     """
 
     __slots__ = ("call", "is_stream", "timeout", "wanted")
@@ -53,7 +51,8 @@ class Handler:
     def __init__(self, function: Callable[[Any], Any], timeout: float | None = None) -> None:
         if timeout is not None and not timeout > 0:
             raise ValueError(f"a handler's timeout must be a positive number of seconds, got {timeout!r}")
-        self.call, self.timeout = function, timeout
+        self.call = function
+        self.timeout = timeout  # None: the default for messages, or the caller's timeout for requests
         if inspect.isgeneratorfunction(function):
             raise TypeError(f"{function!r} is a generator: a stream handler has to be async. Write `async def`")
         try:
@@ -63,7 +62,7 @@ class Handler:
                 f"{function!r} cannot be a handler: it has to accept one argument, the message or request"
             ) from None
         self.is_stream = inspect.isasyncgenfunction(function)
-        self.wanted = Wanted(function)
+        self.wanted = BodyType(function)
 
 
 async def run_handler(

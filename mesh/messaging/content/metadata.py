@@ -7,7 +7,7 @@
     via     the brokers and meshes that a bridged message has passed; messages that it causes do not inherit it
     sent    the ``Envelope`` of a message; it is not inherited either
 
-On the wire a MessagePack map of those; entries of a newer version are kept and handed on. Claims, not proofs: each node
+On the wire this is a MessagePack map. Unknown entries are kept and passed on. Nothing in it is verified: each node
 vouches for the one before it. Source: W3C Trace Context, level 1 (2021), sections 3.2 and 3.3.
 """
 
@@ -27,13 +27,14 @@ from mesh.base.messages import ABOUT_BYTES_MAX
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import KEY_BYTES, NodeId
 
-CHAIN_MAX = 16  # nodes on whose behalf: beyond it is most likely a circle of handlers that ask each other
+CHAIN_MAX = 16  # nodes in ``by``; a longer chain is most likely a cycle of handlers that call each other
 KEY_CHARS_MAX = 128
 STATE_CHARS_MAX = 512  # the standard asks for 512 at least
 STATE_ENTRY_CHARS = 128  # longer entries are the first to be dropped (3.3.1.5)
-MORE_BYTES_MAX = 512  # what this version does not know
+MORE_BYTES_MAX = 512  # of the entries that this version does not know
 SENDER_BYTES = 4  # of the id in an envelope
-TRACE_BYTES, ID_BYTES = 25, 16
+TRACE_BYTES = 25
+ID_BYTES = 16
 SAMPLED = 1  # the one flag of level 1; "other bits must be set to zero" (3.2.2.5)
 RECORDED = 0x80  # between nodes only: the sender keeps a span of this message, and so should its handler
 
@@ -118,7 +119,7 @@ class Context:
             if trace.state:
                 fields["state"] = trace.state
         if self.on_behalf_of:
-            fields["by"] = [bytes(each) for each in self.on_behalf_of]
+            fields["by"] = [bytes(node) for node in self.on_behalf_of]
         if self.key:
             fields["key"] = self.key
         if self.via:
@@ -145,7 +146,7 @@ NOTHING = Context()
 
 
 class Accompanied:
-    """Something that arrived, and what travelled beside its body: ``context``, whole."""
+    """The base of received messages, which exposes the fields of their metadata."""
 
     __slots__ = ()
 
@@ -176,30 +177,31 @@ _by = msgspec.msgpack.Decoder(_Chain)
 
 
 def read_about(about: bytes) -> Context:
-    """What ``Context.about`` made. Raises ``ValueRefused`` for other bytes."""
+    """Decode the result of ``Context.about``. Raises ``ValueRefused`` if it is malformed."""
     if not about:
         return NOTHING
     if len(about) > ABOUT_BYTES_MAX:
         raise ValueRefused(f"the metadata of a message has {len(about)} bytes, the maximum is {ABOUT_BYTES_MAX}")
     try:
         fields = _map.decode(about)
-        trace, is_recorded = None, False
+        trace = None
+        is_recorded = False
         if (raw := fields.pop("trace", None)) is not None:
             whole = _trace.decode(raw)
             state = fields.pop("state", None)
-            ids, is_recorded = whole[:-1].hex(), whole[-1] >= RECORDED
-            trace = Trace(
-                ids[: 2 * ID_BYTES], ids[2 * ID_BYTES :], whole[-1] & SAMPLED,
-                "" if state is None else _state_of(_state.decode(state)),
-            )  # fmt: skip
+            ids = whole[:-1].hex()
+            flags = whole[-1]
+            is_recorded = flags >= RECORDED
+            tracestate = "" if state is None else _state_of(_state.decode(state))
+            trace = Trace(ids[: 2 * ID_BYTES], ids[2 * ID_BYTES :], flags & SAMPLED, tracestate)
         if not fields:
             return Context(trace, is_recorded=is_recorded)
         by = _by.decode(fields.pop("by")) if "by" in fields else []
         key = _key.decode(fields.pop("key")) if "key" in fields else ""
         via = _via.decode(fields.pop("via")) if "via" in fields else ""
         envelope = _envelope.decode(fields.pop("sent")) if "sent" in fields else None
-    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as wrong:
-        raise ValueRefused(f"the metadata of a message is malformed ({wrong})") from None
+    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as error:
+        raise ValueRefused(f"the metadata of a message is malformed ({error})") from None
     more = tuple((name, bytes(raw)) for name, raw in sorted(fields.items())) if fields else ()
     if more and sum(len(raw) for _, raw in more) > MORE_BYTES_MAX:
         raise ValueRefused(f"unknown entries in metadata may have at most {MORE_BYTES_MAX} bytes")
@@ -207,17 +209,17 @@ def read_about(about: bytes) -> Context:
 
 
 def _state_of(text: str) -> str:
-    """``text`` if it may be a header's value, else nothing. See ``Trace.parse`` for one that is too long."""
+    """Return a ``tracestate``, shortened as ``Trace.parse`` describes, or "" if it is not valid in a header."""
     text = text.replace("\t", " ")
     if len(text) > STATE_CHARS_MAX:
-        text = ",".join(each for each in map(str.strip, text.split(",")) if 0 < len(each) <= STATE_ENTRY_CHARS)
+        text = ",".join(entry for entry in map(str.strip, text.split(",")) if 0 < len(entry) <= STATE_ENTRY_CHARS)
     if len(text) > STATE_CHARS_MAX:
         text = text[: STATE_CHARS_MAX + 1].rpartition(",")[0]
     return text if text.isascii() and text.isprintable() else ""
 
 
 def check_key(key: str) -> str:
-    """``key``, if it may be an idempotency key. Raises ``ValueError``."""
+    """Return ``key``, or raise ``ValueError`` if it is not a valid idempotency key."""
     if not isinstance(key, str) or len(key) > KEY_CHARS_MAX:
         raise ValueError(f"an idempotency key must be a str of at most {KEY_CHARS_MAX} characters, got {key!r:.150}")
     return key

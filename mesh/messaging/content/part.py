@@ -19,7 +19,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, repr_o
     raw: bytes | None = None
     url: str | None = None
     data: Any = None
-    media_type: str = ""  # "image/png"; empty: text/plain for text, else not told
+    media_type: str = ""  # such as "image/png"; empty means text/plain for text, and unknown otherwise
     filename: str = ""
     metadata: dict[str, Any] = {}
 
@@ -34,5 +34,5 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, repr_o
 def is_parts(value: object) -> bool:
     """Whether ``value`` is a ``Part``, or a list of them. Texts may stand between the parts of a list."""
     if isinstance(value, list | tuple):
-        return all(isinstance(each, Part | str) for each in value) and any(isinstance(each, Part) for each in value)
+        return all(isinstance(item, Part | str) for item in value) and any(isinstance(item, Part) for item in value)
     return isinstance(value, Part)

@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class Called(Accompanied):
-    """What a handler gets."""
+    """The base of the messages and requests that handlers receive."""
 
     __slots__ = ()
 
@@ -84,10 +84,10 @@ class Request(Called, Generic[T]):
 
 
 handling: ContextVar[Message[Any] | Request[Any] | None] = ContextVar("gossamer.handling", default=None)
-"""What the running handler was called for."""
+"""The message or request that the running handler has received."""
 
 at_work: ContextVar[asyncio.Task[Any] | None] = ContextVar("gossamer.at_work", default=None)
-"""The task in which the running handler runs, also in the tasks that it makes."""
+"""The task of the running handler. Tasks that the handler creates inherit this value."""
 
 
 @dataclass(frozen=True, slots=True)

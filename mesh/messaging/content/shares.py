@@ -6,21 +6,22 @@ from mesh.transport.identity import NodeId
 
 
 class Shares:
-    """``bytes_max`` for all, of which one may hold no more than is left for the others, but always ``least``.
+    """Limits the bytes of each peer to half of what the other peers have left of ``bytes_max``.
 
-    So one alone can have half of it, and each that fills his share and never empties it makes that of the next smaller;
-    but however many do, whoever comes next finds ``least``. All together hold at most ``bytes_max``, and ``least`` for
-    each that came after that.
+    So peers that never release their bytes shrink the share of the next one, but never below ``least``. The total can
+    therefore exceed ``bytes_max``, by at most ``least`` for each peer.
     """
 
     __slots__ = ("_held", "_least", "_max", "size")
 
     def __init__(self, bytes_max: int, least: int) -> None:
-        self._max, self._least, self.size = bytes_max, least, 0
+        self._max = bytes_max
+        self._least = least
+        self.size = 0  # the bytes of all peers
         self._held: dict[NodeId, int] = {}
 
     def of(self, node: NodeId) -> int:
-        """What ``node`` holds."""
+        """Return the bytes that ``node`` holds."""
         return self._held.get(node, 0)
 
     def share(self, node: NodeId) -> int:
@@ -28,15 +29,15 @@ class Shares:
         return max(self._least, (self._max - self.size + self._held.get(node, 0)) // 2)
 
     def fill(self) -> tuple[int, int]:
-        """What the node with most holds, and its share."""
+        """Return the bytes of the node that holds the most, and its share."""
         return max(((held, self.share(node)) for node, held in self._held.items()), default=(0, self._max // 2))
 
-    def has_room(self, node: NodeId, size: int) -> bool:
-        """Whether ``node`` may hold so much more."""
+    def has_space(self, node: NodeId, size: int) -> bool:
+        """Whether ``size`` more bytes fit into the share of ``node``."""
         return self._held.get(node, 0) + size <= self.share(node)
 
     def take(self, node: NodeId, size: int) -> None:
-        """``node`` holds so much more, or less (negative)."""
+        """Add ``size`` bytes to those of ``node``. A negative size releases bytes."""
         self.size += size
         held = self._held.pop(node, 0) + size
         if held:

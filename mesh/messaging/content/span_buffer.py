@@ -18,20 +18,21 @@ _decode = msgspec.msgpack.Decoder().decode
 
 
 class SpanBuffer:
-    """Keeps about ``bytes_max`` of rows of MessagePack, and drops the oldest. ``dropped_ns``: when the newest of those
-    was added, or 0."""
+    """Keeps about ``bytes_max`` of spans as rows of MessagePack, and drops the oldest."""
 
     def __init__(self, bytes_max: int) -> None:
-        self._bytes_max, self._bytes = bytes_max, 0
-        self._chunks: deque[tuple[bytes, int]] = deque()
-        self._newest: list[bytes] = []
+        self._bytes_max = bytes_max
+        self._bytes = 0
+        self._chunks: deque[tuple[bytes, int]] = deque()  # each with the time of its last row
+        self._newest: list[bytes] = []  # the rows that do not fill a chunk yet
         self.failed: deque[bytes] = deque(maxlen=FAILED_MAX if bytes_max else 0)
-        self.dropped_ns = 0
+        self.dropped_ns = 0  # when the newest dropped row was added, or 0
 
     def add(self, row: bytes, now_ns: int) -> None:
         self._newest.append(row)
         if len(self._newest) >= CHUNK_SPANS or not self._bytes_max:
-            chunk, self._newest = _as_array(self._newest), []
+            chunk = _as_array(self._newest)
+            self._newest = []
             self._chunks.append((chunk, now_ns))
             self._bytes += len(chunk)
             while self._bytes > self._bytes_max:
@@ -40,13 +41,13 @@ class SpanBuffer:
 
     def rows(self, containing: bytes = b"") -> Iterator[Any]:
         """The decoded rows, the newest first. Chunks without the bytes ``containing`` are skipped."""
-        for chunk in (_as_array(self._newest), *(each for each, _ in reversed(self._chunks))):
+        for chunk in (_as_array(self._newest), *(older for older, _ in reversed(self._chunks))):
             if containing in chunk:
                 yield from reversed(_decode(chunk))
 
     def failed_rows(self, containing: bytes = b"") -> Iterator[Any]:
-        """The same for ``failed``."""
-        return (_decode(each) for each in [*reversed(self.failed)] if containing in each)
+        """The decoded rows of failed spans that have the bytes ``containing``, the newest first."""
+        return (_decode(row) for row in [*reversed(self.failed)] if containing in row)
 
 
 def _as_array(rows: list[bytes]) -> bytes:

@@ -26,7 +26,8 @@ from mesh.messaging.content.received import handling
 from mesh.messaging.content.span_buffer import SpanBuffer
 from mesh.transport.base import SECOND
 
-NAME_CHARS_MAX, TEXT_CHARS_MAX = 200, 300  # of a subject, and of an error
+NAME_CHARS_MAX = 200  # of a subject
+TEXT_CHARS_MAX = 300  # of an error
 CALLS_PER_S = 100  # recorded by a node beyond those below: about 1 % of a core
 CALLS_PER_SPAN = 100  # the first calls in a handler, task or step that has a span
 LEFT_OUT = "gossamer.calls_left_out"  # an attribute of a span with more calls than were recorded
@@ -170,11 +171,14 @@ class Spans:
     """The spans of one run of a node: those that are ``open``, and the latest that have ``ended``."""
 
     def __init__(self, mono: Callable[[], int], now: Callable[[], int], rng: Random, bytes_max: int) -> None:
-        self.mono, self._now, self._bits = mono, now, rng.getrandbits
+        self.mono = mono
+        self._now = now
+        self._bits = rng.getrandbits
         self.open: dict[Span, None] = {}
         self.ended = SpanBuffer(bytes_max)
         self.exporter: Exporter | None = None
-        self._calls_left = self._until_ns = 0
+        self._calls_left = 0  # that may be recorded in the current second
+        self._until_ns = 0  # the end of that second
 
     def wants_call(self) -> bool:
         """Whether to record a call or message that begins now. An exporter gets all, and has a sampler of its own."""
@@ -187,7 +191,8 @@ class Spans:
         elif handling.get() is not None:
             return False  # the caller of this handler has decided
         if (now_ns := self.mono()) >= self._until_ns:
-            self._calls_left, self._until_ns = CALLS_PER_S, now_ns + SECOND
+            self._calls_left = CALLS_PER_S
+            self._until_ns = now_ns + SECOND
         if self._calls_left:
             self._calls_left -= 1
             return True
@@ -199,7 +204,7 @@ class Spans:
         """The known spans of a trace. One that has failed may be listed twice."""
         wanted = trace_id.encode()
         rows = chain(self.ended.failed_rows(wanted), self.ended.rows(wanted))
-        return [each for each in chain(self.open, (Span(self, *row) for row in rows)) if each.trace_id == trace_id]
+        return [span for span in chain(self.open, (Span(self, *row) for row in rows)) if span.trace_id == trace_id]
 
     def latest(self, *, has_failed: bool) -> Iterator[Span]:
         """The open spans, and then those that have ended, the newest first; or only those that have failed."""
@@ -240,13 +245,14 @@ def valid(value: Any) -> Any:
     if isinstance(value, str):
         return value.encode(errors="backslashreplace").decode()
     if isinstance(value, dict):
-        return {name: valid(each) for name, each in value.items()}
+        return {name: valid(item) for name, item in value.items()}
     return tuple(map(valid, value)) if isinstance(value, tuple) else value
 
 
 def _application_span() -> Any:
     """The ``SpanContext`` of the current span of OpenTelemetry, or None."""
-    if not hasattr(otel := sys.modules.get("opentelemetry.trace"), "get_current_span"):
+    otel = sys.modules.get("opentelemetry.trace")
+    if not hasattr(otel, "get_current_span"):
         return None
     found = otel.get_current_span().get_span_context()  # type: ignore[union-attr]
     return found if found.is_valid else None
@@ -254,7 +260,8 @@ def _application_span() -> Any:
 
 def current_parent() -> Span | Parent | None:
     """The active span, unless the application has begun another trace with OpenTelemetry."""
-    active, found = ACTIVE.get(), _application_span()
+    active = ACTIVE.get()
+    found = _application_span()
     if found is None or (active is not None and int(active.trace_id, 16) == found.trace_id):
         return active
     traceparent = f"00-{found.trace_id:032x}-{found.span_id:016x}-{found.trace_flags:02x}"
@@ -264,7 +271,8 @@ def current_parent() -> Span | Parent | None:
 @contextmanager
 def outside_spans() -> Iterator[None]:
     """Background work that is started in this block does not inherit the current span, which it would outlive."""
-    otel, token = _application_span() and sys.modules["opentelemetry.trace"], ACTIVE.set(None)
+    otel = _application_span() and sys.modules["opentelemetry.trace"]
+    token = ACTIVE.set(None)
     try:
         with otel.use_span(otel.INVALID_SPAN) if otel else nullcontext():
             yield
@@ -285,7 +293,8 @@ def parent_text() -> str:
     """
     if (parent := current_parent()) is None:
         return ""
-    text, found = str(Trace(parent.trace_id, parent.span_id, parent.flags)), _application_span()
+    text = str(Trace(parent.trace_id, parent.span_id, parent.flags))
+    found = _application_span()
     if found is not None and (id := f"{found.span_id:016x}") != parent.span_id:
         text = f"01{text[2:]}-{id}"
     return f"{text} {parent.state}".rstrip()

@@ -25,14 +25,14 @@ Cause: TypeAlias = Arrived | Trace | str | None
 
 
 class TraceContexts:
-    """Makes what travels beside each call. ``rng`` draws the ids of traces and spans."""
+    """Creates the metadata of outgoing calls. ``rng`` draws the ids of traces and spans."""
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
 
     def of(self, cause: Cause, key: str = "") -> Context:
-        """The context of a call that follows from ``cause``, or from what is handled here and now; without
-        either a new trace begins. Raises ``ChainTooLong``, and ``ValueError`` for a key."""
+        """Return metadata that continues the trace of ``cause``, or of the running handler, or else begins a new trace.
+        Raises ``ChainTooLong``, and ``ValueError`` for an invalid key."""
         if cause is None and handling.get() is None and key == "":
             return Context(Trace.begin(self._rng))
         context = self._context(cause)
@@ -40,7 +40,7 @@ class TraceContexts:
         return Context(trace, context.on_behalf_of, check_key(key), context.more)
 
     def of_topic(self, cause: Cause) -> Context:
-        """The same for a message to many: nothing where it follows from nothing, since 25 bytes are much there."""
+        """Like ``of``, but begin no new trace: its 25 bytes would be a large part of a small published message."""
         return NOTHING if cause is None and handling.get() is None else self._context(cause)
 
     def _context(self, cause: Any) -> Context:
@@ -79,13 +79,15 @@ def sender_span(
     return span
 
 
-def handler_span(spans: Spans, name: str, what: Arrived) -> Span | None:
+def handler_span(spans: Spans, name: str, received: Arrived) -> Span | None:
     """The span of a handler of the request ``name``, or of a message. None if its sender has recorded none."""
-    if not what.context.is_recorded and spans.exporter is None:
+    if not received.context.is_recorded and spans.exporter is None:
         if ACTIVE.get() is not None:  # the handler's task has inherited the span in which its link was opened
             ACTIVE.set(None)
         return None
-    operation, id, trace = "handle" if name else "receive", spans.new_id(), what.context.trace
+    operation = "handle" if name else "receive"
+    id = spans.new_id()
+    trace = received.context.trace
     if trace is None:
-        return Span(spans, operation, name, spans.new_id() + id, id, "", "", what.sender)
-    return Span(spans, operation, name, trace.id, id, trace.span, "", what.sender, trace.flags, trace.state)
+        return Span(spans, operation, name, spans.new_id() + id, id, "", "", received.sender)
+    return Span(spans, operation, name, trace.id, id, trace.span, "", received.sender, trace.flags, trace.state)

@@ -16,7 +16,7 @@ from typing import Protocol
 
 from mesh.base.dispatch import Handled
 from mesh.base.messages import Post, Receipt
-from mesh.messaging.content.failures import BUSY, DISK, Fault
+from mesh.messaging.content.failures import BUSY, DISK, HandlerFault
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.durable.message import (
     INBOX,
@@ -45,7 +45,7 @@ WORDS_MAX = 250  # characters of an error's text in a receipt
 class RunHandler(Protocol):
     """Runs the handler of a message. Returns its failure, or None if the message was handled, now or earlier."""
 
-    async def __call__(self, peer: NodeId, body: bytes, about: bytes, letter: str) -> Fault | None: ...
+    async def __call__(self, peer: NodeId, body: bytes, about: bytes, letter: str) -> HandlerFault | None: ...
 
 
 class _Sender:
@@ -140,7 +140,7 @@ class Inbox:
             self._queue_receipt(peer, sender, post.life)  # the first receipt may have been lost
         elif post.number <= sender.taken.get(post.life, 0):
             return  # a duplicate of a letter that is queued, being handled or being committed
-        elif len(sender.queue) >= QUEUE_MAX or not self._held.has_room(peer, size_of(post)):
+        elif len(sender.queue) >= QUEUE_MAX or not self._held.has_space(peer, size_of(post)):
             self._refuse(peer, sender, post, BUSY, "")
         else:
             sender.taken[post.life] = post.number

@@ -165,7 +165,7 @@ class Outbox:
         to = NodeId(letter.to)
         if reason := self._why_gone(to):
             raise MemberGone(letter.name or to.short, reason)
-        if not self._shares.has_room(to, letter.size):
+        if not self._shares.has_space(to, letter.size):
             raise OutboxFull(self._shares.of(to), self._shares.share(to), to)
         stored: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 

@@ -1,4 +1,4 @@
-"""The way out: a message leaves over the link to its receiver, relayed by other members, or to this node itself.
+"""Routes an outgoing message: over the link to its receiver, through other members, or to this node itself.
 
 Each message is delivered at most once. What has to arrive is repeated by the component that sent it.
 """
@@ -29,24 +29,24 @@ from mesh.transport.frame import is_signed_frame
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 
-TAKEN_OVER_MAX = 256  # frames of one link that ended are sealed for another way: 20 ms of the loop
+TAKEN_OVER_MAX = 256  # frames of a closed link that are relayed instead; encrypting them takes 20 ms
 FLOODED_BYTES_MAX = 16 << 10  # a larger body waits for a path: on all links at once it would hold up the probes (guess)
-SOON_MAX = 4096  # messages of ``send_soon`` that wait for one peer: a correct one has a few for each stream and letter
+SOON_MAX = 4096  # messages of ``send_soon`` that wait for one peer; a stream or durable message needs only a few
 
 
 class Outgoing:
     """Sends the link messages of all components of one node.
 
-    ``neighbours`` are the links of the overlay.
-    ``dial`` asks for a link to a member; False: it cannot be had. ``deliver`` gets the messages that came without a
-    link. ``on_space`` is called when the way to a peer, or to this node itself, has space again in all lanes.
+    ``neighbours`` are the links of the overlay. ``dial`` asks for a link to a member, and returns False if none is
+    possible. ``deliver`` receives the messages that arrived without a link. ``on_space`` is called when all lanes to a
+    peer, or to this node itself, have space again. ``on_silent`` is called when a member stops answering over relays.
     """
 
     def __init__(
         self, env: Env, identity: Identity, mesh: Mesh, *, dialer: Dialer, neighbours: Mapping[NodeId, EstablishedLink],
         is_present: Callable[[NodeId], bool], dial: Callable[[NodeId], bool],
         deliver: Handler, on_space: Callable[[NodeId], None], drop: Drops, run: int,
-        incarnation_of: Callable[[NodeId], int],
+        incarnation_of: Callable[[NodeId], int], on_silent: Callable[[NodeId], None],
     ) -> None:  # fmt: skip
         self._me = identity.id
         self._links = dialer.links
@@ -57,14 +57,14 @@ class Outgoing:
         self.loopback = Loopback(env, deliver=partial(deliver, self._me), writable=partial(on_space, self._me))
         self.relay = Relay(
             env, identity, mesh, links=neighbours, is_member=is_present, deliver=self._on_opened, expiry=self._expiry,
-            drop=drop, run=run, incarnation_of=incarnation_of,
+            drop=drop, run=run, incarnation_of=incarnation_of, on_sent=self._on_relayed,
         )  # fmt: skip
-        self._deliver, self._drop = deliver, drop
+        self._deliver = deliver
+        self._drop = drop
         self._numbering = Numbering(env)
-        self.retransmission = Retransmission(env, self.relay, on_space=self._wake, drop=drop)
-        self.relay.on_sent = self._on_relayed
+        self.retransmission = Retransmission(env, self.relay, on_space=self._wake, on_silent=on_silent, drop=drop)
         self._waiting: dict[tuple[NodeId, Lane], dict[asyncio.Future[None], None]] = {}  # for space, in order
-        self._soon: dict[NodeId, deque[LinkMessage]] = {}  # found no space, and go before all who wait for it
+        self._soon: dict[NodeId, deque[LinkMessage]] = {}  # of ``send_soon``; they go before the senders that wait
         self._is_closed = False
         self.is_draining = False  # the program can no longer use the node, but replies still leave
 
@@ -87,7 +87,8 @@ class Outgoing:
         """
         lane = message.lane if lane is None else lane
         if message.__class__ is Send:
-            way, is_relayed = (peer, lane, urgent), not self.is_near(peer)
+            way = (peer, lane, urgent)
+            is_relayed = not self.is_near(peer)
             if is_relayed or way in self._numbering.series:
                 queue = partial(self._queue, peer, lane, urgent, ttl_ns)
                 ahead_ms = self.retransmission.ahead_ms(*way)
@@ -176,7 +177,7 @@ class Outgoing:
         try:
             await space
         finally:
-            waiting.pop(space, None)  # who gave up leaves nothing behind, however long the lane stays full
+            waiting.pop(space, None)  # a cancelled sender must not use memory for as long as the lane stays full
             if not waiting and self._waiting.get((peer, lane)) is waiting:
                 del self._waiting[peer, lane]
 
@@ -188,9 +189,9 @@ class Outgoing:
         self._wake(peer)
 
     def writable(self, peer: NodeId, lane: Lane) -> None:
-        """The lane to ``peer`` has space again: those who wait try again, in order. It may be a first hop, too."""
+        """Wake the senders that wait for this lane, and those of relayed messages, which may use it as a first hop."""
         self._retry(peer, lane)
-        for other in dict.fromkeys([*self._soon, *(each for each, _ in self._waiting)]):
+        for other in dict.fromkeys([*self._soon, *(receiver for receiver, _ in self._waiting)]):
             if not self.is_near(other):
                 self._retry(other, lane)
 
@@ -219,9 +220,9 @@ class Outgoing:
             if is_signed_frame(raw):
                 continue  # a member that lacks it fetches it
             message = decode(peer, raw)
-            is_ours = is_well and at < TAKEN_OVER_MAX and isinstance(message, (Send, Request, Reply, Abandon))
-            is_gone = is_ours and self.try_send(peer, message, lane, ttl_ns=self._expiry.left_ns(raw))
-            if not is_gone and isinstance(message, Send):
+            may_relay = is_well and at < TAKEN_OVER_MAX and isinstance(message, (Send, Request, Reply, Abandon))
+            is_sent = may_relay and self.try_send(peer, message, lane, ttl_ns=self._expiry.left_ns(raw))
+            if not is_sent and isinstance(message, Send):
                 self._drop(DropReason.LINK_ENDED)
 
     def gone(self, peer: NodeId) -> None:
@@ -233,14 +234,15 @@ class Outgoing:
             self._numbering.series.pop(way, None)
 
     def lost(self, peer: NodeId) -> None:
-        """The link to ``peer`` closed: those who wait for space on it look for another way."""
-        self._soon.pop(peer, None)  # they were about what went over it
+        """Wake the senders that wait for the closed link to ``peer``, so that they try another route."""
+        self._soon.pop(peer, None)  # they concern calls on that link
         for lane in Lane:
             self.writable(peer, lane)
 
     def stop(self) -> None:
-        """Send nothing more; those who wait get ``Closed``."""
-        self._is_closed, self.is_draining = True, False
+        """Send nothing more. The senders that wait get ``Closed``."""
+        self._is_closed = True
+        self.is_draining = False
         self._soon.clear()
         for peer, lane in list(self._waiting):
             self._retry(peer, lane)
@@ -248,5 +250,5 @@ class Outgoing:
         self.retransmission.close()
 
     def close(self) -> None:
-        """End the timers, too."""
+        """Cancel the timers of messages with a time to live."""
         self._expiry.close()

@@ -54,6 +54,7 @@ class Relay:
         self, env: Env, identity: Identity, mesh: Mesh, *, links: Mapping[NodeId, Link],
         is_member: Callable[[NodeId], bool], deliver: Callable[[NodeId, LinkMessage], object],
         expiry: ExpiryQueue, drop: Drops, run: int, incarnation_of: Callable[[NodeId], int],
+        on_sent: Callable[[NodeId, Repaired, Lane, bool, int, int], None],
     ) -> None:  # fmt: skip
         self._env = env
         self._identity = identity
@@ -73,7 +74,7 @@ class Relay:
         self._older_since = env.mono()
         self._newer_since = env.mono()
         # Called for the first attempt of a message, with its receiver, itself, lane, urgency, number and time to live.
-        self.on_sent: Callable[[NodeId, Repaired, Lane, bool, int, int], None] = lambda *sent: None
+        self._on_sent = on_sent
         self._keys: dict[NodeId, bytes] = {}  # the key that is shared with each member
 
     def heard(self, member: NodeId, neighbour: NodeId) -> None:
@@ -142,7 +143,7 @@ class Relay:
         )
         is_sent = self._hand_on(sealed, encode(sealed), None)
         if is_sent and repeat is None and isinstance(message, Repaired):
-            self.on_sent(to, message, lane, urgent, number, ttl_ns)
+            self._on_sent(to, message, lane, urgent, number, ttl_ns)
         return is_sent
 
     def on_message(self, peer: NodeId, message: Relayed, raw: bytes) -> None:

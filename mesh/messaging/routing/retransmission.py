@@ -88,12 +88,20 @@ class Retransmission:
     awaited: OpenRequests
     served: OpenRequests
 
-    def __init__(self, env: Env, relay: Relay, *, on_space: Callable[[NodeId], None], drop: Drops) -> None:
+    def __init__(
+        self,
+        env: Env,
+        relay: Relay,
+        *,
+        on_space: Callable[[NodeId], None],
+        on_silent: Callable[[NodeId], None],
+        drop: Drops,
+    ) -> None:
         self._env = env
         self._relay = relay
         self._on_space = on_space  # the window to a member may have space again
         self._drop = drop
-        self.on_silent: Callable[[NodeId], None] = lambda peer: None  # a member has stopped answering
+        self._on_silent = on_silent  # a member has stopped answering
         self._routes: dict[NodeId, _Route] = {}
         self._bytes = 0  # of all copies
         self.handles: Handled = {ArrivalsAsk: self._on_ask, Arrivals: self._on_arrivals}
@@ -234,7 +242,7 @@ class Retransmission:
             return
         self._ask(peer, Lane.DIRECT, True)
         if overdue == SUSPECT_TICKS:
-            self.on_silent(peer)
+            self._on_silent(peer)
 
     def _end(self, peer: NodeId, route: _Route) -> None:
         self.forget(peer)

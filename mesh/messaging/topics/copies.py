@@ -29,7 +29,7 @@ class _Copy:
     last: int
     raw: bytes
     received_at: int
-    shared: int  # how far the overlay had the log then
+    shared: int  # the last sequence that the overlay had at that time
 
     @cached_property
     def topics(self) -> list[str]:
@@ -40,20 +40,23 @@ class _Copy:
 
 
 @dataclass(slots=True)
-class _Log:
+class _CopiedLog:
     incarnation: int | None = None  # of the publisher, when it last sent a frame itself
     copies: dict[int, _Copy] = field(default_factory=dict)  # by first sequence
-    supplied: set[NodeId] = field(default_factory=set)
+    supplied: set[NodeId] = field(default_factory=set)  # the subscribers that need none of these copies
     topics: list[str] | None = None  # not read before they are needed
 
 
-class Copies:
-    """At most ``bytes_max`` of them. A frame that is also in the window is in memory once."""
+class DirectCopies:
+    """Holds at most ``bytes_max`` of direct frames. A frame that is also in the window shares its memory."""
 
     def __init__(self, env: Env, reach: Reach, subscribers: Subscribers, bytes_max: int) -> None:
-        self._env, self._table, self._tunnel, self._subscribers = env, reach.table, reach.tunnel, subscribers
-        self._room = bytes_max
-        self._logs: dict[Origin, _Log] = {}  # least recently used first
+        self._env = env
+        self._table = reach.table
+        self._tunnel = reach.tunnel
+        self._subscribers = subscribers
+        self._free_bytes = bytes_max
+        self._logs: dict[Origin, _CopiedLog] = {}  # least recently used first
         self._timer: Timer | None = None
         self._is_closed = False
         reach.directory.on_readers.add(lambda _: self.wake())
@@ -62,29 +65,30 @@ class Copies:
         return frame.origin in self._logs and frame.first in self._logs[frame.origin].copies
 
     def keep(self, frame: SignedFrame, shared: int) -> None:
-        """``frame`` is direct, verified, and came from its publisher."""
+        """Keep a verified direct frame that has come from its publisher."""
         if frame in self:
             return
-        log = self._logs[frame.origin] = self._logs.pop(frame.origin, _Log())
+        log = self._logs[frame.origin] = self._logs.pop(frame.origin, _CopiedLog())
         log.copies[frame.first] = _Copy(frame.first, frame.last, frame.raw, self._env.mono(), shared)
-        log.incarnation, log.topics = self._incarnation(frame.origin.node), None
+        log.incarnation = self._incarnation(frame.origin.node)
+        log.topics = None
         log.supplied.clear()
-        self._room -= len(frame.raw) + COPY_EXTRA
-        while self._room < 0 or len(self._logs) > LOGS_MAX:
+        self._free_bytes -= len(frame.raw) + COPY_EXTRA
+        while self._free_bytes < 0 or len(self._logs) > LOGS_MAX:
             origin, oldest = next(iter(self._logs.items()))
-            self._room += len(oldest.copies.pop(next(iter(oldest.copies))).raw) + COPY_EXTRA
+            self._free_bytes += len(oldest.copies.pop(next(iter(oldest.copies))).raw) + COPY_EXTRA
             if not oldest.copies:
                 del self._logs[origin]
         if log.incarnation is None:
             self.wake()
 
     def _incarnation(self, node: NodeId) -> int | None:
-        """None: offline. A publisher that restarts at once is never offline, but has a new incarnation."""
+        """Return None if ``node`` is offline. After a quick restart, only the incarnation shows that a run ended."""
         member = self._table.get(node)
         return member.record.incarnation if member is not None and member.state.is_present else None
 
     def wake(self) -> None:
-        """A publisher may have ended, or a subscriber returned."""
+        """Schedule offers, because a publisher may have ended or a subscriber may have returned."""
         if self._timer is None and self._logs and not self._is_closed:
             self._timer = self._env.call_at(self._env.mono() + OFFER_NS, self._offer)
 
@@ -110,17 +114,21 @@ class Copies:
             wants = [(Pattern(text), since) for text, since in fetch.patterns]
         newer = [log.copies[first] for first in sorted(log.copies) if first > fetch.after]
         begin = next((at for at, copy in enumerate(newer) if copy.matches(wants)), len(newer))
-        skip, opened, room = fetch.after, min((since for _, since in wants), default=0), BATCH_BYTES
-        for copy in newer[:begin]:  # over a hole only if it is direct, and older than all subscriptions
+        skip = fetch.after
+        opened = min((since for _, since in wants), default=0)
+        bytes_left = BATCH_BYTES
+        # A gap may hide messages that the subscriber wants. It is skipped only if it is direct, and older than all
+        # of its subscriptions.
+        for copy in newer[:begin]:
             if copy.first == skip + 1 or (copy.received_at < opened and copy.shared <= skip):
                 skip = copy.last
         if newer:
             upto = newer[-1].last if begin < len(newer) else 0
             self._tunnel.post(peer, TopicResume(fetch.origin, fetch.after, skip, skip, upto))
         for copy in newer[begin:]:
-            if room <= 0 or not self._tunnel.send(peer, Lane.BROADCAST, copy.raw):
+            if bytes_left <= 0 or not self._tunnel.send(peer, Lane.BROADCAST, copy.raw):
                 break
-            room -= len(copy.raw)
+            bytes_left -= len(copy.raw)
         if begin == len(newer):
             log.supplied.add(peer)
 

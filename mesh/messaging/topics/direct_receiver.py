@@ -8,7 +8,7 @@ from functools import partial
 
 from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
 from mesh.messaging.topics.direct_sender import OFFER_NS, Reach
-from mesh.messaging.topics.readers import Readers
+from mesh.messaging.topics.readers import TopicReaders
 from mesh.messaging.topics.runs import DIRECT, first_item, topics_in
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.topiclog import TOPICS, TopicLog
@@ -20,29 +20,37 @@ from mesh.transport.frame import SignedFrame, parse
 from mesh.transport.identity import NodeId, Origin
 
 CLOCK_MAX = (1 << 63) - 1  # on the wire
-SUPPLIERS_MAX = 256  # whose copies are taken at one time; the others offer theirs again
+SUPPLIERS_MAX = 256  # members whose copies are accepted at one time; the others offer theirs again
 WITNESS_NS = 5 * SECOND  # between two frames of a publisher that are shown to another subscriber
 RETURN_NS = 10 * SECOND  # without progress, after which missing direct messages are counted as lost
 
 
 class DirectReceiver:
-    """``pass_over(log, skip, lost)`` goes on after ``skip`` without counting, and then after ``lost`` with counting."""
+    """Fetches direct frames from their publisher, or from the members that hold copies.
+
+    ``pass_over(log, skip, lost)`` skips the messages up to ``skip``, and counts the others up to ``lost`` as missed.
+    """
 
     def __init__(
-        self, env: Env, reach: Reach, subscribers: Subscribers, readers: Readers, logs: TopicLogs, window: Window,
+        self, env: Env, reach: Reach, subscribers: Subscribers, readers: TopicReaders, logs: TopicLogs, window: Window,
         pass_over: Callable[[TopicLog, int, int], None],
     ) -> None:  # fmt: skip
-        self._env, self._reach, self._subscribers, self._readers = env, reach, subscribers, readers
-        self._logs, self._window, self._pass_over = logs, window, pass_over
+        self._env = env
+        self._reach = reach
+        self._subscribers = subscribers
+        self._readers = readers
+        self._logs = logs
+        self._window = window
+        self._pass_over = pass_over
         self._me = reach.table.me
-        self._awaited: set[Origin] = set()
-        self._witnessed: set[Origin] = set()
+        self._awaited: set[Origin] = set()  # logs with a gap that may still be filled
+        self._witnessed: set[Origin] = set()  # logs for which ``_witness`` is scheduled
         self._suppliers: deque[tuple[NodeId, Origin]] = deque(maxlen=SUPPLIERS_MAX)
         self._is_closed = False
-        reach.directory.on_outstanding.add(self._on_owed)
+        reach.directory.on_outstanding.add(self._on_outstanding)
 
     def _log(self, peer: NodeId, origin: bytes) -> TopicLog | None:
-        """Only its publisher speaks for a log."""
+        """Return the log if ``peer`` is its publisher and it has not forked. No other member may speak for it."""
         if Origin(origin).node != peer or peer == self._me:
             return None
         log = self._logs.use(Slot(TOPICS, Origin(origin)))
@@ -52,17 +60,19 @@ class DirectReceiver:
         if Origin(offer.origin).node not in (peer, self._me):
             self._fetch_copies(peer, offer)
         elif (log := self._log(peer, offer.origin)) is not None:
-            log.offered, log.clock_offset = offer.seq, offer.clock - self._env.mono()
+            log.offered = offer.seq
+            log.clock_offset = offer.clock - self._env.mono()
             self.fetch(log)
 
     def on_frame(self, log: TopicLog) -> None:
-        """A direct frame was taken."""
+        """Schedule the comparison of an accepted direct frame with another subscriber."""
         if log.slot.origin not in self._witnessed:
             self._witnessed.add(log.slot.origin)
             self._env.call_at(self._env.mono() + WITNESS_NS, partial(self._witness, log))
 
     def _patterns(self, clock_offset: int) -> list[tuple[str, int]]:
-        """The offer took time to arrive, so the publisher takes the subscriptions for older, never for newer."""
+        """Return the patterns with their start by the sender's clock. The delay of its offer makes them seem older,
+        never newer, so no wanted message is skipped."""
         return [(text, max(0, min(at + clock_offset, CLOCK_MAX))) for text, at in self._readers.patterns().items()]
 
     def fetch(self, log: TopicLog) -> None:
@@ -72,7 +82,8 @@ class DirectReceiver:
 
     def on_gap(self, log: TopicLog) -> None:
         """Direct frames are missing: ask for an offer."""
-        now, origin = self._env.mono(), log.slot.origin
+        now = self._env.mono()
+        origin = log.slot.origin
         if now >= log.ask_at and self._reach.table.is_present(origin.node):
             log.ask_at = now + OFFER_NS
             self._reach.tunnel.post(origin.node, TopicFetch(origin, log.head.seq, 0, []))
@@ -92,39 +103,47 @@ class DirectReceiver:
             self._pass_over(log, resume.skip, resume.lost)
 
     def _witness(self, log: TopicLog) -> None:
-        """Show the last frame to the next subscriber. If the publisher sent that one another, both are the proof."""
+        """Send the last frame to the next subscriber. If that has a different one, the two frames prove a fork."""
         self._witnessed.discard(log.slot.origin)
-        raw, table = self._window.at(log.slot, log.begins), self._reach.table
+        raw = self._window.at(log.slot, log.begins)
         if raw is None or self._is_closed or not (frame := parse(raw)).hlc & DIRECT:
             return
-        others = [it for it in self._subscribers.of(first_item(frame)[0]) if it != frame.origin.node]
-        if online := [*filter(table.is_present, others)]:
-            self._reach.tunnel.post_frame(next((it for it in online if it > self._me), online[0]), Lane.SYNC, raw)
+        topic, _ = first_item(frame)
+        others = [node for node in self._subscribers.of(topic) if node != frame.origin.node]
+        if online := [*filter(self._reach.table.is_present, others)]:
+            successor = next((node for node in online if node > self._me), online[0])
+            self._reach.tunnel.post_frame(successor, Lane.SYNC, raw)
 
     # -- publishers that do not return -------------------------------------------------------------------------------
 
     def is_only_copy(self, log: TopicLog, frame: SignedFrame) -> bool:
         """Whether this node got a direct frame only to keep it, and so does not miss those before it."""
-        is_behind = log.offered > log.head.seq or bool(log.aside)
+        is_behind = log.offered > log.head.seq or bool(log.buffered)
         return not is_behind and not (self._readers.is_any and self._readers.wants(topics_in(frame)))
 
     def is_supplier(self, peer: NodeId, origin: Origin) -> bool:
-        """Whether ``peer`` has said that it sends copies of that log."""
+        """Whether ``peer`` has announced copies of that log."""
         return (peer, origin) in self._suppliers
 
     def _fetch_copies(self, peer: NodeId, offer: TopicOffer) -> None:
-        origin, patterns = Origin(offer.origin), self._patterns(offer.clock - self._env.mono())
+        origin = Origin(offer.origin)
+        patterns = self._patterns(offer.clock - self._env.mono())
         log = self._logs.get(Slot(TOPICS, origin))
-        after = 0 if log is None else offer.seq if log.fork else log.head.seq
+        if log is None:
+            after = 0
+        elif log.fork:
+            after = offer.seq  # nothing more of a forked log is wanted
+        else:
+            after = log.head.seq
         self._reach.tunnel.post(peer, TopicFetch(origin, after, offer.seq, patterns))
 
     def _skip_to_copy(self, resume: TopicResume) -> None:
         """Another member cannot move a log beyond a frame that its publisher has signed."""
         log = self._logs.get(Slot(TOPICS, Origin(resume.origin)))
-        if log is not None and log.aside and resume.after <= log.head.seq:
-            self._pass_over(log, min(resume.skip, min(log.aside) - 1), 0)
+        if log is not None and log.buffered and resume.after <= log.head.seq:
+            self._pass_over(log, min(resume.skip, min(log.buffered) - 1), 0)
 
-    def _on_owed(self, subscriber: str, origin: Origin) -> None:
+    def _on_outstanding(self, subscriber: str, origin: Origin) -> None:
         # A note that arrives with the directory, at the start, is about an earlier run of this node.
         if subscriber == str(self._me) and origin.node != self._me and not self._reach.joining.awaits("directory"):
             self._await(self._logs.use(Slot(TOPICS, origin)))
@@ -138,7 +157,7 @@ class DirectReceiver:
         origin = log.slot.origin
         self._awaited.discard(origin)
         after, upto = self._reach.directory.outstanding.get(str(self._me), {}).get(origin, (0, 0))
-        upto = max(upto, log.offered, max(log.aside, default=1) - 1)
+        upto = max(upto, log.offered, max(log.buffered, default=1) - 1)
         if self._is_closed or log.fork or self._logs.get(log.slot) is not log or upto <= log.head.seq:
             return
         if log.head.seq > seq:

@@ -20,7 +20,7 @@ from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
 from mesh.messaging.routing.tunnel import Tunnel
 from mesh.messaging.topics.pattern import Pattern
 from mesh.messaging.topics.publisher import Outlet
-from mesh.messaging.topics.runs import DIRECT, PAUSE_NS, SUMMARISES, Runs, topics_of, with_summary
+from mesh.messaging.topics.runs import DIRECT, PAUSE_NS, SUMMARISES, DirectRuns, topics_of, with_summary
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.topiclogs import TopicLogs
 from mesh.messaging.topics.window import Window
@@ -34,11 +34,11 @@ from mesh.transport.identity import NodeId
 DIRECT_ABOVE = 20  # members online; in a smaller mesh the overlay costs little more
 FOLLOWERS_MAX = 32  # and at most half of the members: the publisher sends each frame to each
 OFFER_NS = 500 * MILLISECOND  # between offers to a subscriber that has not acknowledged everything
-SILENT_NS = 2 * SECOND  # without an answer; later frames go to the overlay
-ABSENT_NS = 600 * SECOND  # for this long; then they are only counted for that subscriber
+SILENT_NS = 2 * SECOND  # if a subscriber does not answer for this time, frames go to the overlay
+ABSENT_NS = 600 * SECOND  # frames also go there while a subscriber has been offline for less than this
 BATCH_BYTES = 256 << 10  # in answer to one fetch
 AWAY_MAX = 4096  # subscribers that were passed over; an earlier one that returns catches up at the next message
-STOP_LOOK_S = 0.02
+STOP_POLL_S = 0.02
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,8 +59,8 @@ class _Follower:
 
     peer: NodeId
     links: Mapping[NodeId, Outlet]
-    acknowledged: int
-    matched_at: int
+    acknowledged: int  # the last sequence that it has confirmed
+    matched_at: int  # when a message last matched its patterns
     sent: int = -1  # not known before its first fetch
     unsent_bytes: int = 0
     offered_at: int | None = None  # of the first offer without an answer
@@ -71,19 +71,26 @@ class _Follower:
 
 
 class DirectSender:
-    """Of one node."""
+    """Chooses between direct delivery and the overlay for each frame of this node, and serves its subscribers."""
 
     def __init__(
         self, env: Env, reach: Reach, subscribers: Subscribers, logs: TopicLogs, window: Window,
         neighbours: Callable[[], Iterable[Outlet]],
     ) -> None:  # fmt: skip
-        self._env, self._reach, self._subscribers, self._logs, self._window = env, reach, subscribers, logs, window
-        self._table, self._tunnel, self._neighbours = reach.table, reach.tunnel, neighbours
-        self._runs = Runs()
+        self._env = env
+        self._reach = reach
+        self._subscribers = subscribers
+        self._logs = logs
+        self._window = window
+        self._table = reach.table
+        self._tunnel = reach.tunnel
+        self._neighbours = neighbours
+        self._runs = DirectRuns()
         self._followers: dict[NodeId, _Follower] = {}
         self._away: dict[NodeId, None] = {}  # passed over, since they were not expected back
-        self._last = self._last_at = 0  # the last direct message, and its time
-        self._has_unlisted: bool | None = None
+        self._last = 0  # the sequence of the last direct message
+        self._last_at = 0  # its time
+        self._has_unlisted: bool | None = None  # whether the directory may lack a subscription; None: not computed
         self._timer: Timer | None = None
         self._is_stopping = False
         reach.directory.on_readers.add(self._on_directory)
@@ -93,9 +100,13 @@ class DirectSender:
         return not self._runs.is_open
 
     def outlets(self) -> list[Outlet]:
-        """Where frames go at present. Empty: to the overlay."""
+        """Return the subscribers that set the pace. The list is empty while frames go to the overlay."""
         followers = self._followers.values() if self._runs.is_open else ()
-        return [each for each in followers if self._silence(each) < SILENT_NS and self._table.is_present(each.peer)]
+        return [
+            follower
+            for follower in followers
+            if self._silence(follower) < SILENT_NS and self._table.is_present(follower.peer)
+        ]
 
     def members_changed(self) -> None:
         self._has_unlisted = None
@@ -107,16 +118,19 @@ class DirectSender:
 
     def renew(self) -> None:
         """The publisher has begun a new log."""
-        self._runs, self._followers, self._last = Runs(), {}, 0
+        self._runs = DirectRuns()
+        self._followers = {}
+        self._last = 0
 
-    # -- which way ---------------------------------------------------------------------------------------------------
+    # -- routing -----------------------------------------------------------------------------------------------------
 
     def route(self, items: list[bytes], first: int) -> int:
         """Choose the way of the next frame, and return the bits for its stamp. This may add a summary to ``items``."""
         if self._may_go_direct() and "" not in (topics := topics_of(items)):
             nodes = dict.fromkeys(node for topic in topics for node in self._subscribers.of(topic))
-            if self._are_few_and_well(nodes):
-                self._last, self._last_at = first + len(items) - 1, self._env.mono()
+            if self._are_few_and_responsive(nodes):
+                self._last = first + len(items) - 1
+                self._last_at = self._env.mono()
                 self._runs.add(topics, first - 1, self._last, self._last_at)
                 self._follow(nodes, first - 1)
                 return DIRECT
@@ -130,22 +144,24 @@ class DirectSender:
             return False
         if self._has_unlisted is None:  # a member with a full disk lists no new subscription
             self._has_unlisted = any(
-                each.record.status == "full" and self._counts(each.record.node) for each in self._table
+                member.record.status == "full" and self._is_expected(member.record.node) for member in self._table
             )
         return not self._has_unlisted
 
-    def _counts(self, node: NodeId) -> bool:
+    def _is_expected(self, node: NodeId) -> bool:
+        """Whether ``node`` is online, or is expected to return."""
         member = self._table.get(node)
         has_left = member is not None and member.state is LEFT
         return self._table.is_present(node) or (not has_left and self._reach.may_return(node))
 
-    def _are_few_and_well(self, nodes: Iterable[NodeId]) -> bool:
-        room = min(FOLLOWERS_MAX, self._table.others // 2)
-        for node in filter(self._counts, {*nodes, *self._followers}):
-            member, follower = self._table.get(node), self._followers.get(node)
+    def _are_few_and_responsive(self, nodes: Iterable[NodeId]) -> bool:
+        slots_left = min(FOLLOWERS_MAX, self._table.others // 2)
+        for node in filter(self._is_expected, {*nodes, *self._followers}):
+            member = self._table.get(node)
+            follower = self._followers.get(node)
             if member is not None and member.state.is_present:
-                room -= 1
-                if room < 0 or (follower is not None and self._silence(follower) >= SILENT_NS):
+                slots_left -= 1
+                if slots_left < 0 or (follower is not None and self._silence(follower) >= SILENT_NS):
                     return False
             elif member is not None and self._env.mono() - member.since < ABSENT_NS:
                 return False
@@ -157,7 +173,7 @@ class DirectSender:
     def _follow(self, nodes: Iterable[NodeId], after: int) -> None:
         now = self._env.mono()
         for node in nodes:
-            if not self._counts(node):
+            if not self._is_expected(node):
                 self._pass_over(node)
                 continue
             if node not in self._followers:
@@ -172,7 +188,7 @@ class DirectSender:
             del self._away[next(iter(self._away))]
 
     def _catch_up(self, nodes: list[NodeId]) -> None:
-        """Offer them the open run."""
+        """Offer the open run to ``nodes``."""
         self._follow(nodes, self._logs.own.shared.seq)
         for node in filter(self._followers.__contains__, nodes):
             self._offer(self._followers[node])
@@ -189,13 +205,13 @@ class DirectSender:
 
     def on_sealed(self, frame: SignedFrame) -> None:
         is_direct = frame.hlc & DIRECT
-        for each in self._followers.values():
-            if each.sent == frame.first - 1 and (not is_direct or self._send(each, frame.raw)):
-                each.sent = frame.last
+        for follower in self._followers.values():
+            if follower.sent == frame.first - 1 and (not is_direct or self._send(follower, frame.raw)):
+                follower.sent = frame.last
             elif is_direct:
-                if not each.unsent_bytes:
-                    self._offer(each)
-                each.unsent_bytes += len(frame.raw)
+                if not follower.unsent_bytes:
+                    self._offer(follower)
+                follower.unsent_bytes += len(frame.raw)
         for neighbour in self._neighbours() if is_direct else ():
             if neighbour.peer not in self._followers and self._tunnel.push(neighbour.peer, frame.raw):
                 break
@@ -211,12 +227,13 @@ class DirectSender:
 
     def on_fetch(self, peer: NodeId, fetch: TopicFetch) -> None:
         own = self._logs.own
-        if fetch.origin != own.slot.origin or fetch.after > own.head.seq or not self._counts(peer):
+        if fetch.origin != own.slot.origin or fetch.after > own.head.seq or not self._is_expected(peer):
             return
         if peer not in self._followers:
             self._follow([peer], fetch.after)
         follower = self._followers[peer]
-        follower.acknowledged, follower.offered_at = fetch.after, None
+        follower.acknowledged = fetch.after
+        follower.offered_at = None
         if not fetch.offered:
             self._offer(follower)
             return
@@ -232,56 +249,65 @@ class DirectSender:
         # Not beyond the offer: the subscriber may have opened another subscription since.
         skip = max(fetch.after, min(fetch.offered, self._runs.skip(fetch.after, wants)))
         lost, frames, _ = self._window.after(own.slot, skip, BATCH_BYTES)
-        last = lost = lost if frames else own.head.seq
+        if not frames:
+            lost = own.head.seq
+        last = lost
         for raw in frames:
             if not self._send(follower, raw):
                 break
-            last = span_of(raw)[1]
+            _, last = span_of(raw)
         follower.sent = max(follower.sent, last)
-        more_after = last if fetch.after < last < (self._last if follower.sent < self._last else fetch.offered) else 0
+        target = self._last if follower.sent < self._last else fetch.offered
+        more_after = last if fetch.after < last < target else 0
         if lost > fetch.after or more_after:
             self._tunnel.post(follower.peer, TopicResume(fetch.origin, fetch.after, skip, lost, more_after))
 
     def _on_time(self) -> None:
         self._timer = None
-        for node, each in [*self._followers.items()]:
-            is_behind = each.acknowledged < self._last and self._counts(node)
+        for node, follower in [*self._followers.items()]:
+            is_behind = follower.acknowledged < self._last and self._is_expected(node)
             if is_behind:
-                self._offer(each)
+                self._offer(follower)
             else:
-                each.offered_at = None
-            is_silent = self._silence(each) >= SILENT_NS
+                follower.offered_at = None
+            is_silent = self._silence(follower) >= SILENT_NS
             if is_silent != (self._logs.own.slot.origin in self._reach.directory.outstanding.get(str(node), ())):
-                self._note(each, is_owed=is_silent)
-            if not is_behind and self._env.mono() - each.matched_at >= PAUSE_NS:
+                self._note(follower, is_outstanding=is_silent)
+            if not is_behind and self._env.mono() - follower.matched_at >= PAUSE_NS:
                 del self._followers[node]
-                if each.acknowledged < self._last:
+                if follower.acknowledged < self._last:
                     self._pass_over(node)
         self._follow((), 0)
 
-    def _note(self, follower: _Follower, *, is_owed: bool) -> None:
+    def _note(self, follower: _Follower, *, is_outstanding: bool) -> None:
         """With this note the subscriber counts what it missed, even if it never reaches this node again."""
-        owed = (follower.acknowledged, self._last) if is_owed else None
-        self._reach.directory.set_outstanding(self._logs.own.slot.origin, follower.peer, owed)
+        outstanding = (follower.acknowledged, self._last) if is_outstanding else None
+        self._reach.directory.set_outstanding(self._logs.own.slot.origin, follower.peer, outstanding)
 
     # -- the end -----------------------------------------------------------------------------------------------------
 
     async def hand_over(self) -> None:
         """The node stops: wait a moment for subscriptions that are on their way, and for acknowledgements."""
-        self._is_stopping, began = True, self._env.mono()
+        self._is_stopping = True
+        began = self._env.mono()
         while True:
-            behind = [it for it in self._followers.values() if it.acknowledged < self._last and self._counts(it.peer)]
+            behind = [
+                follower
+                for follower in self._followers.values()
+                if follower.acknowledged < self._last and self._is_expected(follower.peer)
+            ]
             if self._env.mono() >= (began + SILENT_NS if behind else self._last_at + OFFER_NS):
                 break
-            await self._env.sleep(STOP_LOOK_S)
-        for each in behind:
-            self._note(each, is_owed=True)
+            await self._env.sleep(STOP_POLL_S)
+        for follower in behind:
+            self._note(follower, is_outstanding=True)
         if behind:
-            self._leave_copies(min(each.acknowledged for each in behind))
+            self._leave_copies(min(follower.acknowledged for follower in behind))
 
     def _leave_copies(self, after: int) -> None:
-        """The neighbour with the copies may be cut off together with the subscribers."""
-        for raw in self._window.after(self._logs.own.slot, after, BATCH_BYTES)[1]:
+        """Send the unacknowledged frames to all neighbours. The one with the copies may be cut off too."""
+        _, frames, _ = self._window.after(self._logs.own.slot, after, BATCH_BYTES)
+        for raw in frames:
             for neighbour in self._neighbours() if parse(raw).hlc & DIRECT else ():
                 self._tunnel.push(neighbour.peer, raw)
 

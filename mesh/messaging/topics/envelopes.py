@@ -21,16 +21,17 @@ from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.trust.privacy import Insiders, may_read, of_topic
 from mesh.trust.trust import Trust
 
-SEALED = ".sealed"  # behind the namespace, it is the topic that outsiders see
+SEALED = ".sealed"  # appended to the namespace, it gives the topic that outsiders see
 PURPOSE = b"topic"
-KEY_BYTES, NONCE_BYTES = 32, 24
+KEY_BYTES = 32
+NONCE_BYTES = 24
 ID_BYTES = 16  # of a member's id in an envelope
 PAIRS_MAX = 4096  # cached keys of pairs: one costs 100 us to compute
 ENVELOPE_BYTES_MAX = FRAME_BYTES_MAX - 1024  # the rest is for the head and the signature of the frame
 
 
-class Envelope(msgspec.Struct, frozen=True, array_like=True):
-    """``keys``: the key of ``box``, encrypted for each member."""
+class SealedItem(msgspec.Struct, frozen=True, array_like=True):
+    """An encrypted item. ``keys`` has the key of ``box``, encrypted for each member."""
 
     keys: dict[bytes, bytes]
     box: bytes
@@ -42,20 +43,23 @@ class _Key(NamedTuple):
     wrapped: dict[bytes, bytes]
 
 
-_decode = msgspec.msgpack.Decoder(Envelope).decode
+_decode = msgspec.msgpack.Decoder(SealedItem).decode
 
 
 class Envelopes:
-    """See the module."""
+    """Seals this node's items on private topics, and opens those of other publishers."""
 
     def __init__(self, env: Env, identity: Identity, mesh: Mesh, trust: Trust) -> None:
-        self._env, self._me, self._trust = env, identity.id, trust
+        self._env = env
+        self._me = identity.id
+        self._trust = trust
         self._pair_key = lru_cache(PAIRS_MAX)(partial(identity.agree, PURPOSE, mesh.id))
-        self._insiders, self.on_change = Insiders(trust), trust.on_change
+        self._insiders = Insiders(trust)
+        self.on_change = trust.on_change
         self._keys: dict[str, _Key] = {}
 
     def cover(self, topic: str) -> str | None:
-        """What outsiders see instead of a private topic; None for any other."""
+        """Return the topic that outsiders see instead of a private one, or None if ``topic`` is not private."""
         namespace = of_topic(self._trust, topic) if self._trust.private else None
         return namespace and namespace + SEALED
 
@@ -63,13 +67,13 @@ class Envelopes:
         """The patterns under which publishers find a subscription. They name no private topic."""
         if (cover := self.cover(pattern.text)) is not None:
             return [cover, *filter(pattern.matches, [cover.removesuffix(SEALED)])]
-        covers = (each + SEALED for each in sorted(self._trust.private) if pattern.text.startswith(ONE))
+        covers = (namespace + SEALED for namespace in sorted(self._trust.private) if pattern.text.startswith(ONE))
         return [pattern.text, *filter(self.is_inside, covers)]
 
     def seal(self, cover: str, item: bytes) -> bytes:
         """The envelope for an item. Raises ``ValueRefused``."""
         key = self._key(cover)
-        raw = msgspec.msgpack.encode(Envelope(key.wrapped, self._encrypt(item, cover, key.secret)))
+        raw = msgspec.msgpack.encode(SealedItem(key.wrapped, self._encrypt(item, cover, key.secret)))
         if len(raw) > ENVELOPE_BYTES_MAX:
             raise ValueRefused(
                 f"with the keys for the {len(key.members)} members of its private namespace the message has {len(raw)} "
@@ -84,7 +88,8 @@ class Envelopes:
     def open(self, author: NodeId, cover: str, raw: bytes) -> bytes | None:
         """The item in an envelope. None if it is not for this node, or not by ``author``."""
         try:
-            envelope, pair_key = _decode(raw), self._pair_key(author)
+            envelope = _decode(raw)
+            pair_key = self._pair_key(author)
             if pair_key is None or (wrapped := envelope.keys.get(self._me[:ID_BYTES])) is None:
                 return None
             return _decrypt(envelope.box, author, cover, _decrypt(wrapped, author, cover, pair_key))
@@ -92,12 +97,13 @@ class Envelopes:
             return None
 
     def _key(self, cover: str) -> _Key:
-        members, key = self._insiders.of(cover.removesuffix(SEALED)), self._keys.get(cover)
-        if key is None or key.members != members:
+        members = self._insiders.of(cover.removesuffix(SEALED))
+        key = self._keys.get(cover)
+        if key is None or key.members != members:  # a member that was removed knows the old key
             key = self._keys[cover] = _Key(members, self._env.entropy(KEY_BYTES), {})
-            for each in sorted(members):
-                if (pair_key := self._pair_key(each)) is not None:
-                    key.wrapped[each[:ID_BYTES]] = self._encrypt(key.secret, cover, pair_key)
+            for member in sorted(members):
+                if (pair_key := self._pair_key(member)) is not None:
+                    key.wrapped[member[:ID_BYTES]] = self._encrypt(key.secret, cover, pair_key)
         return key
 
     def _encrypt(self, plain: bytes, cover: str, key: bytes) -> bytes:
@@ -108,5 +114,6 @@ class Envelopes:
 def _decrypt(box: bytes, author: NodeId, cover: str, key: bytes) -> bytes:
     if len(box) < NONCE_BYTES + sodium.crypto_aead_xchacha20poly1305_ietf_ABYTES:
         raise ValueError("the box is too short")
-    nonce, text = box[:NONCE_BYTES], box[NONCE_BYTES:]
+    nonce = box[:NONCE_BYTES]
+    text = box[NONCE_BYTES:]
     return sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(text, author + cover.encode(), nonce, key)

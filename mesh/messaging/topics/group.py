@@ -1,7 +1,7 @@
 """Groups: which members belong to one, and messages to all of them.
 
-Who belongs is shared state (the space ``groups``: one set of node ids under each name), so everybody knows it, cut off
-too. What is said is a topic, ``groups.NAME``: at most once, or counted.
+Membership is shared state, so a node knows it during a partition too: the space ``groups`` has a set of node ids under
+each name. Messages use the topic ``groups.NAME``, so each is delivered at most once, or counted as missed.
 """
 
 from __future__ import annotations
@@ -22,20 +22,23 @@ from mesh.transport.base import SECOND, Env, Timer
 from mesh.transport.identity import KEY_BYTES, NodeId
 
 SPACE = "groups"
-AGAIN_S = 1.0  # after the disk has refused a write
-UNKNOWN_NS = 600 * SECOND  # a node that runs for so long has heard of every member that may come back (guess)
+AGAIN_S = 1.0  # before a failed write is retried
+UNKNOWN_NS = 600 * SECOND  # after this uptime, a node has heard of every member that may return (an estimate)
 
 
 class Groups:
-    """Which groups this node belongs to, and who belongs to them.
+    """Maintains the membership of groups.
 
-    It belongs while one of its readers does, or from ``join`` to ``leave``. The first of the members that are present
-    takes out ids that do not come back: a node that keeps nothing on disk has another one after each start. One that
-    was only cut off, and is taken out, puts itself in again.
+    This node belongs to a group while it has a reader of it, or from ``join`` to ``leave``. The first online member
+    removes the ids that will not return, since a node without a disk has a new id after each start. A node that was
+    removed while it was only cut off adds itself again.
     """
 
     def __init__(self, env: Env, me: NodeId, spaces: Spaces, *, is_present: Callable[[NodeId], bool]) -> None:
-        self._env, self._me, self._spaces, self._is_present = env, me, spaces, is_present
+        self._env = env
+        self._me = me
+        self._spaces = spaces
+        self._is_present = is_present
         self._readers: Counter[str] = Counter()
         self._joined: set[str] = set()
         self._left: set[str] = set()  # in this run; each is a key of the space too
@@ -55,12 +58,12 @@ class Groups:
         self._remove(name)
 
     def enter(self, name: str) -> None:
-        """One more reads here."""
+        """Count a new reader of the group on this node."""
         self._add(name)
         self._readers[name] += 1
 
     def exit(self, name: str) -> None:
-        """One less does."""
+        """Count a reader less. The last one leaves the group, unless ``join`` was called."""
         if name not in self._readers:  # it has left, or the node stops
             return
         self._readers[name] -= 1
@@ -70,14 +73,14 @@ class Groups:
                 self._remove(name)
 
     def finish(self) -> None:
-        """The node stops, and its readers with it."""
+        """Leave the groups to which this node belongs only through its readers, because it stops."""
         for name in sorted(self._readers.keys() - self._joined):
-            with suppress(MeshError):  # the disk refuses: it stays, as after a crash
+            with suppress(MeshError):  # if the write fails, the node stays in the group, as after a crash
                 self.leave(name)
         self._readers.clear()
 
     def _add(self, name: str) -> None:
-        self._ids(name).add(bytes(self._me))  # first: a disk that has failed refuses here
+        self._ids(name).add(bytes(self._me))  # this comes first, so that nothing has changed if it raises
         self._left.discard(name)
         self._follow()
 
@@ -87,8 +90,8 @@ class Groups:
         self._ids(name).discard(bytes(self._me))
 
     def members(self, name: str) -> list[NodeId]:
-        """Those that belong and are present, by their keys."""
-        return [each for each in sorted(_nodes(self._ids(name))) if self._is_present(each)]
+        """Return the group's members that are online, sorted by id."""
+        return [node for node in sorted(_nodes(self._ids(name))) if self._is_present(node)]
 
     def _follow(self) -> None:
         if self._following is None:
@@ -107,7 +110,7 @@ class Groups:
             self._following = None
 
     def _repair(self) -> bool:
-        """False if the disk refuses."""
+        """Make the space agree with this node's membership. Return False if the space is read-only."""
         me = bytes(self._me)
         try:
             for name in sorted({*self._joined, *self._readers}):
@@ -121,11 +124,11 @@ class Groups:
         return True
 
     def look(self) -> None:
-        """Members came or went: take out those that do not come back."""
+        """Remove the members that will not return from all groups."""
         if SPACE not in self._spaces.names or not self._spaces.quorum.leads(SPACE):
             return
         knows_all = self._env.mono() - self._began > UNKNOWN_NS
-        with suppress(MeshError):  # the disk refuses: next time
+        with suppress(MeshError):  # the next call tries again
             for name in self._spaces.opened.space(SPACE).live_keys():
                 for node in _nodes(self._ids(name)):
                     if self._spaces.quorum.why_gone(node) or (knows_all and node not in self._spaces.quorum):
@@ -133,8 +136,8 @@ class Groups:
 
 
 def _nodes(ids: Iterable[object]) -> list[NodeId]:
-    """Any member can write anything there."""
-    return [NodeId(each) for each in ids if isinstance(each, bytes) and len(each) == KEY_BYTES]
+    """Return the valid node ids. Any member can write any value to the set."""
+    return [NodeId(value) for value in ids if isinstance(value, bytes) and len(value) == KEY_BYTES]
 
 
 class Group:
@@ -150,8 +153,11 @@ class Group:
     def __init__(
         self, name: str, *, groups: Groups, messages: Subscription, publish: Callable[[str, Any], Awaitable[None]]
     ) -> None:
-        self.name, self.topic = name, topic_of(name)
-        self._groups, self._messages, self._publish = groups, messages, publish
+        self.name = name
+        self.topic = topic_of(name)
+        self._groups = groups
+        self._messages = messages
+        self._publish = publish
 
     def join(self) -> None:
         """Add this node to the group, until ``leave``."""
@@ -196,7 +202,7 @@ class Group:
 
 
 def topic_of(name: str) -> str:
-    """Where a group talks. Raises ``ValueError`` for a name that is none."""
+    """Return the topic of a group. Raises ``ValueError`` for an invalid name."""
     topic = f"{SPACE}.{name}"
     check_topic(topic)
     return topic

@@ -6,8 +6,9 @@ from collections.abc import Sequence
 
 TOPIC_BYTES_MAX = 256
 LEVELS_MAX = 32
-ONE, ANY = "*", "**"
-FOREIGN = frozenset("+#>")  # what MQTT, AMQP and NATS write for them: taken as names they would match nothing
+ONE = "*"
+ANY = "**"
+FOREIGN = frozenset("+#>")  # the wildcards of MQTT, AMQP and NATS; refused, since they would silently match nothing
 
 
 def check_topic(topic: str) -> None:
@@ -34,7 +35,7 @@ def _check(text: str, what: str) -> None:
 
 
 class Pattern:
-    """Which topics are meant. ``*`` stands for exactly one level, ``**`` for none or more; either alone in its level.
+    """A pattern of topics. The level ``*`` matches exactly one level, and ``**`` matches zero or more.
 
     Matching costs O(levels of the pattern x levels of the topic), whatever an attacker names a topic.
     """
@@ -49,7 +50,7 @@ class Pattern:
             raise ValueError(f"'*' and '**' have to be a whole level (example: 'orders.*.new'), got {text!r}")
 
     def matches(self, topic: str) -> bool:
-        """Whether ``topic`` is meant."""
+        """Whether the pattern matches the whole of ``topic``."""
         levels = topic.split(".")
         # reached[i]: the pattern so far matches the first i levels of the topic
         reached = [True] + [False] * len(levels)

@@ -24,7 +24,7 @@ ON_FULL = ("wait", "error", "drop_oldest")
 
 
 class Outlet(Protocol):
-    """What the publisher asks of a link: who is there, and how much waits for it."""
+    """A destination of frames, whose queue sets the pace of the publisher."""
 
     @property
     def peer(self) -> NodeId: ...
@@ -33,17 +33,17 @@ class Outlet(Protocol):
 
 
 class Publisher:
-    """Items of one log, closed into a frame when 1,024 are there, or 64 KiB, or it is time.
+    """Batches the items of one log into signed frames. A frame is closed when it is full, or when it is due.
 
-    A lone message goes with the loop's next turn; after a frame the next one waits until 1 ms has passed. What comes in
-    the second half of that millisecond waits no more: loops tick in milliseconds, so it would wait for a whole one. An
-    urgent one always goes with the next turn, and all that waits with it: never for the clock, yet a burst costs one
-    signature, frame and check (each at once, within its call, was slower: it takes its readers as long as a burst).
+    A single message is due in the next turn of the loop. After a frame, the next one waits for ``linger_ms``. A message
+    in the second half of that time does not wait, because loops round timers up to whole milliseconds. An urgent
+    message is always due in the next turn. Signing it inside its call was slower, since a burst then costs a signature
+    and a verification for each message.
 
-    While a neighbour's lane holds ``lane_bytes`` nothing is closed, so frames grow instead of getting more, and what
-    waits here is bounded: past ``pending_bytes_max`` a caller waits, fails or drops the oldest, as it chose. A
-    neighbour that stays behind for ``lane_patience_ms`` while another keeps up is a laggard and no longer waited for:
-    it will pull, and learn what it missed. So the fastest neighbour sets the pace, and a slow one costs 250 ms.
+    No frame is closed while a neighbour's lane holds more than ``lane_bytes``, so frames get larger under load. Beyond
+    ``pending_bytes_max``, the caller waits, fails or drops the oldest item. A neighbour that stays behind for
+    ``lane_patience_ms`` while another keeps up is no longer waited for, and has to fetch what it has missed. So the
+    fastest neighbour sets the pace.
     """
 
     def __init__(
@@ -52,16 +52,24 @@ class Publisher:
         drop: Callable[[DropReason, int], None], prefix: bytes = b"",
     ) -> None:  # fmt: skip
         self.route: Callable[[list[bytes], int], int] = lambda items, first: 0  # gives the low bits of a frame's stamp
-        self._env, self._identity, self._mesh, self._config = env, identity, mesh, config
-        self._stream, self._outlets, self._sealed, self._drop = stream, outlets, sealed, drop
-        self._prefix = prefix
-        self.log = self._new_log()  # a stream without journal: a fresh one at each start
-        self._next, self._previous = 1, GENESIS
+        self._env = env
+        self._identity = identity
+        self._mesh = mesh
+        self._config = config
+        self._stream = stream
+        self._outlets = outlets
+        self._sealed = sealed  # receives each signed frame
+        self._drop = drop
+        self._prefix = prefix  # of log ids
+        self.log = self._new_log()  # topics are not stored, so each start needs a new log
+        self._next = 1  # the sequence of the next message
+        self._previous = GENESIS  # the digest of the last frame
         self.published = 0  # messages that were signed
         self._items: list[bytes] = []
         self._bytes = 0
         self._linger_ns = int(config.linger_ms * MILLISECOND)
-        self._items_max, self._seal_bytes = config.seal_items, config.seal_bytes
+        self._items_max = config.seal_items
+        self._seal_bytes = config.seal_bytes
         self._lane_bytes = config.lane_bytes
         self._pending_max = config.pending_bytes_max
         self._patience_ns = int(config.lane_patience_ms * MILLISECOND)
@@ -69,12 +77,12 @@ class Publisher:
         self._is_urgent = False
         self._timer: Timer | None = None
         self._behind: dict[NodeId, int] = {}  # neighbours whose lane is full, and since when
-        self._waiting: deque[asyncio.Future[None]] = deque()
+        self._waiting: deque[asyncio.Future[None]] = deque()  # callers that wait for space
         self._is_closed = False
 
     @property
     def pending(self) -> int:
-        """Messages taken and not yet signed."""
+        """The number of messages that are queued and not signed yet."""
         return len(self._items)
 
     def fill(self) -> tuple[int, int]:
@@ -82,24 +90,26 @@ class Publisher:
         return self._bytes, self._pending_max
 
     async def publish(self, item: bytes, on_full: OnFull, urgent: bool) -> None:
-        """Take ``item``. Raises ``PublishFull`` if asked to, and ``Closed`` when the node ends meanwhile: not taken."""
-        size, items = len(item) + ITEM_EXTRA, self._items
+        """Queue ``item``. ``PublishFull`` and ``Closed`` mean that it was not queued."""
+        size = len(item) + ITEM_EXTRA
+        items = self._items
         while self._bytes + size > self._pending_max and items:
             if on_full == "error":
-                await self._env.sleep(0)  # so that a caller who tries again and again lets the frames go
+                await self._env.sleep(0)  # a caller that retries in a loop must not starve the sending of frames
                 raise PublishFull(self._bytes, self._pending_max)
             if on_full == "drop_oldest":
-                self._bytes -= len(self._items.pop(0)) + ITEM_EXTRA  # of some thousands: a short move
+                self._bytes -= len(self._items.pop(0)) + ITEM_EXTRA  # cheap: the list has a few thousand items
                 self._drop(DropReason.PUBLISHED_TOO_FAST, 1)
                 continue
-            room: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiting.append(room)
-            await room
+            space: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiting.append(space)
+            await space
         if self._is_closed:
             raise Closed("node.publish()")
         items.append(item)
         self._bytes += size
-        if is_first := urgent and not self._is_urgent:
+        is_first = urgent and not self._is_urgent
+        if is_first:
             self._is_urgent = True
         count = len(items)
         if count >= self._items_max or self._bytes - ITEM_EXTRA * count >= self._seal_bytes:
@@ -140,18 +150,19 @@ class Publisher:
                 await self.publish(item, on_full, urgent)
 
     def renew(self) -> None:
-        """Go on in a new log, from the next frame on."""
+        """Continue in a new log, from the next frame on."""
         self.log = self._new_log()
-        self._next, self._previous = 1, GENESIS
+        self._next = 1
+        self._previous = GENESIS
 
     def finish(self) -> None:
-        """Sign what waits, whatever the lanes hold, and take nothing more."""
+        """Sign the queued items even if the lanes are full, and accept no further ones."""
         while self._items:
             self._close_one()
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
-        self._let_in()
+        self._wake_callers()
 
     # -- inside ------------------------------------------------------------------------------------------------------
 
@@ -163,16 +174,16 @@ class Publisher:
         self._close_frames()
 
     def _close_frames(self) -> None:
-        """Close what is due, as far as the lanes take it, and look again later if something is left."""
+        """Close the frames that are due while the lanes have space, and set a timer for the rest."""
         now = self._env.mono()
-        while self._items and self._is_due(now) and self._is_open(now):
+        while self._items and self._is_due(now) and self._may_send(now):
             self._close_one()
             self._closed_ns = now
         self._is_urgent &= bool(self._items)
         if self._items and self._timer is None and not self._is_closed:
             self._timer = self._env.call_at(now + self._linger_ns, self._on_time)
         if self._waiting and self._bytes * 2 <= self._pending_max:
-            self._let_in()
+            self._wake_callers()
 
     def _is_due(self, now: int) -> bool:
         count = len(self._items)
@@ -183,14 +194,18 @@ class Publisher:
         """Whether enough time has passed since the last frame."""
         return (now - self._closed_ns) * 2 >= self._linger_ns
 
-    def _is_open(self, now: int) -> bool:
-        """Whether somebody has room, and nobody is waited for; who came to be behind, and who no longer is."""
-        limit, behind = self._lane_bytes, self._behind
-        links = full = awaited = 0
+    def _may_send(self, now: int) -> bool:
+        """Whether some outlet has space and none has to be waited for. Also records which outlets are behind."""
+        limit = self._lane_bytes
+        behind = self._behind
+        links = 0
+        full = 0
+        awaited = 0
         self._behind = {}
         for outlet in self._outlets():
             links += 1
-            queued, since = outlet.queued(Lane.BROADCAST), behind.get(outlet.peer)
+            queued = outlet.queued(Lane.BROADCAST)
+            since = behind.get(outlet.peer)
             is_laggard = since is not None and now - since > self._patience_ns
             if queued > limit or (is_laggard and queued * 2 > limit):
                 full += 1
@@ -214,11 +229,11 @@ class Publisher:
         self._previous = frame.digest
         self._sealed(frame)
 
-    def _let_in(self) -> None:
+    def _wake_callers(self) -> None:
         waiting, self._waiting = self._waiting, deque()
-        for room in waiting:
-            if not room.done():
-                room.set_result(None)
+        for space in waiting:
+            if not space.done():
+                space.set_result(None)
 
 
 def _fitting(items: list[bytes], bytes_max: int) -> int:

@@ -21,7 +21,7 @@ from mesh.transport.codec import VALUE_BYTES_MAX
 from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import NodeId
 
-ROUTES_MAX = 4096  # topics whose readers are remembered; beyond, they are looked for again
+ROUTES_MAX = 4096  # topics whose subscriptions are cached; beyond that, the cache is cleared
 
 UNREAD = "*"  # stands for the topic of an envelope that is not for this node; no message can have it
 
@@ -29,8 +29,8 @@ _Topic = Annotated[str, Meta(max_length=TOPIC_BYTES_MAX)]
 _Body = Annotated[bytes, Meta(max_length=VALUE_BYTES_MAX)]
 
 
-class _Item(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One message with all that may travel beside it; fields of a newer version are not read."""
+class _ReceivedItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One message with its optional fields. Further fields, of a newer version, are ignored."""
 
     topic: _Topic
     body: _Body
@@ -40,43 +40,45 @@ class _Item(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 _plain: msgspec.msgpack.Decoder[list[tuple[str, bytes]]] = msgspec.msgpack.Decoder(list[tuple[_Topic, _Body]])
-_whole: msgspec.msgpack.Decoder[list[_Item]] = msgspec.msgpack.Decoder(list[_Item])
+_whole: msgspec.msgpack.Decoder[list[_ReceivedItem]] = msgspec.msgpack.Decoder(list[_ReceivedItem])
 
 
 def _read(
-    body: bytes, first: int, unseal: Callable[[_Item], _Item]
+    body: bytes, first: int, unseal: Callable[[_ReceivedItem], _ReceivedItem]
 ) -> tuple[list[tuple[str, bytes]], dict[int, bytes]]:
-    """Topics and bodies of a frame, and what travels beside some of them, by sequence. Nothing:
-    it is not well formed."""
+    """Return the topics and bodies of a frame, and their metadata by sequence. Both are empty if it is malformed."""
     try:
         return _plain.decode(body), {}
     except (msgspec.MsgspecError, UnicodeDecodeError, ValueError):
-        pass  # not all of them are plain
+        pass  # some items have optional fields
     try:
         items = _whole.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, ValueError):
         return [], {}
-    items = [unseal(each) if each.envelope else each for each in items]
-    abouts = {at: each.about for at, each in enumerate(items, first) if each.about}
-    return [(each.topic, each.body) for each in items], abouts
+    items = [unseal(item) if item.envelope else item for item in items]
+    abouts = {at: item.about for at, item in enumerate(items, first) if item.about}
+    return [(item.topic, item.body) for item in items], abouts
 
 
-class Readers:
-    """The open subscriptions of one node. Cost: O(1) a frame whose messages all have the same readers. ``check`` raises
-    where nothing would ever wake who waits."""
+class TopicReaders:
+    """The open subscriptions of one node. Queueing a frame costs O(1) if all its messages have the same readers."""
 
     def __init__(
         self, bytes_max: int, *, on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops,
         check: Callable[[], None], mono: Callable[[], int],
         guard: Guard | None = None, envelopes: Envelopes | None = None,
     ) -> None:  # fmt: skip
-        self._bytes_max, self._on_broadcast, self._drop, self._check = bytes_max, on_broadcast, drop, check
+        self._bytes_max = bytes_max  # of each subscription
+        self._on_broadcast = on_broadcast
+        self._drop = drop
+        self._check = check  # raises if a reader is about to wait where this node could never wake it
         self._readers: dict[Subscription, int] = {}  # and when each was opened
         self._mono = mono
         self.on_change: Callable[[], None] = lambda: None
-        self._routes: dict[str, tuple[Subscription, ...]] = {}
+        self._routes: dict[str, tuple[Subscription, ...]] = {}  # a cache, by topic
         self._is_over = False
-        self._guard, self._envelopes = guard, envelopes
+        self._guard = guard
+        self._envelopes = envelopes
         if envelopes is not None:
             envelopes.on_change.add(lambda _: self._on_rights())
         if guard is not None:
@@ -88,23 +90,23 @@ class Readers:
         return bool(self._readers)
 
     def patterns(self) -> dict[str, int]:
-        """What other members have to send here, and since when."""
+        """Return the patterns to announce to publishers, each with the time of its oldest subscription."""
         found: dict[str, int] = {}
         for reader, since in self._readers.items():
-            for each in (reader.pattern.text,) if self._envelopes is None else self._envelopes.listed(reader.pattern):
-                found.setdefault(each, since)
+            for text in (reader.pattern.text,) if self._envelopes is None else self._envelopes.listed(reader.pattern):
+                found.setdefault(text, since)
         return found if len(found) <= PATTERNS_MAX else {ANY: min(found.values())}
 
     def wants(self, topics: list[str] | None) -> bool:
-        """Whether one of ``patterns`` matches one of these; None: any topic."""
-        return any(topics is None or any(map(Pattern(each).matches, topics)) for each in self.patterns())
+        """Whether a subscription matches one of ``topics``. None stands for any topic."""
+        return any(topics is None or any(map(Pattern(text).matches, topics)) for text in self.patterns())
 
     def fill(self) -> tuple[int, int]:
         """The most bytes that wait for one subscription, and their limit."""
-        return max((each.queued_bytes for each in self._readers), default=0), self._bytes_max
+        return max((reader.queued_bytes for reader in self._readers), default=0), self._bytes_max
 
     def subscribe(self, pattern: str, returns: Any = None) -> Subscription:
-        """A reader of what matches ``pattern``, from when it is entered. Raises ``AccessDenied``."""
+        """Return a subscription, which receives messages once it is entered. Raises ``AccessDenied``."""
         reader = Subscription(
             pattern, self._bytes_max, opened=self._on_opened, closed=self._on_closed, drop=self._drop,
             check=self._check, returns=returns,
@@ -115,7 +117,8 @@ class Readers:
 
     def _denial(self, reader: Subscription) -> AccessDenied | None:
         """The error if its pattern lies in a private namespace that this node is not in."""
-        guard, pattern = self._guard, reader.pattern.text
+        guard = self._guard
+        pattern = reader.pattern.text
         if guard is None or self._envelopes is None or not self._envelopes.cover(pattern):
             return None
         need = guard.topic(pattern)._replace(access="read")
@@ -142,13 +145,13 @@ class Readers:
         self._routes.clear()
 
     def end(self) -> None:
-        """Nothing more comes: readers read what they have, and end."""
+        """End all subscriptions. Their queued messages can still be read."""
         self._is_over = True
         for reader in tuple(self._readers):
             reader.end()
 
     def deliver(self, frame: SignedFrame, *, is_own: bool) -> None:
-        """Hand the messages of a frame to whom they are for; this node's own broadcasts are not for itself."""
+        """Pass the messages of a frame to subscriptions and handlers. A node does not receive its own broadcasts."""
         if is_own and not self._readers:
             return
         items, abouts = _read(frame.body, frame.first, lambda item: self._unseal(frame.origin.node, item))
@@ -159,7 +162,7 @@ class Readers:
         topics = dict.fromkeys([topic for topic, _ in items])
         if (guard := self._guard) is not None:  # broadcasts are checked with the other messages to handlers
             denied = {
-                each for each in topics if each not in ("", UNREAD) and guard.denial(origin.node, guard.topic(each))
+                topic for topic in topics if topic not in ("", UNREAD) and guard.denial(origin.node, guard.topic(topic))
             }
         else:
             denied = set()
@@ -170,7 +173,7 @@ class Readers:
             for reader in next(iter(readers)):
                 reader.put(Chunk(origin, items, range(frame.first, frame.last + 1), abouts, len(frame.raw)))
         else:
-            for reader in dict.fromkeys(each for group in readers for each in group):
+            for reader in dict.fromkeys(subscription for group in readers for subscription in group):
                 matching = {
                     number: (topic, body)
                     for number, (topic, body) in enumerate(items, frame.first)
@@ -183,28 +186,29 @@ class Readers:
                 if not topic:
                     self._on_broadcast(origin.node, body, abouts.get(at, b""))
 
-    def _unseal(self, author: NodeId, sealed: _Item) -> _Item:
-        """A member inside misses a message if its author has not heard of the grant yet."""
-        envelopes, cover = self._envelopes, sealed.topic
+    def _unseal(self, author: NodeId, sealed: _ReceivedItem) -> _ReceivedItem:
+        """Decrypt an item. A member of the namespace misses it if the author has not heard of its grant yet."""
+        envelopes = self._envelopes
+        cover = sealed.topic
         if envelopes is not None and self._readers and envelopes.is_inside(cover):
             with suppress(msgspec.MsgspecError, RecursionError, ValueError):
-                item = msgspec.msgpack.decode(envelopes.open(author, cover, sealed.envelope) or b"", type=_Item)
+                item = msgspec.msgpack.decode(envelopes.open(author, cover, sealed.envelope) or b"", type=_ReceivedItem)
                 if envelopes.cover(item.topic) == cover:
                     return item
             self.lose(1, DropReason.MISSED)
-        return _Item(UNREAD, b"")
+        return _ReceivedItem(UNREAD, b"")
 
     def _route(self, topic: str) -> tuple[Subscription, ...]:
         if (known := self._routes.get(topic)) is not None:
             return known
         if len(self._routes) >= ROUTES_MAX:
             self._routes.clear()
-        found = tuple(each for each in self._readers if topic not in ("", UNREAD) and each.pattern.matches(topic))
+        found = tuple(reader for reader in self._readers if topic not in ("", UNREAD) and reader.pattern.matches(topic))
         self._routes[topic] = found
         return found
 
     def lose(self, count: int, reason: DropReason) -> None:
-        """``count`` messages will never come; nobody knows on what topics."""
+        """Count lost messages for every subscription, since their topics are unknown."""
         for reader in self._readers:
             reader.lose(count)
         self._drop(reason, count)

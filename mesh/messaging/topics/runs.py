@@ -1,7 +1,7 @@
 """Direct runs: the parts of a publisher's log that went to its subscribers only, and not to the overlay.
 
 A publisher has one log, so its messages keep their order whichever way they travel. Two bits of a frame's stamp say how
-it does. The first frame after a direct run has a ``Summary`` of it, with which the other members skip the run.
+it does. The first frame after a direct run has a ``RunSummary`` of it, with which the other members skip the run.
 """
 
 from __future__ import annotations
@@ -18,50 +18,53 @@ from mesh.messaging.topics.pattern import Pattern
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.frame import SignedFrame
 
-DIRECT, SUMMARISES = 1 << 15, 1 << 14
+DIRECT = 1 << 15  # the frame goes to subscribers only
+SUMMARISES = 1 << 14  # the frame follows a direct run, and has its summary
 SUMMARY_TOPICS_MAX = 64  # of a run with more, each member with a subscription has to ask the publisher
 TOPICS_MAX = 4096  # that a publisher remembers for subscribers of which it learns late; the most recent ones
 RUNS_MAX = 1024  # for an earlier run a subscriber is sent all messages, or counts them as lost
-MARKS_MAX, MARK_NS = 4096, 5 * MILLISECOND  # when messages were published is known this exactly, for 20 s at least
+MARK_NS = 5 * MILLISECOND  # the precision with which the times of messages are remembered
+MARKS_MAX = 4096  # enough for at least 20 s
 PAUSE_NS = 10 * SECOND  # after this long without a message for it, a subscriber no longer gets the publisher's others
 
 
-class Summary(NamedTuple):
+class RunSummary(NamedTuple):
     """The messages between ``after`` and this frame were sent directly, on ``topics``; None: too many to list."""
 
     after: SEQ
     topics: Annotated[list[TEXT], Meta(max_length=SUMMARY_TOPICS_MAX)] | None
 
 
-class _Item(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
+class _RoutedItem(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     topic: str
     body: msgspec.Raw
     about: bytes = b""
-    summary: Summary | None = None
+    summary: RunSummary | None = None
     envelope: bytes = b""
 
 
-_item, _items = msgspec.msgpack.Decoder(_Item).decode, msgspec.msgpack.Decoder(list[_Item]).decode
+_item = msgspec.msgpack.Decoder(_RoutedItem).decode
+_items = msgspec.msgpack.Decoder(list[_RoutedItem]).decode
 
 
 def topics_of(items: Iterable[bytes]) -> list[str]:
     """The distinct topics of this node's own items."""
-    return [*dict.fromkeys([_item(each).topic for each in items])]
+    return [*dict.fromkeys([_item(item).topic for item in items])]
 
 
 def topics_in(frame: SignedFrame) -> list[str]:
     """The distinct topics of another node's frame. Empty, if it is not well formed."""
     try:
-        return [*dict.fromkeys([each.topic for each in _items(frame.body)])]
+        return [*dict.fromkeys([item.topic for item in _items(frame.body)])]
     except (msgspec.MsgspecError, ValueError, RecursionError):
         return []
 
 
-def with_summary(item: bytes, summary: Summary) -> bytes:
+def with_summary(item: bytes, summary: RunSummary) -> bytes:
     return msgspec.msgpack.encode(msgspec.structs.replace(_item(item), summary=summary))
 
 
-def first_item(frame: SignedFrame) -> tuple[str, Summary | None]:
+def first_item(frame: SignedFrame) -> tuple[str, RunSummary | None]:
     """The topic of its first message, and its summary. Neither, if it is not well formed."""
     try:
         item = _items(frame.body)[0]
@@ -79,7 +82,7 @@ class _Use(NamedTuple):
     at_ns: int
 
 
-class Runs:
+class DirectRuns:
     """What a publisher remembers of its direct runs, to say which messages a subscriber can skip."""
 
     def __init__(self) -> None:
@@ -89,7 +92,7 @@ class Runs:
         self.is_open = False  # the last frame was direct
 
     def add(self, topics: Iterable[str], after: int, last: int, now: int) -> None:
-        """A direct frame."""
+        """Record a direct frame with the messages after ``after``, up to ``last``."""
         self._runs.append((self._runs.pop()[0] if self.is_open else after, last))
         self.is_open = True
         is_new = not self._marks or now >= self._marks[-1][0]
@@ -97,13 +100,14 @@ class Runs:
         for topic in topics:
             paused, resumed, before, at = self._topics.pop(topic, _Use(0, after, 0, now))
             if now - at >= PAUSE_NS:
-                paused, resumed = before, after
+                paused = before
+                resumed = after
             self._topics[topic] = _Use(paused, resumed, last, now)
             if len(self._topics) > TOPICS_MAX:
                 del self._topics[next(iter(self._topics))]
 
     def topics(self) -> list[str]:
-        """Those of the open run."""
+        """Return the topics of the open run."""
         found = []
         for topic, use in reversed(self._topics.items()):
             if not self.is_open or use.last <= self._runs[-1][0]:
@@ -111,15 +115,20 @@ class Runs:
             found.append(topic)
         return found
 
-    def close(self) -> Summary:
-        """The next frame is for all members."""
-        topics, self.is_open = self.topics(), False
-        return Summary(self._runs[-1][0], topics if len(topics) <= SUMMARY_TOPICS_MAX else None)
+    def close(self) -> RunSummary:
+        """End the open run, because the next frame goes to all members, and return its summary."""
+        topics = self.topics()
+        self.is_open = False
+        after, _ = self._runs[-1]
+        return RunSummary(after, topics if len(topics) <= SUMMARY_TOPICS_MAX else None)
 
     def skip(self, after: int, wants: Sequence[tuple[Pattern, int]]) -> int:
-        """Up to where the messages after ``after`` are direct, and match no pattern since its time."""
+        """Return how far a subscriber at ``after`` can skip: over direct messages that it does not want.
+
+        ``wants`` has its patterns, each with the time at which it subscribed.
+        """
         upto = next((last for begin, last in reversed(self._runs) if begin <= after < last), after)
-        newer = [each for each in self._topics.items() if each[1].last > after] if upto > after else []
+        newer = [(topic, use) for topic, use in self._topics.items() if use.last > after] if upto > after else []
         for pattern, since in wants if newer else ():
             older = max(after, next((seq for at, seq in reversed(self._marks) if at <= since), 0))
             for topic, use in newer:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from mesh.messaging.topics.pattern import Pattern
-from mesh.messaging.topics.readers import ROUTES_MAX, Readers
+from mesh.messaging.topics.readers import ROUTES_MAX, TopicReaders
 from mesh.protocol.members import MemberTable
 from mesh.state.holders.directory import Directory
 from mesh.transport.base import SECOND, Env, Timer
@@ -13,23 +13,27 @@ from mesh.transport.identity import NodeId
 
 LISTED_ABOVE = 16  # members online; fewer than publishers need to go direct, since members count differently
 LINGER_NS = 30 * SECOND  # a pattern stays listed after its last subscription: each change goes to all members
-AGAIN_NS = SECOND  # the disk refused
+AGAIN_NS = SECOND  # before a failed write to the directory is retried
 
 
 class Subscribers:
-    """A small mesh lists nothing."""
+    """The subscriptions in the directory. A small mesh lists none, since all its frames go to the overlay."""
 
-    def __init__(self, env: Env, table: MemberTable, directory: Directory, readers: Readers) -> None:
-        self._env, self._table, self._directory, self._readers = env, table, directory, readers
+    def __init__(self, env: Env, table: MemberTable, directory: Directory, readers: TopicReaders) -> None:
+        self._env = env
+        self._table = table
+        self._directory = directory
+        self._readers = readers
         self._known: dict[str, list[NodeId]] = {}  # by topic
         self._unused: dict[str, int] = {}  # listed patterns without a subscription, and since when
-        self._is_listing = self._is_closed = False
+        self._is_listing = False  # the mesh has reached ``LISTED_ABOVE``
+        self._is_closed = False
         self._timer: Timer | None = None
-        readers.on_change = self._list_in
+        readers.on_change = self._schedule_listing
         directory.on_readers.add(self._on_directory)
 
     def of(self, topic: str) -> list[NodeId]:
-        """The other members with a matching pattern, online or not, by key."""
+        """Return the other members with a matching pattern, online or not, sorted by id."""
         if (known := self._known.get(topic)) is None:
             found: set[NodeId] = set()
             for pattern, nodes in self._directory.readers.items():
@@ -45,29 +49,32 @@ class Subscribers:
         if not self._is_listing and self._table.others >= LISTED_ABOVE:
             self._is_listing = True
             if self._readers.is_any or self._directory.readers:
-                self._list_in()
+                self._schedule_listing()
 
     def _on_directory(self, pattern: str) -> None:
         self._known.clear()
         if (self._table.me in self._directory.readers.get(pattern, ())) != (pattern in self._readers.patterns()):
-            self._list_in()
+            self._schedule_listing()
 
-    def _list_in(self, after_ns: int = 0) -> None:
+    def _schedule_listing(self, after_ns: int = 0) -> None:
         if self._timer is not None:
             self._timer.cancel()
         if self._is_listing and not self._is_closed:
             self._timer = self._env.call_at(self._env.mono() + after_ns, self._list)
 
     def _list(self) -> None:
-        me, now, directory, wanted = self._table.me, self._env.mono(), self._directory, self._readers.patterns()
-        unused = [each for each, nodes in directory.readers.items() if me in nodes and each not in wanted]
-        self._unused = {each: self._unused.get(each, now) for each in unused}
+        me = self._table.me
+        now = self._env.mono()
+        directory = self._directory
+        wanted = self._readers.patterns()
+        unused = [pattern for pattern, nodes in directory.readers.items() if me in nodes and pattern not in wanted]
+        self._unused = {pattern: self._unused.get(pattern, now) for pattern in unused}
         for pattern in (*wanted, *unused):
             directory.set_reader(me, pattern, now - self._unused.get(pattern, now) < LINGER_NS)
-        if any(me not in directory.readers.get(each, ()) for each in wanted):
-            self._list_in(AGAIN_NS)
+        if any(me not in directory.readers.get(pattern, ()) for pattern in wanted):
+            self._schedule_listing(AGAIN_NS)
         elif unused:
-            self._list_in(LINGER_NS)
+            self._schedule_listing(LINGER_NS)
 
     def close(self) -> None:
         self._is_closed = True

@@ -20,8 +20,8 @@ from mesh.protocol.reasons import DropReason
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId, Origin
 
-ENTRY_BYTES = 160  # what a waiting message weighs beside its body
-READS_PER_TURN = 4096  # then others on this loop get a turn; more than what comes in meanwhile (a few ms)
+ENTRY_BYTES = 160  # bytes of memory that a queued message costs beside its body
+READS_PER_TURN = 4096  # before the reader yields to the loop; more than arrive in one turn, so it can catch up
 
 log = escaping_logger("gossamer.topics")
 
@@ -101,16 +101,22 @@ class Subscription:
             check_type(returns)
         self._returns = returns
         self._has_warned = False
-        self._bytes_max, self._bytes, self._reads = bytes_max, 0, 0
-        self._opened, self._closed, self._drop, self._check = opened, closed, drop, check
+        self._bytes_max = bytes_max
+        self._bytes = 0
+        self._reads = 0  # messages since the reader last yielded to the loop
+        self._opened = opened
+        self._closed = closed
+        self._drop = drop
+        self._check = check  # raises if the reader is about to wait where its node could never wake it
         self._chunks: deque[Chunk] = deque()
         self._decoded: deque[TopicMessage] = deque()  # the unread messages of the current chunk
-        self._size = 0  # what that chunk weighs, until it is read to its end
+        self._size = 0  # of that chunk, which counts until it is read to its end
         self._waiter: asyncio.Future[None] | None = None
-        self._is_open = self._was_open = False
+        self._is_open = False
+        self._was_open = False
         self._error: Exception | None = None
 
-    # -- the room's side -------------------------------------------------------------------------------------------
+    # -- the node's side -------------------------------------------------------------------------------------------
 
     def put(self, chunk: Chunk) -> None:
         """Queue the messages of a frame, and drop the oldest beyond the limit. The node calls this."""
@@ -133,7 +139,8 @@ class Subscription:
 
     def end(self, error: Exception | None = None) -> None:
         """End the iteration after the messages that are already queued, with ``error`` if there is one."""
-        self._is_open, self._error = False, error
+        self._is_open = False
+        self._error = error
         self._wake()
 
     def _wake(self) -> None:
@@ -145,7 +152,9 @@ class Subscription:
     async def __aenter__(self) -> Subscription:
         if self._is_open:
             raise RuntimeError("this subscription is already open: create one for each reader")
-        self._is_open, self._was_open, self._error = True, True, None
+        self._is_open = True
+        self._was_open = True
+        self._error = None
         self._opened(self)
         return self
 

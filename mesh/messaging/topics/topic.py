@@ -1,13 +1,14 @@
 """Topics and broadcasts: receives, relays and delivers published messages.
 
-    item       [topic, body] or [topic, body, about]: text, the body's own MessagePack as bytes, and what travels beside
-               it (``context``); an empty topic is a broadcast to all
+    item       [topic, body] or [topic, body, about]: a text, the encoded body, and the encoded metadata.
+               An empty topic marks a broadcast.
 
 In a large mesh a frame with few subscribers goes to these alone (``direct_sender.py``). Every node relays all other
-frames (one tree an origin, ``mesh.protocol.plumtree``), and delivers what its readers asked for.
-A node keeps the last few megabytes of frames for neighbours that pull. What a node missed for longer is lost to it: it
-learns how many messages that were, and says so in ``dropped``. The sequence of an origin's log is what makes repeats,
-holes and order visible, so nothing is remembered but one number a log.
+frames along one tree for each origin (``mesh.protocol.plumtree``), and delivers what its subscriptions match.
+
+A node keeps the last few megabytes of frames for neighbours that have missed them. Older messages are lost, and are
+counted in ``dropped``. The sequence numbers of a publisher's log show duplicates, gaps and order, so no ids of messages
+have to be remembered.
 """
 
 from __future__ import annotations
@@ -40,19 +41,19 @@ from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.body import encode_bodies, encode_body
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
-from mesh.messaging.topics.copies import Copies
+from mesh.messaging.topics.copies import DirectCopies
 from mesh.messaging.topics.direct_receiver import DirectReceiver
 from mesh.messaging.topics.direct_sender import DirectSender, Reach
 from mesh.messaging.topics.envelopes import Envelopes
 from mesh.messaging.topics.pattern import check_topic
 from mesh.messaging.topics.publisher import OnFull, Outlet, Publisher
-from mesh.messaging.topics.readers import ROUTES_MAX, Readers
-from mesh.messaging.topics.runs import DIRECT, SUMMARISES, Summary, first_item
+from mesh.messaging.topics.readers import ROUTES_MAX, TopicReaders
+from mesh.messaging.topics.runs import DIRECT, SUMMARISES, RunSummary, first_item
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.subscription import Subscription
 from mesh.messaging.topics.succession import Succession
-from mesh.messaging.topics.topicforks import PROOFS_TOLD_MAX, TopicForks
-from mesh.messaging.topics.topiclog import JOINING_NS, TOPICS, TopicLog, log_prefix, tell_past
+from mesh.messaging.topics.topicforks import PROOFS_SENT_MAX, TopicForks
+from mesh.messaging.topics.topiclog import JOINING_NS, TOPICS, TopicLog, log_prefix, past_messages
 from mesh.messaging.topics.topiclogs import ENDS_SENT_MAX, TopicLogs
 from mesh.messaging.topics.window import Window
 from mesh.protocol.effects import Event, Gap, Head, Held, Repeated, Slot, Spent
@@ -65,9 +66,9 @@ from mesh.transport.errors import FrameInvalid, ValueRefused
 from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 
-ELDERS_NS = SECOND  # guess: who has what a neighbour lacks is heard of within so long
-AGO_MAX_NS = 1 << 60  # whatever a neighbour says, so that it can be passed on
-ENCODED_AT_ONCE = 128  # bodies of a batch between two looks at the clock
+OTHER_SOURCE_WAIT_NS = SECOND  # how long to wait for another neighbour to announce what one no longer has (an estimate)
+AGO_MAX_NS = 1 << 60  # caps the age that a neighbour reports, so that it can be encoded again
+ENCODED_AT_ONCE = 128  # bodies of a batch between two readings of the clock
 
 _item = msgspec.msgpack.Encoder().encode
 
@@ -79,26 +80,34 @@ def _enveloped(envelopes: Envelopes, topic: str, item: bytes) -> bytes:
 
 
 class Topics:
-    """One node's topics. Calls come from the loop.
+    """The topics of one node: puts the frames of each publisher in order, and accounts for those that are lost.
 
-    ``feed`` gets ``Held``, ``Repeated``, ``Gap``, ``Spent`` and ``Forked`` for the protocol stack; ``is_asked`` says
-    whether this node has asked a peer (``None``: anybody) for a log; ``forget`` that it no longer keeps one.
-    ``on_broadcast`` gets what is sent to all.
+    The protocol stack decides to whom frames are pushed and from whom they are fetched. All calls come from the loop.
     """
 
     def __init__(
         self, env: Env, identity: Identity, mesh: Mesh, config: MessagingConfig, state: StateConfig, *,
-        feed: Callable[[Event], None], tell: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None],
+        feed: Callable[[Event], None], emit: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None],
         send: Callable[[NodeId, IHave | Past | Want | Evidence], object], outlets: Callable[[], Iterable[Outlet]],
         is_asked: Callable[[NodeId | None, Slot], bool], forget: Callable[[Slot], None],
         on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops, reach: Reach, run: int,
         lacking: Mapping[Slot, Mapping[NodeId, int]], guard: Guard | None = None, envelopes: Envelopes | None = None,
     ) -> None:  # fmt: skip
-        self._env, self._identity, self._mesh = env, identity, mesh
-        self._feed, self._tell, self._on_fault, self._send, self._outlets = feed, tell, on_fault, send, outlets
-        self._is_asked, self._drop, self._guard, self._envelopes = is_asked, drop, guard, envelopes
-        self._forget, self._lacking = forget, lacking
-        self._readers = Readers(
+        self._env = env
+        self._identity = identity
+        self._mesh = mesh
+        self._feed = feed  # passes an event to the protocol stack
+        self._emit = emit
+        self._on_fault = on_fault  # reports a peer that has broken the protocol
+        self._send = send
+        self._outlets = outlets  # returns the neighbours
+        self._is_asked = is_asked  # whether this node is fetching a log from a peer, or with None from any peer
+        self._drop = drop
+        self._guard = guard
+        self._envelopes = envelopes
+        self._forget = forget  # removes an evicted log from the protocol stack
+        self._lacking = lacking  # the logs of which neighbours have more, and their last sequences
+        self._readers = TopicReaders(
             config.subscription_bytes_max, on_broadcast=on_broadcast, drop=drop,
             check=partial(check_home, env, "a subscription"), mono=env.mono, guard=guard, envelopes=envelopes,
         )  # fmt: skip
@@ -121,26 +130,27 @@ class Topics:
             pending_frames_bytes_max=config.pending_frames_bytes_max,
             forget=self._evict,
         )
-        self._succession = Succession(env, self._logs, lacking, self._take_aside)
+        self._succession = Succession(env, self._logs, lacking, self._take_buffered)
         self._window = Window(config.window_bytes)
         self._forks = TopicForks(
-            self._window, tell=tell, feed=feed, ask=send, spread=self._spread, forked=self._on_forked
+            self._window, emit=emit, feed=feed, ask=send, spread=self._spread, forked=self._on_forked
         )
         self._subscribers = Subscribers(env, reach.table, reach.directory, self._readers)
         self.direct = DirectSender(env, reach, self._subscribers, self._logs, self._window, outlets)
-        self._copies = Copies(env, reach, self._subscribers, config.window_bytes)
+        self._copies = DirectCopies(env, reach, self._subscribers, config.window_bytes)
         self._receiver = DirectReceiver(
             env, reach, self._subscribers, self._readers, self._logs, self._window, self._pass_over
         )
         self._publisher.route = self.direct.route
-        self._checked: dict[str, None] = {}  # topics published on before, so that checking them is rare
+        self._checked: dict[str, None] = {}  # a cache of the topics on which this node may publish
         if guard is not None:
             guard.on_change.add(lambda added: self._checked.clear())
         self._began = env.mono()
         self._joined: int | None = None  # monotonic ns of the first link
         self._unheard = 0  # the last message that the first neighbour has to fetch, until it is served
         self._is_closed = False
-        self.publish_fill, self.subscription_fill = self._publisher.fill, self._readers.fill
+        self.publish_fill = self._publisher.fill
+        self.subscription_fill = self._readers.fill
         self.early_fill = self._logs.fill
         self.handles: Handled = {
             Gone: self._on_gone,
@@ -168,7 +178,7 @@ class Topics:
     # -- the application's side --------------------------------------------------------------------------------------
 
     def publish(self, topic: str, body: Any, about: bytes, on_full: OnFull, urgent: bool) -> Coroutine[Any, Any, None]:
-        """Queue ``body`` for all who subscribed, here too. Raises ``ValueError``, ``ValueRefused``, ``PublishFull``."""
+        """Queue ``body`` for all subscribers. Raises ``ValueError``, ``ValueRefused`` and ``PublishFull``."""
         if topic not in self._checked:
             self._check_topic(topic)
         item = _item((topic, encode_body(body), about) if about else (topic, encode_body(body)))
@@ -211,15 +221,15 @@ class Topics:
         return self._publisher.publish(_item(item), "wait", False)
 
     def subscribe(self, pattern: str, returns: Any = None) -> Subscription:
-        """A reader of what matches ``pattern``, from when it is entered."""
+        """Return a subscription, which receives messages once it is entered."""
         return self._readers.subscribe(pattern, returns)
 
     def finish(self) -> None:
-        """Sign and push what waits; take no more of it."""
+        """Sign and push the queued messages, and accept no further ones."""
         self._publisher.finish()
 
     def close(self) -> None:
-        """Take nothing more; readers read what they have, and end."""
+        """Stop receiving, and end all subscriptions. Their queued messages can still be read."""
         self._is_closed = True
         self._verifier.close()
         self._subscribers.close()
@@ -232,7 +242,7 @@ class Topics:
     # -- frames in ---------------------------------------------------------------------------------------------------
 
     def receive(self, peer: NodeId, raw: bytes, done: Done) -> None:
-        """A topic frame from a link; ``done`` gives its credit back, once, perhaps before this returns."""
+        """Receive a frame from a link. ``done`` returns its credit; it is called once, possibly inside this call."""
         try:
             frame = parse(raw)
         except FrameInvalid as fault:
@@ -270,19 +280,19 @@ class Topics:
             self._feed(Repeated(peer, slot, frame.last))
 
     def _is_witness(self, peer: NodeId, slot: Slot, frame: SignedFrame) -> bool:
-        """Whether another subscriber shows it only for comparison."""
+        """Whether another subscriber has sent this direct frame only for the detection of forks."""
         is_shown = bool(frame.hlc & DIRECT) and peer != frame.origin.node
         return is_shown and not self._is_asked(peer, slot) and not self._receiver.is_supplier(peer, slot.origin)
 
     def _is_copy(self, peer: NodeId, frame: SignedFrame) -> bool:
-        """Whether it has yet to be kept for other subscribers."""
+        """Whether this is a direct frame that has yet to be kept for other subscribers."""
         return bool(frame.hlc & DIRECT) and peer == frame.origin.node and frame not in self._copies
 
     def _is_proven_by_link(self, log: TopicLog, frame: SignedFrame, peer: NodeId) -> bool:
-        """Whether readers need not wait for the signature: the link has proven who speaks, and it is the origin.
+        """Whether the frame can be delivered before its signature is verified, which saves 0.1 ms.
 
-        So they read a lone message 0.1 ms earlier. It is checked right after their turn, since others need it: only
-        then the frame is kept and relayed.
+        That is safe if it is next in its log and comes from its publisher, whom the link has authenticated. Other
+        members rely on the signature, so the frame is kept and relayed only after verification.
         """
         if frame.origin.node != peer or not self._readers.is_any or log.spent or not self._succession.admits(log):
             return False
@@ -290,15 +300,16 @@ class Topics:
         return is_next and self._verifier.is_quiet(frame)
 
     def _has(self, log: TopicLog, frame: SignedFrame) -> bool:
-        """Whether it came before. Other bytes at its place are looked at."""
-        return (frame.last <= log.head.seq or frame.first in log.aside) and not self._forks.differs(log, frame)
+        """Whether the frame is a duplicate. Different bytes at a known position are none: they may prove a fork."""
+        return (frame.last <= log.head.seq or frame.first in log.buffered) and not self._forks.differs(log, frame)
 
     def _refuse(self, peer: NodeId, rule: str, done: Done) -> None:
         self._on_fault(peer, rule)
         self._env.call_at(self._env.mono(), done)
 
     def _accept(self, pending: Pending) -> None:
-        frame, peer = pending.frame, pending.peer
+        frame = pending.frame
+        peer = pending.peer
         if not pending.is_genuine:
             self._on_fault(peer, "a frame is signed by its origin")
         else:
@@ -309,30 +320,33 @@ class Topics:
         pending.done()
 
     def _take(self, log: TopicLog, pending: Pending) -> None:
-        frame, peer = pending.frame, pending.peer
+        """Append a verified frame to its log, or buffer it until the frames before it have arrived."""
+        frame = pending.frame
+        peer = pending.peer
         if log.fork:
             self._drop(DropReason.LOG_FORKED, frame.count)
         elif self._has(log, frame):
             self._on_repeated(peer, log.slot, frame)
-        elif frame.last <= log.head.seq or frame.first in log.aside:
+        elif frame.last <= log.head.seq or frame.first in log.buffered:
             self._forks.judge(log, frame)
         elif frame.first <= log.head.seq + 1 and not self._succession.admits(log):
-            self._logs.set_aside(log, pending)
+            self._logs.buffer(log, pending)
         elif frame.first <= log.head.seq + 1:
             self._grow(log, frame, peer, is_delivered=pending.is_delivered)
-            self._take_aside(log)
+            self._take_buffered(log)
         elif not (frame.hlc & DIRECT and self._receiver.is_only_copy(log, frame)):
-            self._logs.set_aside(log, pending)
+            self._logs.buffer(log, pending)
             if frame.hlc & SUMMARISES:
-                self._take_aside(log)
+                self._take_buffered(log)
             if frame.hlc & DIRECT:
                 self._receiver.on_gap(log)
             elif frame.first > log.head.seq:
                 self._feed(Gap(peer, log.slot, frame.first))
 
-    def _take_aside(self, log: TopicLog) -> None:
-        while log.aside and self._succession.admits(log):
-            if (pending := self._logs.next_aside(log)) is None:
+    def _take_buffered(self, log: TopicLog) -> None:
+        """Append the buffered frames that no longer follow a gap."""
+        while log.buffered and self._succession.admits(log):
+            if (pending := self._logs.next_buffered(log)) is None:
                 if not self._skip_run(log):
                     break
             elif pending.frame.last > log.head.seq:
@@ -340,31 +354,32 @@ class Topics:
         if 0 < log.more_after <= log.head.seq:
             self._receiver.fetch(log)
 
-    def _run_before(self, log: TopicLog) -> Summary | None:
-        """The direct run that the first frame aside follows."""
-        frame = log.aside[min(log.aside)].frame if log.aside else None
+    def _run_before(self, log: TopicLog) -> RunSummary | None:
+        """Return the summary of the direct run before the first buffered frame, if there is one."""
+        frame = log.buffered[min(log.buffered)].frame if log.buffered else None
         return first_item(frame)[1] if frame is not None and frame.hlc & SUMMARISES else None
 
     def _skip_run(self, log: TopicLog) -> bool:
-        """Skip that run, if nothing else is missing and it has no topic of this node's readers."""
+        """Skip the direct run before the buffered frames, if no subscription matches it and nothing else is missing."""
         if (run := self._run_before(log)) is None or run.after > log.head.seq:
             return False
         if self._readers.wants(run.topics):
             self._receiver.on_gap(log)
             return False
-        log.move(Head(min(log.aside) - 1, GENESIS), self._env.mono())
+        log.move(Head(min(log.buffered) - 1, GENESIS), self._env.mono())
         return True
 
     def _pass_over(self, log: TopicLog, skip: int, lost: int) -> None:
-        """Direct messages up to ``skip`` are for no reader here, and those up to ``lost`` will not come."""
+        """Skip the direct messages up to ``skip``, and count the missing ones up to ``lost``."""
         if skip > log.head.seq:
             log.move(Head(skip, GENESIS), self._env.mono())
-        self._take_aside(log)
+        self._take_buffered(log)
         self._lose(log, lost, is_shared=False)
 
     def _grow(self, log: TopicLog, frame: SignedFrame, source: NodeId | None, *, is_delivered: bool = False) -> None:
-        """``frame`` is next: relay it, and deliver it unless it ``is_delivered``."""
-        missed = log.head.seq > 0 and log.head.hash == GENESIS  # then where its frames begin is hearsay, too
+        """Append the next frame of ``log``, relay it, and deliver it unless that has been done."""
+        # After a gap, the head has no hash and its sequence is only a peer's claim. A mismatch then proves no fork.
+        missed = log.head.seq > 0 and log.head.hash == GENESIS
         if not missed and (frame.first, frame.previous) != (log.head.seq + 1, log.head.hash):
             self._drop(DropReason.LOG_FORKED, frame.count)
             self._forks.judge(log, frame)
@@ -391,17 +406,19 @@ class Topics:
         self._forks.prove(self._logs.use(proof.slot), proof)
 
     def on_ihave(self, peer: NodeId, message: IHave) -> IHave:
-        """How far a neighbour holds logs, and which history of them. Returns it without what was read and evicted."""
+        """Compare a neighbour's heads with this node's. Return the message without the logs that were read and evicted,
+        which must not be fetched again."""
         stale = set()
         for entry in message.entries:
             if entry.stream != TOPICS:
                 continue
-            if (log := self._logs.get(slot := Slot(TOPICS, Origin(entry.origin)))) is not None:
+            slot = Slot(TOPICS, Origin(entry.origin))
+            if (log := self._logs.get(slot)) is not None:
                 self._forks.compare(peer, log, entry)
                 self._share(log, entry.seq)
             elif entry.seq <= self._logs.end_of(slot):
                 stale.add(entry)
-        return IHave([each for each in message.entries if each not in stale]) if stale else message
+        return IHave([entry for entry in message.entries if entry not in stale]) if stale else message
 
     def _share(self, log: TopicLog, seq: int) -> None:
         """A neighbour has the log up to ``seq``. If this node is past that, the overlay must not ask for it."""
@@ -414,14 +431,14 @@ class Topics:
             self._send(outlet.peer, evidence)
 
     def _on_forked(self, log: TopicLog) -> None:
-        """Nothing more of ``log`` is taken. Is it our own, somebody else signs with our key: go on in a new one."""
-        for pending in self._logs.empty_aside(log):
+        """Drop the buffered frames of a forked log. If it is this node's, another process has its key: start anew."""
+        for pending in self._logs.empty_buffered(log):
             self._drop(DropReason.LOG_FORKED, pending.frame.count)
         if log is self._logs.own:
             self._publisher.renew()
             self.direct.renew()
             self._logs.renew(self.own_slot)
-            self._tell(LogRenewed(log.slot.origin, self.own_slot.origin, "another signs with this node's key"))
+            self._emit(LogRenewed(log.slot.origin, self.own_slot.origin, "another signs with this node's key"))
 
     @property
     def own_slot(self) -> Slot:
@@ -442,25 +459,28 @@ class Topics:
         self._copies.wake()
 
     def _on_fetch(self, peer: NodeId, fetch: TopicFetch) -> None:
-        (self.direct if fetch.origin == self._logs.own.slot.origin else self._copies).on_fetch(peer, fetch)
+        if fetch.origin == self._logs.own.slot.origin:
+            self.direct.on_fetch(peer, fetch)
+        else:
+            self._copies.on_fetch(peer, fetch)
 
     # -- neighbours --------------------------------------------------------------------------------------------------
 
     def linked(self, peer: NodeId) -> None:
-        """The link to ``peer`` came up: tell it how far topics are held here, and were held when it may have joined."""
+        """Send a new neighbour the recent and current heads of all logs, and the known proofs of forks."""
         if self._joined is None:
             self._joined = self._env.mono()
-        logs = [each for each in self._logs if each.shared.seq and not each.fork]
-        for past in tell_past(logs, self._env.mono()):
+        logs = [log for log in self._logs if log.shared.seq and not log.fork]
+        for past in past_messages(logs, self._env.mono()):
             self._send(peer, past)
         if ends := self._logs.latest_ends():
             self._send(peer, Past([], ends))
-        held = [Have(each.slot.stream, each.slot.origin, *each.shared) for each in logs]
+        held = [Have(log.slot.stream, log.slot.origin, *log.shared) for log in logs]
         for at in range(0, len(held), ENTRIES_MAX):
             self._send(peer, IHave(held[at : at + ENTRIES_MAX]))
         for log in logs:
             log.asked.pop(peer, None)
-        for proof in [each.proof for each in self._logs if each.proof is not None][-PROOFS_TOLD_MAX:]:
+        for proof in [log.proof for log in self._logs if log.proof is not None][-PROOFS_SENT_MAX:]:
             self._send(peer, proof)
 
     @property
@@ -469,8 +489,10 @@ class Topics:
         return 0 if self._joined is None else self._env.mono() - self._joined
 
     def _on_past(self, peer: NodeId, message: Past) -> None:
-        """Where a neighbour stood of late. Logs older than this node begin where that was when this node joined.
-        The first neighbour may be behind, or new itself: the others count too, until a frame of the log was taken."""
+        """Start each older log at the head that a neighbour had when this node joined.
+
+        The first neighbour may be behind or new itself, so the others count too until a frame of the log is accepted.
+        """
         age = self._age
         if news := [*filter(self._on_evicted, message.evicted[-ENDS_SENT_MAX:])]:
             for outlet in self._outlets():  # they may have been cut off together with this node
@@ -488,11 +510,12 @@ class Topics:
                 continue
             if log.head.hash == GENESIS and log.head.seq < entry.seq and not log.fork:
                 self._begin(log, entry.seq)
-                self._take_aside(log)
+                self._take_buffered(log)
 
     def _on_evicted(self, end: Had) -> bool:
-        """A neighbour no longer serves that log: count what this node has missed of it. True: tell the others."""
-        slot, ago = Slot(TOPICS, Origin(end.origin)), min(end.ago * MILLISECOND, AGO_MAX_NS)
+        """Count what this node has missed of a log that a neighbour has evicted. Return whether to pass that on."""
+        slot = Slot(TOPICS, Origin(end.origin))
+        ago = min(end.ago * MILLISECOND, AGO_MAX_NS)
         if self._is_asked(None, slot):
             return False
         if (log := self._logs.get(slot)) is not None:
@@ -510,19 +533,21 @@ class Topics:
         """Deliver what waits in ``log``, and count what is known to be missing."""
         if not log.fork:
             log.is_admitted = True
-            self._take_aside(log)
-            self._lose(log, max([0, *log.aside, *self._lacking.get(log.slot, {}).values()]), is_shared=False)
+            self._take_buffered(log)
+            self._lose(log, max([0, *log.buffered, *self._lacking.get(log.slot, {}).values()]), is_shared=False)
         self._forget(log.slot)
 
     def _begin(self, log: TopicLog, seq: int) -> None:
-        """``log`` goes on after ``seq``, whatever was before."""
+        """Continue ``log`` after ``seq``, without the messages up to there."""
         log.move(Head(seq, GENESIS), self._env.mono())
         log.shared = log.head
         self._feed(Held(log.slot, 0, log.head, None, 0))
 
     def _on_gone(self, peer: NodeId, message: Gone) -> None:
-        """What we asked ``peer`` for is no longer there up to ``message.seq``. Another neighbour may have it, known now
-        or in a moment (a newcomer is sometimes heard of before its elders are); else it is lost to us."""
+        """Handle the answer that ``peer`` no longer has the messages up to ``message.seq``.
+
+        They do not count as lost yet. ``peer`` may be new, and a neighbour that has them may announce them in a moment.
+        """
         slot = Slot(message.stream, Origin(message.origin))
         if not self.holds(slot) or not self._is_asked(peer, slot):
             return
@@ -531,24 +556,24 @@ class Topics:
             return
         if not log.spent:
             head = log.head
-            self._env.call_at(self._env.mono() + ELDERS_NS, lambda: self._give_up(log, head))
+            self._env.call_at(self._env.mono() + OTHER_SOURCE_WAIT_NS, lambda: self._give_up(log, head))
         log.spent[peer] = message.seq
         self._feed(Spent(slot, tuple(log.spent)))
 
     def _give_up(self, log: TopicLog, head: Head) -> None:
-        """The time is over that others had to name themselves. One that was asked since goes on being asked."""
+        """Count the gap after ``head`` as lost, unless the log has advanced or another neighbour is being asked."""
         if self._is_closed or log.head != head or log.fork or self._logs.get(log.slot) is not log:
             return
         self._feed(Spent(log.slot, tuple(log.spent)))
         if self._is_asked(None, log.slot):
-            self._env.call_at(self._env.mono() + ELDERS_NS, lambda: self._give_up(log, head))
+            self._env.call_at(self._env.mono() + OTHER_SOURCE_WAIT_NS, lambda: self._give_up(log, head))
         else:
             self._lose(log, min(log.spent.values()))
 
     def _lose(self, log: TopicLog, seq: int, *, is_shared: bool = True) -> None:
-        """What is missing of ``log`` up to ``seq`` will not come."""
+        """Advance ``log`` to ``seq``: deliver its buffered frames, and count the messages between them as missed."""
         while log.head.seq < seq:
-            upto = min(seq, min(log.aside, default=seq + 1) - 1)
+            upto = min(seq, min(log.buffered, default=seq + 1) - 1)
             if (run := self._run_before(log)) is not None and run.after > log.head.seq:
                 upto = min(upto, run.after)
             elif run is not None and is_shared and self._receiver.expects(log):
@@ -562,7 +587,7 @@ class Topics:
                     log.move(Head(upto, GENESIS), self._env.mono())
             else:
                 log.is_admitted = True  # what was lost lies behind frames that wait
-            self._take_aside(log)
+            self._take_buffered(log)
             if log.fork:
                 return
 
@@ -573,13 +598,13 @@ class Topics:
         return slot.stream == TOPICS
 
     def frame_at(self, slot: Slot, first: int) -> bytes | None:
-        """The frame that begins there, if it is still in the window."""
+        """Return the frame that begins at ``first``, if it is still in the window."""
         return self._window.at(slot, first)
 
     def serve(self, slot: Slot, after: int, bytes_max: int) -> tuple[list[bytes], int]:
-        """What to send to one that holds ``slot`` up to ``after``, and how far it then holds it. Nothing: no more.
+        """Return the frames for a neighbour that has the log up to ``after``, and the sequence that it then reaches.
 
-        Direct frames count as gone: only a ``TopicFetch`` says since when a subscriber wants them.
+        Direct frames are reported as ``Gone``, because only a ``TopicFetch`` shows since when a subscriber wants them.
         """
         log = self._logs.get(slot)
         if (end := self._logs.end_of(slot, shared=True)) > after:
@@ -588,7 +613,9 @@ class Topics:
             return [], after
         begin, frames, last = self._window.after(slot, after, bytes_max, shared_only=True)
         if not frames or begin >= log.shared.seq:
-            begin, frames, last = log.shared.seq, [], log.shared.seq
+            begin = log.shared.seq
+            last = log.shared.seq
+            frames = []
         if log is self._logs.own and last >= self._unheard:
             self._unheard = 0
         gone = [encode(Gone(slot.stream, slot.origin, begin))] if begin > after else []

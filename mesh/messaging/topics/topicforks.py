@@ -1,9 +1,9 @@
-"""Detects a publisher that signed two versions of its log, and tells the other members.
+"""Detects a publisher that has signed two versions of its log, and notifies the other members.
 
-A publisher that tells half of its neighbours one thing and half another is not seen by either half alone. So what
-neighbours say of a log's head is compared with what it was here, and where that differs the neighbour is asked for its
-frame: both together are the proof (``mesh.state.replica.fork_proof``, as for spaces). From then on nobody takes, relays
-or asks for anything of that log. What was delivered of it before stays delivered.
+If a publisher sends different frames to different neighbours, none of them can see that alone. So each node compares
+the heads that its neighbours announce with its own, and fetches their frames if they differ. Two conflicting frames are
+the proof, as for spaces (``mesh.state.replica.fork_proof``). After that, no node accepts, relays or fetches frames of
+that log. Messages that were delivered before are not taken back.
 """
 
 from __future__ import annotations
@@ -19,28 +19,35 @@ from mesh.state.replica.fork_proof import Proof
 from mesh.transport.frame import GENESIS, SignedFrame, parse
 from mesh.transport.identity import NodeId
 
-PROOFS_TOLD_MAX = 256  # to a new neighbour, the latest; each is about 600 bytes
+PROOFS_SENT_MAX = 256  # to a new neighbour, the latest; each is about 600 bytes
 
 
 class TopicForks:
-    """Of all logs of one node. ``spread`` tells every neighbour, ``ask`` one of them; ``forked`` hears of each log."""
+    """Finds and proves forks in the topic logs of one node."""
 
     def __init__(
-        self, window: Window, *, tell: Callable[[Fact], None], feed: Callable[[Event], None],
+        self, window: Window, *, emit: Callable[[Fact], None], feed: Callable[[Event], None],
         ask: Callable[[NodeId, Want], object], spread: Callable[[Evidence], None],
         forked: Callable[[TopicLog], None],
     ) -> None:  # fmt: skip
-        self._window, self._tell, self._feed = window, tell, feed
-        self._ask, self._spread, self._forked = ask, spread, forked
+        self._window = window
+        self._emit = emit
+        self._feed = feed  # passes an event to the protocol stack
+        self._ask = ask  # sends to one neighbour
+        self._spread = spread  # sends to all neighbours
+        self._forked = forked  # called once for each forked log
 
     def differs(self, log: TopicLog, frame: SignedFrame) -> bool:
-        """Whether other bytes are held at its place, so that it is worth its verification. Cheap: most are repeats."""
+        """Whether a different frame is held at its position. Only then is a repeat worth verifying."""
         held = self._held(log, frame)
         return held is not None and held != frame.raw
 
     def judge(self, log: TopicLog, frame: SignedFrame) -> None:
-        """``frame`` is genuine, and not of the history held here. Where what it contradicts is no longer in the
-        window nothing can be proven to others; this node takes no more of that log all the same."""
+        """Handle a verified frame that contradicts ``log``.
+
+        Without the conflicting frame, nothing can be proven to others. If the new frame is beyond the head, this node
+        ends the log all the same.
+        """
         held = self._held(log, frame)
         proof = None if held is None else Proof.of(parse(held), frame)
         if proof is not None:
@@ -49,8 +56,8 @@ class TopicForks:
             self._end(log, frame.first)
 
     def _held(self, log: TopicLog, frame: SignedFrame) -> bytes | None:
-        """What is held that both may cover: the frame at its place, or the newest one."""
-        if (early := log.aside.get(frame.first)) is not None:
+        """Return the frame with which it may conflict: the one at its position, or else the newest."""
+        if (early := log.buffered.get(frame.first)) is not None:
             return early.frame.raw
         held = self._window.at(log.slot, frame.first)
         if held is None and 0 < log.begins <= frame.last:
@@ -58,8 +65,10 @@ class TopicForks:
         return held
 
     def compare(self, peer: NodeId, log: TopicLog, entry: Have) -> None:
-        """``peer`` stood so in this log. Where this node stood otherwise at that sequence, the peer's frames show it:
-        all that are in its window, since a liar may have cut its frames otherwise."""
+        """Fetch the frames of ``peer`` if its head differs from this node's at the same sequence.
+
+        This asks for its whole window, since the two versions may be divided into frames differently.
+        """
         if log.fork or entry.head == GENESIS or peer in log.asked:
             return
         if any(head.seq == entry.seq and entry.head != head.hash != GENESIS for head in log.recent):
@@ -67,7 +76,7 @@ class TopicForks:
             self._ask(peer, Want(log.slot.stream, log.slot.origin, 0))
 
     def prove(self, log: TopicLog, proof: Proof) -> None:
-        """End ``log``, and tell everybody why. Only the first proof counts."""
+        """End ``log``, and send the proof to all neighbours. Only the first proof counts, which ends the flood."""
         if log.proof is None:
             log.proof = proof.message
             self._end(log, proof.seq)
@@ -76,6 +85,6 @@ class TopicForks:
     def _end(self, log: TopicLog, seq: int) -> None:
         if not log.fork:
             log.fork = seq
-            self._tell(LogForked(log.slot.origin, "topics", seq))
+            self._emit(LogForked(log.slot.origin, "topics", seq))
             self._feed(Forked(log.slot.origin))
             self._forked(log)

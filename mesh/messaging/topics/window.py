@@ -10,7 +10,7 @@ FRAME_EXTRA = 256  # bytes of memory a held frame costs beside its own
 
 
 class Window:
-    """Recent frames of all logs. At its bound the oldest goes, whoever's it is; ``after`` then shows where it begins.
+    """The recent frames of all logs. Beyond ``bytes_max`` the oldest frame is dropped, whichever log it belongs to.
 
     Adding and finding cost O(1); finding across a hole costs a scan of that log's frames.
     """
@@ -31,29 +31,38 @@ class Window:
         while self._bytes > self._bytes_max and len(self._order) > 1:
             oldest, at = self._order.popleft()
             frames = self._logs[oldest]
-            self._bytes -= len(frames.pop(at)[1]) + FRAME_EXTRA
+            _, dropped, _ = frames.pop(at)
+            self._bytes -= len(dropped) + FRAME_EXTRA
             if not frames:
                 del self._logs[oldest]
 
     def at(self, slot: Slot, first: int) -> bytes | None:
         """The frame that begins at ``first``, if it is still here."""
         frames = self._logs.get(slot)
-        found = None if frames is None else frames.get(first)
-        return None if found is None else found[1]
+        if frames is None or first not in frames:
+            return None
+        _, raw, _ = frames[first]
+        return raw
 
     def after(self, slot: Slot, seq: int, bytes_max: int, *, shared_only: bool = False) -> tuple[int, list[bytes], int]:
-        """Frames of a log after ``seq`` without a hole between them, up to about ``bytes_max``: the sequence before
-        the first of them, the frames, and the last sequence in them. None left: both are ``seq``."""
+        """Find the first consecutive frames of a log after ``seq``, up to about ``bytes_max``.
+
+        Returns the sequence before them, the frames, and their last sequence. Without frames, both numbers are ``seq``.
+        """
         frames = self._logs.get(slot, {})
 
         def has(first: int) -> bool:
-            return first in frames and not (shared_only and frames[first][2])
+            if first not in frames:
+                return False
+            _, _, is_direct = frames[first]
+            return not (shared_only and is_direct)
 
         begin = seq
         if not has(begin + 1):
             begin = min((first for first in frames if first > seq and has(first)), default=seq + 1) - 1
         found: list[bytes] = []
-        last, size = begin, 0
+        last = begin
+        size = 0
         while has(last + 1) and size < bytes_max:
             last, raw, _ = frames[last + 1]
             found.append(raw)

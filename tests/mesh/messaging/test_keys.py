@@ -11,7 +11,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.base.errors import Busy, HandlerFailed, RequestTimeout
-from mesh.messaging.calls.idempotency import ANSWERS_MAX, ASKERS_MAX, BYTES_MAX, EXTRA, SHARE, WINDOW_NS, Once, Slot
+from mesh.messaging.calls.idempotency import (
+    ANSWERS_MAX,
+    ASKERS_MAX,
+    BYTES_MAX,
+    EXTRA,
+    SHARE,
+    WINDOW_NS,
+    IdempotencyTable,
+    Slot,
+)
 from mesh.transport.identity import NodeId
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import SimNode, World
@@ -46,12 +55,12 @@ def test_a_key_is_answered_as_long_as_its_window_and_a_restart_changes_nothing(
     events: list[tuple[Slot, int, int, bool]],
 ) -> None:
     """Against a dumb list; ``disk`` is what an answer's row and the numbers that are gone make of one."""
-    once, now, dumb, asker = Once(), 0, Dumb(), (SENDERS[0], 7)
+    once, now, dumb, asker = IdempotencyTable(), 0, Dumb(), (SENDERS[0], 7)
     disk: dict[int, tuple[Slot, bytes, int]] = {}
     for slot, size, passes, falls in events:
         now += passes
         if falls:
-            once = Once()
+            once = IdempotencyTable()
             for number, row in sorted(disk.items()):
                 once.restore(number, *row)
         wanted = dumb.answer(slot, now)
@@ -66,24 +75,24 @@ def test_a_key_is_answered_as_long_as_its_window_and_a_restart_changes_nothing(
                 disk[number] = slot, body, now + WINDOW_NS
                 dumb.keep(number, slot, now + WINDOW_NS, body)
             assert once.end(slot) == [asker] and not once.is_under_way(slot)
-        for number in once.gone():
+        for number in once.take_forgotten():
             disk.pop(number, None)
         assert sorted(disk) == [row[0] for row in dumb.rows]
 
 
 def test_one_sender_has_half_of_the_window_and_pushes_nobody_else_out() -> None:
-    once = Once()
+    once = IdempotencyTable()
     once.keep((SENDERS[0], "", "mine"), b"", 0)
     for number in range(ANSWERS_MAX):
         once.keep((SENDERS[1], "", str(number)), b"", 0)
     assert once.answer((SENDERS[0], "", "mine"), 0) == b""
-    assert len(once.gone()) == ANSWERS_MAX // SHARE
+    assert len(once.take_forgotten()) == ANSWERS_MAX // SHARE
     kept = [once.answer((SENDERS[1], "", str(number)), 0) is not None for number in range(ANSWERS_MAX)]
     assert kept == [False] * (ANSWERS_MAX // SHARE) + [True] * (ANSWERS_MAX // SHARE)
 
 
 def test_so_many_may_wait_for_one_answer_and_the_next_is_told() -> None:
-    once, slot = Once(), (SENDERS[0], "", "k")
+    once, slot = IdempotencyTable(), (SENDERS[0], "", "k")
     once.begin(slot)
     assert [once.join(slot, (SENDERS[0], number)) for number in range(ASKERS_MAX + 1)] == [True] * ASKERS_MAX + [False]
     once.leave(slot, (SENDERS[0], 3))

@@ -28,7 +28,7 @@ def test_one_has_half_and_everybody_something(steps: list[tuple[int, int, bool]]
         else:
             others = sum(held.values()) - held[who]
             is_fair = held[who] + size <= max(LEAST, (MAX - others) // 2)
-            assert shares.has_room(node(who), size) == is_fair
+            assert shares.has_space(node(who), size) == is_fair
             if is_fair:
                 shares.take(node(who), size)
                 held[who] += size

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
-from mesh.messaging.calls.answers import Answers
+from mesh.messaging.calls.answers import AnswerStore
 from mesh.messaging.calls.handlers import Handlers
-from mesh.messaging.calls.idempotency import Once
+from mesh.messaging.calls.idempotency import IdempotencyTable
 from mesh.messaging.durable.dead_letters import DeadLetterQueue
 from mesh.messaging.durable.inbox import Inbox
 from mesh.messaging.durable.outbox import Outbox
@@ -148,7 +148,7 @@ def asked_again_on_a_new_link() -> Iterator[None]:
 @mutant("calls", 3)
 def busy_after_all() -> Iterator[None]:
     """A question is refused as "busy, nothing ran" when its handler was slow."""
-    ask = Handlers._ask
+    ask = Handlers._run_request
 
     async def late(self: Any, peer: Any, message: Any, handler: Any, context: Any) -> Any:
         began = self._env.mono()
@@ -157,7 +157,7 @@ def busy_after_all() -> Iterator[None]:
             return type(reply)(reply.number, "busy", b"\xc0")
         return reply
 
-    with patch.object(Handlers, "_ask", late):
+    with patch.object(Handlers, "_run_request", late):
         yield
 
 
@@ -165,15 +165,15 @@ def busy_after_all() -> Iterator[None]:
 def keys_forgotten() -> Iterator[None]:
     """A question under a key runs its handler each time it comes."""
     with (
-        patch.object(Once, "answer", lambda self, slot, now: None),
-        patch.object(Once, "is_under_way", lambda self, slot: False),
+        patch.object(IdempotencyTable, "answer", lambda self, slot, now: None),
+        patch.object(IdempotencyTable, "is_under_way", lambda self, slot: False),
         patch.object(Handlers, "_answer_once", _answers_each),
     ):
         yield
 
 
 async def _answers_each(self: Any, peer: Any, message: Any, handler: Any, context: Any, slot: Any) -> None:
-    reply = await self._ask(peer, message, handler, context)
+    reply = await self._run_request(peer, message, handler, context)
     if reply is not None:
         await self._reply(peer, reply)
 
@@ -184,20 +184,20 @@ async def _answers_each(self: Any, peer: Any, message: Any, handler: Any, contex
 @mutant("keys", 3)
 def answers_not_taken_up() -> Iterator[None]:
     """What was answered under a key is remembered in memory only."""
-    with patch.object(Answers, "load", lambda self: None):
+    with patch.object(AnswerStore, "load", lambda self: None):
         yield
 
 
 @mutant("keys", 24, first=16)
 def answered_before_the_disk() -> Iterator[None]:
     """An answer under a key leaves while its commit is under way."""
-    keep = Answers.keep
+    keep = AnswerStore.keep
 
     def early(self: Any, slot: Any, body: bytes, done: Any) -> None:
         keep(self, slot, body, lambda fault: None)
         done(None)
 
-    with patch.object(Answers, "keep", early):
+    with patch.object(AnswerStore, "keep", early):
         yield
 
 
@@ -216,7 +216,7 @@ def answers_in_a_commit_of_their_own() -> Iterator[None]:
 @mutant("keys", 12, first=4)
 def remembered_when_it_begins() -> Iterator[None]:
     """A key is answered, as far as the disk knows, from when its handler begins."""
-    begin = Once.begin
+    begin = IdempotencyTable.begin
 
     def early(self: Any, slot: Any) -> None:
         begin(self, slot)
@@ -226,8 +226,8 @@ def remembered_when_it_begins() -> Iterator[None]:
         made(self, *given)
         self.once.answers = self
 
-    made = Answers.__init__
-    with patch.object(Once, "begin", early), patch.object(Answers, "__init__", init):
+    made = AnswerStore.__init__
+    with patch.object(IdempotencyTable, "begin", early), patch.object(AnswerStore, "__init__", init):
         yield
 
 

@@ -14,7 +14,7 @@ from mesh.core.runtime import Runtime
 from mesh.messaging.calls.stream_reader import StreamReaders
 from mesh.messaging.calls.stream_sender import StreamSenders
 from mesh.messaging.routing.relay import Relay
-from mesh.messaging.topics.readers import Readers
+from mesh.messaging.topics.readers import TopicReaders
 from mesh.messaging.topics.topic import Topics
 from mesh.messaging.topics.topicforks import TopicForks
 from mesh.messaging.topics.topiclog import TopicLog
@@ -42,7 +42,7 @@ def first_items_again() -> Iterator[None]:
 
     def anything(self: Any, peer: Any, item: Any) -> None:
         reader = self._reading.get(item.number)
-        if item.seq and reader is not None and reader.is_far:
+        if item.seq and reader is not None and reader.is_relayed:
             reader.have = item.seq - 1
         on_item(self, peer, item)
 
@@ -129,19 +129,19 @@ def taking_in_waits_on_handing_on() -> Iterator[None]:
 @mutant("topics", 2)
 def losses_not_counted() -> Iterator[None]:
     """What a node missed for good is not told to its readers."""
-    with patch.object(Readers, "lose", lambda self, count, reason: None):
+    with patch.object(TopicReaders, "lose", lambda self, count, reason: None):
         yield
 
 
 @mutant("topics", 2, by="as dropped of")
 def losses_counted_twice() -> Iterator[None]:
     """What a node missed for good is told to its readers, and told again."""
-    lose = Readers.lose
+    lose = TopicReaders.lose
 
     def twice(self: Any, count: int, reason: str) -> None:
         lose(self, 2 * count, reason)
 
-    with patch.object(Readers, "lose", twice):
+    with patch.object(TopicReaders, "lose", twice):
         yield
 
 
