@@ -21,8 +21,7 @@ from mesh.core.search import POLL_S, wait_while
 from mesh.messaging.calls.hooks import Hook
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.requests import PRIORITIES, Priority
-from mesh.messaging.content.answer_type import answer_as
-from mesh.messaging.content.body import encode_body
+from mesh.messaging.content.body import answer_as, encode_body
 from mesh.messaging.content.handler import Handler, MessageHandler, RequestHandler, check_name
 from mesh.messaging.content.metadata import NOTHING, SENDER_BYTES, Context, Envelope
 from mesh.messaging.content.trace import Cause

@@ -10,7 +10,7 @@ A link loses messages only when it closes, so a stream on a link ends with that 
 message. Its reader therefore acknowledges every second, its sender repeats what is missing, and each side gives up
 after ``SILENCE_S`` without a message. The request itself is handled at most once.
 
-The body of a request can be a stream too. The handler's node then opens it, and the roles are reversed (``upload.py``).
+The body of a request can be a stream too. The handler's node then opens it, and the roles are reversed.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import AsyncIterable, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterator
 from contextlib import aclosing, contextmanager, nullcontext, suppress
 from math import inf
 from typing import Any
@@ -16,7 +16,6 @@ from mesh.base.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, S
 from mesh.messaging.calls.handlers import STREAMED, cancel_if_stopping, size_of
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import BEAT_S, ITEM_EXTRA, SILENCE_S, ItemsOf
-from mesh.messaging.calls.upload import UploadStream
 from mesh.messaging.content.body import encode_body
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.failures import (
@@ -33,7 +32,7 @@ from mesh.messaging.content.failures import (
 )
 from mesh.messaging.content.handler import Handler, run_handler
 from mesh.messaging.content.metadata import NOTHING, read_about
-from mesh.messaging.content.received import Request
+from mesh.messaging.content.received import Request, handling
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
@@ -64,6 +63,37 @@ class _OutgoingStream:
         self.kept: deque[StreamItem] = deque()  # relayed and not acknowledged: at most one window and one item
         self.end: StreamEnd | None = None  # of a relayed stream, for repeats
         self.beat: Timer | None = None
+
+
+class UploadStream(Handler):
+    """A stream handler that ``peer`` may open once, to read the body of a request from this node."""
+
+    __slots__ = ("_cause", "_items", "error", "feed", "peer")
+
+    def __init__(self, peer: NodeId, items: AsyncIterable[Any]) -> None:
+        super().__init__(self._make)
+        self.peer = peer
+        self._items = items
+        self._cause = handling.get()
+        self.feed: _OutgoingStream | None = None  # once ``peer`` has opened it
+        self.error: Exception | None = None  # raised by ``items``, and raised again to the caller of the request
+
+    def fault(self, error: Exception) -> HandlerFault:
+        """Keep the error for the caller, and return the fault to send to ``peer``."""
+        self.error = error
+        return HandlerFault(FAILED, shortened(summary(error)))
+
+    async def _make(self, request: object) -> AsyncGenerator[Any, None]:
+        handling.set(self._cause)  # calls that the iterator makes continue the trace of the caller
+        try:
+            async for item in self._items:
+                yield item
+        except Exception as error:
+            self.error = error
+            raise
+        finally:
+            if isinstance(self._items, AsyncGenerator):
+                await self._items.aclose()
 
 
 class StreamSenders:

@@ -1,4 +1,4 @@
-"""Encodes message bodies, and checks them against the type annotation of the handler."""
+"""Encodes message bodies, and checks them against the type that the handler or the caller expects."""
 
 from __future__ import annotations
 
@@ -13,10 +13,14 @@ from typing import Any, TypeVar, cast, get_args, get_origin
 import msgspec
 
 from mesh.base.bodies import as_type, check_type, encode_typed
+from mesh.base.errors import HandlerFailed
 from mesh.messaging.content.received import Encoded, Message, Request
 from mesh.transport.codec import decode_value, encode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.frame import array_header
+from mesh.transport.identity import NodeId
+
+T = TypeVar("T")
 
 DECODED_TOGETHER_MIN = 8  # fewer bodies are decoded faster one by one
 INVALID = object()
@@ -72,6 +76,14 @@ def body_as(value: Any, wanted: Any) -> Any:
         return as_type(value, wanted)
     except ValueRefused as error:
         raise BodyRefused(error.rule) from None
+
+
+def answer_as(wanted: type[T], answer: Any, peer: NodeId, name: str) -> T:
+    """Convert an answer to the type ``wanted``. Raises ``HandlerFailed``, which names the field that does not fit."""
+    try:
+        return body_as(answer, wanted)  # type: ignore[no-any-return]
+    except BodyRefused as error:
+        raise HandlerFailed(peer, name, f"it ran, but its answer does not have the expected type: {error}") from None
 
 
 class BodyType:

@@ -11,8 +11,7 @@ from mesh.messaging.topics.direct_sender import OFFER_NS, Reach
 from mesh.messaging.topics.readers import TopicReaders
 from mesh.messaging.topics.runs import DIRECT, first_item, topics_in
 from mesh.messaging.topics.subscribers import Subscribers
-from mesh.messaging.topics.topiclog import TOPICS, TopicLog
-from mesh.messaging.topics.topiclogs import TopicLogs
+from mesh.messaging.topics.topiclog import TOPICS, TopicLog, TopicLogs
 from mesh.messaging.topics.window import Window
 from mesh.protocol.effects import Slot
 from mesh.transport.base import SECOND, Env, Lane

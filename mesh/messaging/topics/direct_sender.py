@@ -22,7 +22,7 @@ from mesh.messaging.topics.pattern import Pattern
 from mesh.messaging.topics.publisher import Outlet
 from mesh.messaging.topics.runs import DIRECT, PAUSE_NS, SUMMARISES, DirectRuns, topics_of, with_summary
 from mesh.messaging.topics.subscribers import Subscribers
-from mesh.messaging.topics.topiclogs import TopicLogs
+from mesh.messaging.topics.topiclog import TopicLogs
 from mesh.messaging.topics.window import Window
 from mesh.protocol.joining import Joining
 from mesh.protocol.members import LEFT, MemberTable

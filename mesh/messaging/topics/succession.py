@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from mesh.messaging.topics.topiclog import TOPICS, TopicLog, run_of
-from mesh.messaging.topics.topiclogs import TopicLogs
+from mesh.messaging.topics.topiclog import TOPICS, TopicLog, TopicLogs, run_of
 from mesh.protocol.effects import Slot
 from mesh.transport.base import MILLISECOND, SECOND, Env, Timer
 

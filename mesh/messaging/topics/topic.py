@@ -53,8 +53,15 @@ from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.subscription import Subscription
 from mesh.messaging.topics.succession import Succession
 from mesh.messaging.topics.topicforks import PROOFS_SENT_MAX, TopicForks
-from mesh.messaging.topics.topiclog import JOINING_NS, TOPICS, TopicLog, log_prefix, past_messages
-from mesh.messaging.topics.topiclogs import ENDS_SENT_MAX, TopicLogs
+from mesh.messaging.topics.topiclog import (
+    ENDS_SENT_MAX,
+    JOINING_NS,
+    TOPICS,
+    TopicLog,
+    TopicLogs,
+    log_prefix,
+    past_messages,
+)
 from mesh.messaging.topics.window import Window
 from mesh.protocol.effects import Event, Gap, Head, Held, Repeated, Slot, Spent
 from mesh.protocol.facts import Fact, LogRenewed

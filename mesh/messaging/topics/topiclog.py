@@ -1,4 +1,4 @@
-"""The topic log of one publisher.
+"""Tracks how far each publisher's log was received, which identifies repeated and missing messages.
 
 A new node should receive what was published since it joined. So it needs the head that each log had at that time, and
 a log remembers its recent heads in a few marks. Only durations are sent, so no clocks are compared.
@@ -7,12 +7,14 @@ a log remembers its recent heads in a few marks. Only durations are sent, so no 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from typing import NamedTuple
 
 from mesh.base.messages import ENTRIES_MAX, Evidence, Had, Past
 from mesh.protocol.effects import TRANSIENT, Head, Slot
 from mesh.state.intake.verifier import Pending
-from mesh.transport.base import MILLISECOND, SECOND
+from mesh.transport.base import MILLISECOND, SECOND, Env
 from mesh.transport.frame import GENESIS
 from mesh.transport.identity import NodeId
 
@@ -21,6 +23,9 @@ JOINING_NS = 2 * SECOND  # after its first link a node is new: logs that it meet
 RUN_BYTES = 4  # of a log id; the rest is random, since a restored backup repeats numbers
 RUNS_MAX = 1 << 24  # a higher number is taken for a random id
 RECENT = 8  # heads of a log
+LIVES_MAX = 16  # logs of one node; each start creates one, and a node that restarts often must not evict the others
+ENDS_MAX = 16_384  # of evicted logs, the latest; about 300 bytes each
+ENDS_SENT_MAX = 256  # of these to a new neighbour; about 50 bytes each
 _MARK_NS = 250 * MILLISECOND  # between marks; a new node may receive messages that are this much older
 
 
@@ -105,3 +110,123 @@ def past_messages(logs: Iterable[TopicLog], now: int) -> Iterator[Past]:
                 entries = []
     if entries:
         yield Past(entries)
+
+
+class _LogEnd(NamedTuple):
+    seq: int
+    shared: int
+    since: int
+
+
+class TopicLogs:
+    """Keeps the ``logs_max`` most recently used logs, and always this node's own.
+
+    The end of an evicted log is remembered, since neighbours evict in another order and would supply it again.
+    """
+
+    def __init__(
+        self, env: Env, own: Slot, *, logs_max: int, pending_frames_bytes_max: int, forget: Callable[[TopicLog], None]
+    ) -> None:  # fmt: skip
+        self._env = env
+        self._logs_max = logs_max
+        self._buffered_bytes_max = pending_frames_bytes_max  # for all logs together
+        self._forget = forget  # receives a log before it is evicted
+        self._lives: dict[NodeId, deque[Slot]] = {}  # each node's logs, the oldest first; not our own one
+        self._ends: dict[Slot, _LogEnd] = {}  # the oldest first
+        self._buffered_bytes = 0
+        self.own = TopicLog(own, env.mono())
+        self._logs: dict[Slot, TopicLog] = {own: self.own}  # least recently used first
+
+    def __iter__(self) -> Iterator[TopicLog]:
+        return iter(self._logs.values())
+
+    def __len__(self) -> int:
+        return len(self._logs)
+
+    def __contains__(self, slot: Slot) -> bool:
+        return slot in self._logs
+
+    def fill(self) -> tuple[int, int]:
+        """The bytes of frames that wait for earlier ones, and their limit."""
+        return self._buffered_bytes, self._buffered_bytes_max
+
+    def get(self, slot: Slot) -> TopicLog | None:
+        """The log of ``slot``, if it is remembered."""
+        return self._logs.get(slot)
+
+    def of(self, node: NodeId) -> list[TopicLog]:
+        return [self._logs[slot] for slot in self._lives.get(node, ())]
+
+    def use(self, slot: Slot) -> TopicLog:
+        """The log of ``slot``, now the most recently used. A new one starts at 0, an evicted one at its end."""
+        log = self._logs.pop(slot, None)
+        if log is None:
+            log = TopicLog(slot, self._env.mono())
+            if (end := self._ends.pop(slot, None)) is not None:
+                log.head = Head(end.seq, GENESIS)
+                log.since = end.since
+            lives = self._lives.get(slot.origin.node)
+            if lives is not None and len(lives) >= LIVES_MAX:
+                self._drop(min(lives, key=run_of))
+            elif len(self._logs) >= self._logs_max:
+                self._drop(next(other for other in self._logs if other != self.own.slot))
+            self._lives.setdefault(slot.origin.node, deque()).append(slot)
+        self._logs[slot] = log
+        return log
+
+    def renew(self, own: Slot) -> None:
+        """Begin a new log for this node. The previous one can then be evicted like any other."""
+        self._lives.setdefault(own.origin.node, deque()).append(self.own.slot)
+        self.own = self._logs[own] = TopicLog(own, self._env.mono())
+
+    def _drop(self, slot: Slot) -> None:
+        self._forget(self._logs[slot])
+        log = self._logs.pop(slot)
+        self.empty_buffered(log)
+        if log.head.seq:
+            self.set_end(slot, log.head.seq, log.shared.seq, log.since)
+        lives = self._lives[slot.origin.node]
+        lives.remove(slot)
+        if not lives:
+            del self._lives[slot.origin.node]
+
+    def end_of(self, slot: Slot, *, shared: bool = False) -> int:
+        """The last sequence of an evicted log, or the last that the overlay had; 0 for any other log."""
+        end = self._ends.get(slot)
+        if end is None:
+            return 0
+        return end.shared if shared else end.seq
+
+    def set_end(self, slot: Slot, seq: int, shared: int, since: int) -> None:
+        self._ends[slot] = _LogEnd(seq, shared, since)
+        if len(self._ends) > ENDS_MAX:
+            del self._ends[next(iter(self._ends))]
+
+    def latest_ends(self) -> list[Had]:
+        now = self._env.mono()
+        latest = [*islice(reversed(self._ends.items()), ENDS_SENT_MAX)][::-1]
+        return [Had(slot.origin, end.shared, (now - end.since) // MILLISECOND) for slot, end in latest if end.shared]
+
+    # -- frames that wait for earlier ones ---------------------------------------------------------------------------
+
+    def buffer(self, log: TopicLog, pending: Pending) -> None:
+        """Buffer a frame. Beyond the limit, drop the newest frames, first of this log; they can be fetched again."""
+        log.buffered[pending.frame.first] = pending
+        self._buffered_bytes += len(pending.frame.raw)
+        while self._buffered_bytes > self._buffered_bytes_max:
+            crowded = log if log.buffered else next(other for other in self if other.buffered)
+            self._take(crowded, max(crowded.buffered))
+
+    def next_buffered(self, log: TopicLog) -> Pending | None:
+        """Remove and return the first buffered frame, unless a gap precedes it."""
+        first = min(log.buffered, default=log.head.seq + 2)
+        return self._take(log, first) if first <= log.head.seq + 1 else None
+
+    def empty_buffered(self, log: TopicLog) -> list[Pending]:
+        """Remove and return all buffered frames of ``log``."""
+        return [self._take(log, first) for first in list(log.buffered)]
+
+    def _take(self, log: TopicLog, first: int) -> Pending:
+        pending = log.buffered.pop(first)
+        self._buffered_bytes -= len(pending.frame.raw)
+        return pending

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from mesh.base.messages import NumberedSend
 from mesh.messaging.calls.handlers import Handlers
 from mesh.messaging.routing.ordering import Resequencer
-from mesh.messaging.topics import topiclogs
+from mesh.messaging.topics import topiclog
 from mesh.transport.codec import decode_value
 from sim.world import SimNode, World
 from tests import inside
@@ -40,7 +40,7 @@ def publish_in_runs(world: World, node: SimNode, numbers: range) -> None:
 def test_each_run_of_a_publisher_is_received_once_or_counted(
     world: World, start: Start, monkeypatch: pytest.MonkeyPatch, in_cut: int
 ) -> None:
-    monkeypatch.setattr(topiclogs, "LIVES_MAX", 3)
+    monkeypatch.setattr(topiclog, "LIVES_MAX", 3)
     a, b, c = start(3)
     near, far = Reader(world, b, "t"), Reader(world, c, "t")
     world.run_for(2.0)
