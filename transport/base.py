@@ -55,7 +55,7 @@ class Conduit(Protocol):
     is_client: bool  # set by its link: an authenticated client counts neither as a stranger nor as a member
     binding: bytes  # channel binding: the 32-byte hash of the TLS certificate, which exposes a man in the middle
     on_message: Callable[[bytes], None]
-    on_drained: Callable[[], None]  # the backlog has drained, so more may be sent
+    on_drained: Callable[[], None]  # the backlog has drained, or part of a message has arrived: the peer is alive
     on_close: Callable[[str], None]  # called exactly once and last, with the reason
 
     @property

@@ -143,6 +143,9 @@ class WebSocketConduit(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._aiohttp.data_received(data)
+        if not self._parsed._buffer and self._reason is None:
+            # On a slow link, one message can take longer than a peer may be silent. Its parts show that it is alive.
+            self._as_owner(self.on_drained)
         self._as_owner(self._read)
 
     def connection_lost(self, error: Exception | None) -> None:

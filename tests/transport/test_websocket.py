@@ -109,6 +109,15 @@ async def test_a_reader_that_stands_still_shows_as_backlog_and_drained_means_emp
     await other.until(lambda: len(other.messages) == 64)
 
 
+async def test_each_part_of_a_slow_message_is_a_sign_of_life(net: Net) -> None:
+    dialer, acceptor = await net.open(await net.listen())
+    for count, part in enumerate([b"\x82\x03", b"a", b"b"], 1):  # the header of three bytes, and two of them
+        inside.transport(acceptor.conduit).write(part)
+        await dialer.until(lambda count=count: dialer.drained == count)
+    inside.transport(acceptor.conduit).write(b"c")
+    await dialer.until(lambda: dialer.messages[-1:] == [b"abc"])
+
+
 async def _stalled(end: End) -> None:
     """Until the backlog stops falling."""
     last = -1
