@@ -125,6 +125,17 @@ class Drain:
                 f"it has no disk and reaches no member: writes to {', '.join(map(repr, titles))} have reached no "
                 "disk, and may be lost. Keep a member with a data directory running"
             )
+        elif self._has_unsent_messages():
+            runtime.left_behind.append(
+                f"its links were too slow to send everything within {self._limit_ns / SECOND:g} s: "
+                "its last messages may be lost. Raise the setting messaging.drain_s"
+            )
+
+    def _has_unsent_messages(self) -> bool:
+        runtime = self._runtime
+        # Unless the node has published, the other two lanes have writes, which members can fetch later.
+        lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC) if runtime.topics.published else (Lane.DIRECT,)
+        return any(link.queued(lane) for link in runtime.dialer.links.values() for lane in lanes)
 
     def _only_in_memory(self) -> list[str]:
         """The spaces that any member has written to while none with a disk was present."""

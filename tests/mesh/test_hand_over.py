@@ -83,6 +83,27 @@ def test_one_warning_at_one_deadline_lists_all_that_is_left(world: World, caplog
     data.check_on(leaving)
 
 
+@pytest.mark.parametrize("count", [1, 10, 25, 50, 100])
+@pytest.mark.parametrize("is_broadcast", [False, True])
+def test_messages_before_a_stop_on_a_slow_link_arrive_or_are_reported(world, caplog, count, is_broadcast):
+    sender, receiver = world.spawn(2)
+    received = []
+    receiver.node.on_message(lambda message: received.append(message))
+    world.run_for(3.0)
+
+    async def send_and_stop(node):
+        for _ in range(count):
+            await (node.broadcast(bytes(10_000)) if is_broadcast else node.send(receiver.name, bytes(10_000)))
+        await node.stop()
+
+    world.bandwidth(100_000)
+    world.run_in(sender, send_and_stop(sender.node))
+    world.run_for(30.0)
+    has_warned = "drain_s" in caplog.text
+    assert len(received) == count or has_warned
+    assert count > 10 or not has_warned
+
+
 def test_lost_rights_writes_and_messages_share_one_warning(world, caplog):
     (server,) = world.spawn(1)
     (script,) = world.spawn(1, data=None)
