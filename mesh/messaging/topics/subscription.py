@@ -109,8 +109,8 @@ class Subscription:
         self._drop = drop
         self._check = check  # raises if the reader is about to wait where its node could never wake it
         self._chunks: deque[Chunk] = deque()
-        self._decoded: deque[TopicMessage] = deque()  # the unread messages of the current chunk
-        self._size = 0  # of that chunk, which counts until it is read to its end
+        self._decoded: deque[TopicMessage] = deque()  # the unread messages of the chunks that were decoded
+        self._size = 0  # of those chunks, which counts until they are read to their end
         self._waiter: asyncio.Future[None] | None = None
         self._is_open = False
         self._was_open = False
@@ -175,15 +175,16 @@ class Subscription:
     def batches(self) -> AsyncIterator[list[TopicMessage]]:
         """``async for messages in subscription.batches()`` reads the same messages in lists, which is faster.
 
-        A list has messages that arrived together, and at least one. It never waits for more, and need not match a call
-        of ``publish_many``.
+        A list has all unread messages, and at least one, so a slow reader gets longer lists. It never waits for more,
+        and need not match a call of ``publish_many``.
         """
         return _Batches(aiter(self))
 
     async def __anext__(self) -> TopicMessage:
         while True:
             while not self._decoded:
-                await self._decode_next_chunk()
+                await self._wait_for_chunk()
+                self._decode(self._chunks.popleft())
             message = self._decoded.popleft()
             if self._returns is None:
                 return message
@@ -192,6 +193,9 @@ class Subscription:
 
     async def _next_batch(self) -> list[TopicMessage]:
         batch = [await anext(self)]
+        # Nothing may wait from here on, or a cancellation would lose the batch.
+        while self._chunks:
+            self._decode(self._chunks.popleft())
         if self._returns is None:
             batch += self._decoded
             self._decoded.clear()
@@ -203,18 +207,24 @@ class Subscription:
             self._decoded.popleft()
             if typed is not None:
                 batch.append(typed)
+        if not self._decoded:
+            self._release()  # so that the whole queue is free while the program works on the batch
         return batch
 
-    async def _decode_next_chunk(self) -> None:
+    def _release(self) -> None:
+        self._bytes -= self._size
+        self._size = 0
+
+    async def _wait_for_chunk(self) -> None:
         if self._reads >= READS_PER_TURN:
             self._reads = 0
             await asyncio.sleep(0)
-        self._bytes -= self._size
-        self._size = 0
+        self._release()
         while not self._chunks:
             await self._wait()
-        chunk = self._chunks.popleft()
-        self._size = chunk.size
+
+    def _decode(self, chunk: Chunk) -> None:
+        self._size += chunk.size
         self._reads += len(chunk.items)
         topics, raws = zip(*chunk.items, strict=True)
         bodies = decode_bodies(raws)

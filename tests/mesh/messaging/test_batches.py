@@ -85,6 +85,21 @@ def test_any_mix_of_calls_delivers_each_message_once_and_in_order(seed, program,
     assert received == sent
 
 
+def test_a_slow_reader_catches_up_with_each_batch():
+    async def main(node):
+        async with node.subscribe("a") as subscription:
+            for backlog in (1, 50, 3):
+                for number in range(backlog):
+                    await node.publish("a", number)
+                    await asyncio.sleep(0.01)
+                assert [message.body for message in await anext(subscription.batches())] == [*range(backlog)]
+                assert subscription.queued_bytes == 0
+
+    with World(seed=1) as world:
+        (host,) = world.spawn(1)
+        world.run_in(host, main(host.node))
+
+
 async def test_a_batch_that_is_refused_publishes_nothing():
     async with Node("ann", **LOCAL) as node, node.subscribe("a") as subscription:
         with pytest.raises(ValueRefused) as refused:
