@@ -6,7 +6,7 @@ import builtins
 import contextlib
 from abc import abstractmethod
 from collections import Counter as Tally
-from collections.abc import AsyncGenerator, AsyncIterable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Coroutine, Iterable, Sequence
 from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
@@ -21,9 +21,10 @@ from mesh.core.search import POLL_S, wait_while
 from mesh.messaging.calls.hooks import Hook
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.requests import PRIORITIES, Priority
-from mesh.messaging.content.body import answer_as, encode_body
+from mesh.messaging.content.body import answer_as, encode_bodies, encode_body
 from mesh.messaging.content.handler import Handler, MessageHandler, RequestHandler, check_name
 from mesh.messaging.content.metadata import NOTHING, SENDER_BYTES, Context, Envelope
+from mesh.messaging.content.received import Encoded
 from mesh.messaging.content.trace import Cause
 from mesh.messaging.durable.message import DeadLetter, PendingLetter
 from mesh.messaging.topics.group import Group, topic_of
@@ -374,7 +375,6 @@ class Messenger:
         will. If the call is cancelled or the node stops, the first ones may have been published. Hooks see one call.
         """
         _check_publishing(on_full, priority)
-        bodies = list_of_bodies(bodies)
         runtime = self._running("node.publish_many()")
         context = runtime.delivery.causes.of_topic(cause)
         with self._registry.hooks.calling("publish", topic, None, context, cause) as about:
@@ -463,10 +463,10 @@ def _check_priority(priority: Priority) -> None:
 
 
 def list_of_bodies(bodies: Iterable[Any]) -> list[Any]:
-    """Read the bodies of a batch. The caller's thread does that, since an iterator may block or belong to it."""
-    if isinstance(bodies, str | bytes | bytearray | Mapping):
-        raise TypeError(f"publish_many() takes a list of bodies, not a {type(bodies).__name__}: use publish()")
-    return [*bodies]
+    """Read a batch on the caller's thread, since an iterator may block, or belong to that thread."""
+    if type(bodies) is list:
+        return bodies
+    return [Encoded(raw) for raws in encode_bodies(bodies) for raw in raws]
 
 
 def _check_publishing(on_full: OnFull, priority: Priority) -> None:

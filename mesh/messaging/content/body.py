@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import suppress
 from dataclasses import is_dataclass
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from typing import Any, TypeVar, cast, get_args, get_origin
 
 import msgspec
@@ -22,6 +31,7 @@ from mesh.transport.identity import NodeId
 
 T = TypeVar("T")
 
+SLICE_BODIES = 256  # of a batch, which are encoded without a pause
 DECODED_TOGETHER_MIN = 8  # fewer bodies are decoded faster one by one
 INVALID = object()
 
@@ -44,8 +54,27 @@ def encode_body(body: Any) -> bytes:
     return encode_typed(body)
 
 
-def encode_bodies(bodies: list[Any]) -> Iterable[bytes]:
-    """``encode_body`` for each. Plain values are checked as one list, which runs no Python code for each of them."""
+def encode_bodies(bodies: Iterable[Any]) -> Iterator[list[bytes]]:
+    """Yield the ``encode_body`` of each, in slices. ``ValueRefused`` names the index of the body."""
+    if isinstance(bodies, str | bytes | bytearray | Mapping | AsyncIterable):
+        raise TypeError(f"publish_many() takes a list of bodies, not {type(bodies).__name__}: use publish()")
+    is_list = type(bodies) in (list, tuple)
+    remaining = iter([*bodies] if is_list else bodies)  # a copy, since other tasks run between two slices
+    for start in count(0, SLICE_BODIES):
+        part = islice(remaining, SLICE_BODIES)
+        raws: list[bytes] = []
+        try:
+            # A generator may change a body after it has yielded it, so each of those is encoded at once.
+            raws.extend(_encode_together([*part]) if is_list else map(encode_body, part))
+        except ValueRefused as error:
+            raise ValueRefused(error.rule, f"[{start + len(raws)}]{error.path}") from None
+        if not raws:
+            return
+        yield raws
+
+
+def _encode_together(bodies: list[Any]) -> Iterator[bytes]:
+    """Plain values are checked as one list, which runs no Python code for each of them."""
     with suppress(ValueRefused):
         encode_value(bodies)
         return map(_encode_checked, bodies)

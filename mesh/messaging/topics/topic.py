@@ -69,13 +69,12 @@ from mesh.protocol.reasons import DropReason
 from mesh.state.intake.verifier import Done, Pending, Verifier
 from mesh.state.replica.fork_proof import Proof
 from mesh.transport.base import MILLISECOND, SECOND, Env
-from mesh.transport.errors import FrameInvalid, ValueRefused
+from mesh.transport.errors import FrameInvalid
 from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 
 OTHER_SOURCE_WAIT_NS = SECOND  # how long to wait for another neighbour to announce what one no longer has (an estimate)
 AGO_MAX_NS = 1 << 60  # caps the age that a neighbour reports, so that it can be encoded again
-ENCODED_AT_ONCE = 128  # bodies of a batch between two readings of the clock
 
 _item = msgspec.msgpack.Encoder().encode
 
@@ -193,25 +192,24 @@ class Topics:
             item = _enveloped(self._envelopes, topic, item)
         return self._publisher.publish(item, on_full, urgent)
 
-    async def publish_many(self, topic: str, bodies: list[Any], about: bytes, on_full: OnFull, urgent: bool) -> None:
+    async def publish_many(
+        self, topic: str, bodies: Iterable[Any], about: bytes, on_full: OnFull, urgent: bool
+    ) -> None:
         """``publish`` for each body. All are encoded first, so that a refused one leaves nothing half published."""
         self._check_topic(topic)
         items: list[bytes] = []
         turn_ends_ns = self._env.mono() + TURN_NS_MAX
-        for start in range(0, len(bodies), ENCODED_AT_ONCE):
+        for raws in encode_bodies(bodies):
             if self._env.mono() > turn_ends_ns:
                 await self._env.sleep(0)
                 turn_ends_ns = self._env.mono() + TURN_NS_MAX
-            columns: list[Iterable[object]] = [repeat(topic), encode_bodies(bodies[start : start + ENCODED_AT_ONCE])]
+            columns: list[Iterable[object]] = [repeat(topic), raws]
             if about:
                 columns.append(repeat(about))
             encoded = map(_item, zip(*columns, strict=False))
             if self._envelopes is not None:
                 encoded = map(partial(_enveloped, self._envelopes, topic), encoded)
-            try:
-                items.extend(encoded)
-            except ValueRefused as error:
-                raise ValueRefused(error.rule, f"[{len(items)}]{error.path}") from None
+            items += encoded
         await self._publisher.publish_many(items, on_full, urgent)
 
     def _check_topic(self, topic: str) -> None:

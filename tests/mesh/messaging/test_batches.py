@@ -33,7 +33,7 @@ def decoded_alone(raw):
 
 @given(st.lists(values, min_size=1, max_size=4), st.integers(1, 12))
 def test_bodies_are_coded_together_as_they_are_alone(bodies, times):
-    raws = [*encode_bodies(bodies * times)]
+    (raws,) = encode_bodies(bodies * times)
     assert raws == [encode_body(body) for body in bodies * times]
     assert repr(decode_bodies(raws)) == repr([msgpack.unpackb(raw, strict_map_key=False) for raw in raws])
 
@@ -137,6 +137,18 @@ async def test_batches_lose_no_message_to_a_timeout_or_to_an_error_of_their_type
             await anext(batches)
         assert [message.body for message in await anext(batches)] == [Reading(3)]
         assert subscription.dropped == 1
+
+
+def test_a_generator_may_reuse_its_body():
+    def readings():
+        body = {}
+        for body["number"] in range(3):
+            yield body
+
+    with Node("ann", **LOCAL) as node, node.subscribe("a") as subscription:
+        node.publish_many("a", readings())
+        node.run(lambda live: live.publish_many("a", readings()))
+        assert [message.body["number"] for message in islice(subscription, 6)] == [0, 1, 2] * 2
 
 
 def test_a_script_publishes_the_rows_of_a_cursor_that_belongs_to_its_thread():
