@@ -114,8 +114,8 @@ async def measure(file: Path) -> dict[str, float]:
             port = line.split("127.0.0.1:")[1].split("/")[0]
             async with aiohttp.ClientSession() as session:
                 while True:
-                    async with session.get(f"http://127.0.0.1:{port}/json") as told:
-                        pages = [each for each in await told.json() if each["type"] == "page"]
+                    async with session.get(f"http://127.0.0.1:{port}/json") as response:
+                        pages = [each for each in await response.json() if each["type"] == "page"]
                     if pages:
                         break
                     await asyncio.sleep(0.1)

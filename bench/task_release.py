@@ -63,14 +63,14 @@ async def run(node: Node, name: str, count: int, in_flight: int) -> list[float]:
     """The seconds from each submission to its result."""
     numbers, took = iter(range(count)), list[float]()
 
-    async def go_on() -> None:
+    async def submit_in_turn() -> None:
         for number in numbers:
             began = time.perf_counter()
             if await (await node.submit(name, number)) != number:
                 raise AssertionError(f"the task {number} has another result")
             took.append(time.perf_counter() - began)
 
-    await asyncio.gather(*(go_on() for _ in range(in_flight)))
+    await asyncio.gather(*(submit_in_turn() for _ in range(in_flight)))
     return took
 
 
