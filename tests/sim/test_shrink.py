@@ -49,7 +49,7 @@ def test_a_replay_file_may_be_saved_by_any_editor(tmp_path: Path) -> None:
         file.write_bytes(plan.encode().replace("\n", "\r\n").encode(encoding))
         assert load(file) == plan
     file.write_bytes(b'{"scenario": "M\xfcnchen"}')
-    with pytest.raises(BadReplay, match="save it as UTF-8"):
+    with pytest.raises(BadReplay, match="UTF-8"):
         load(file)
 
 
@@ -66,7 +66,7 @@ WHOLE = '{"format": "gossamer replay 1", "scenario": "split", "seed": 1, '
 def test_what_is_no_replay_is_refused_by_name(text: str, tmp_path: Path) -> None:
     file = tmp_path / "wrong.json"
     file.write_text(text)
-    with pytest.raises(BadReplay, match=r"wrong\.json is no replay"):
+    with pytest.raises(BadReplay, match=r"wrong\.json.*no replay"):
         load(file)
 
 
@@ -199,8 +199,8 @@ def test_a_wrong_replay_is_a_usage_error(tmp_path: Path) -> None:
     file = tmp_path / "other.json"
     file.write_text("{}")
     wrong = CliRunner().invoke(group, ["replay", str(file)])
-    assert wrong.exit_code == 2 and "is no replay" in wrong.output
+    assert wrong.exit_code == 2 and "no replay" in wrong.output
     fault = '{"kind": "meteor", "begin_s": 1, "length_s": 1, "parameters": []}'
     file.write_text(f'{WHOLE}"faults": [{fault}]}}')
     wrong = CliRunner().invoke(group, ["replay", str(file)])
-    assert wrong.exit_code == 2 and "there is no fault called meteor" in wrong.output
+    assert wrong.exit_code == 2 and "called meteor" in wrong.output

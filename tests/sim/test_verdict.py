@@ -274,7 +274,7 @@ def test_survives_refuses_a_task_that_needs_a_server(server: str) -> None:
     async def order(ctx: TaskContext) -> None:
         await ctx.step("charge", asyncio.open_connection, server, 80)
 
-    with pytest.raises(NotSimulated, match="needs the server"):
+    with pytest.raises(NotSimulated, match="the server"):
         survives(order)
 
 

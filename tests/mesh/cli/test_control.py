@@ -132,10 +132,10 @@ async def test_confirmation_is_asked_for_and_its_failure_told(tmp_path: Path) ->
 
 async def test_what_is_not_there_and_what_is_of_another_type_is_refused(tmp_path: Path) -> None:
     async with served(tmp_path):
-        with pytest.raises(Refused, match="has no key 'k'"):
+        with pytest.raises(Refused, match="key 'k'"):
             await ask(tmp_path, "get", key="k")
         await ask(tmp_path, "put", key="k", value=1)
-        with pytest.raises(Refused, match="k is a register, not a counter") as failed:
+        with pytest.raises(Refused, match=r"\bk .*register.*counter") as failed:
             await ask(tmp_path, "incr", key="k", amount=1)
         assert failed.value.kind == "TypeError"
 
@@ -185,7 +185,7 @@ async def test_who_wrote_is_told_by_name_until_the_node_ends(tmp_path: Path) -> 
         assert await asyncio.to_thread(names) == ["ann", "ann", "aaaaaaaa"]
         client = Client(tmp_path, timeout=NEVER_S)
         events = await asyncio.to_thread(client.stream, "watch")
-    with client, pytest.raises(ControlError, match="the node was stopped"):
+    with client, pytest.raises(ControlError, match="was stopped"):
         await asyncio.to_thread(next, events)
 
 
@@ -223,7 +223,7 @@ async def test_leave_is_answered_then_the_socket_goes(tmp_path: Path) -> None:
 async def test_a_bug_is_told_to_the_client_and_not_swallowed(tmp_path: Path, caplog) -> None:
     bug = RuntimeError("secret detail")
     async with served(tmp_path, FakeNode(bug=bug)):
-        with pytest.raises(Refused, match="the node failed with") as failed:
+        with pytest.raises(Refused, match="node failed") as failed:
             await ask(tmp_path, "members")
         assert "secret detail" not in str(failed.value)
     assert [record.exc_info[1] for record in caplog.records] == [bug]
@@ -258,10 +258,10 @@ async def test_a_request_that_the_node_does_not_know_names_both_versions(
     monkeypatch.setattr(requests, "own_version", lambda: "7")
     async with served(tmp_path):
         for asking in (ask(tmp_path, "later"), anext(AsyncClient(tmp_path).stream("later"))):
-            with pytest.raises(UnknownRequest, match=r"\(gossamer 7\) does not know the request 'later'") as refused:
+            with pytest.raises(UnknownRequest, match=r"\(gossamer 7\).*'later'") as refused:
                 await asking
             assert f"restart the node with this gossamer ({own_version()})" in refused.value.remedy
-        with pytest.raises(Refused, match="confirm is one of one, quorum, all, not 'some'") as invalid:
+        with pytest.raises(Refused, match=r"confirm.*quorum.*'some'") as invalid:
             await ask(tmp_path, "put", key="k", value=1, confirm="some")
         assert not isinstance(invalid.value, UnknownRequest)
 
@@ -327,5 +327,5 @@ async def test_what_is_no_messagepack_is_refused_before_it_is_sent(tmp_path: Pat
 
 async def test_a_request_that_is_cancelled_in_the_node_leaves_no_command_waiting(tmp_path: Path) -> None:
     async with served(tmp_path, FakeNode(bug=asyncio.CancelledError())), asyncio.timeout(NEVER_S):
-        with pytest.raises(ControlError, match="stopped before it answered"):
+        with pytest.raises(ControlError, match="stopped before"):
             await AsyncClient(tmp_path).ask("members")

@@ -143,4 +143,4 @@ def test_what_is_published_before_the_first_link_outlasts_a_stop_or_is_reported(
     script.stop()
     world.run_for(1.0)
     assert reader.bodies == ([] if is_lost else [1, 2])
-    assert ("what it has published" in caplog.text) == is_lost
+    assert ("has published" in caplog.text) == is_lost

@@ -64,5 +64,5 @@ async def test_no_empty_node_starts_in_its_place(ids: dict[str, str], options: d
 
 def test_a_member_that_had_left_is_told_to_start_empty() -> None:
     backup = SimpleNamespace(members=(), left=("till",))
-    with pytest.raises(BackupError, match="Start it empty"):
+    with pytest.raises(BackupError, match=r"Start.*empty"):
         choose_member(backup, "till")

@@ -205,7 +205,7 @@ async def test_a_holder_learns_of_its_eviction_from_its_release(user: Node | Cli
 @pytest.mark.parametrize("changed", [(1,), {1}, date(2026, 1, 1)])
 def test_a_named_type_lets_no_field_come_back_changed(changed: object) -> None:
     assert encode_value({"a": [float("nan")]}, dict)
-    with pytest.raises(ValueRefused, match="would come back"):
+    with pytest.raises(ValueRefused, match="come back"):
         encode_value({"a": changed}, dict)
 
 

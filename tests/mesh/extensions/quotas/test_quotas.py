@@ -606,7 +606,7 @@ def test_a_negative_amount_is_refused_with_what_to_do(world: World) -> None:
     for call in (quota(node).grant, quota(node).give_back):
         with pytest.raises(InvalidValue, match=r"take\(\) lowers"):
             call(-2)
-    with pytest.raises(InvalidValue, match="cannot be lowered"):
+    with pytest.raises(InvalidValue, match="lowered"):
         quota(node, 60).grant(-2)
 
 

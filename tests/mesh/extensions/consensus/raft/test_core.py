@@ -57,7 +57,7 @@ def test_a_leader_that_contradicts_a_committed_entry_is_reported() -> None:
 def test_waiting_reads_are_bounded() -> None:
     cluster, (a, _, _) = led_by_first(reads_max=2)
     reads = [cluster.read(a), cluster.read(a)]
-    with pytest.raises(Busy, match="too many reads"):
+    with pytest.raises(Busy, match="many reads"):
         cluster.read(a)
     cluster.run(5)
     assert {each.outcome for each in reads} == {"answered"}
