@@ -488,6 +488,7 @@ RELEASED_NAMES = {  # programs may use them
     "sim/scenarios/meeting.py": "nobody_meets",
     "transport/base.py": "has_room",
     "transport/errors.py": "told",
+    "transport/lanes.py": "has_room",
     "transport/link.py": "has_room",
 }
 YJS_TERM = "room"  # its word for a shared document
