@@ -141,7 +141,11 @@ def _is_key(key: str) -> bool:
 
 
 def _parts(values: list[Value]) -> Iterator[list[Value]]:
-    """Split ``values`` into parts that each fit one change."""
+    """Split ``values`` into parts that each fit one change.
+
+    The item that begins a further part is not counted, so a part can exceed ``VALUE_BYTES_MAX`` by that item. Do not
+    correct this: other boundaries would give other changes for the same value, under the same actor.
+    """
     part: list[Value] = []
     size = 0
     for item in values:

@@ -31,8 +31,11 @@ _LOST = "restore it from a backup, or move it away to start as a new node"
 def load_or_create_seed(path: str | os.PathLike[str], entropy: Callable[[int], bytes], suite: Suite = ED25519) -> bytes:
     """Return the 32-byte seed in the key file ``path``. If there is no such file, create it from ``entropy``.
 
-    Processes that create it concurrently all get the same seed. Raises ``KeyFileUnsafe``, and changes nothing, if other
-    users can read the file, another user owns it, or it is damaged. Raises ``OSError`` if the disk fails.
+    Processes that create it concurrently all get the same seed. Raises ``KeyFileUnsafe`` if other users can read the
+    file, another user owns it, or it is damaged. Such a file is never replaced. Raises ``OSError`` if the disk fails.
+
+    If this user owns the file and only its group has access too, that access is removed before the check. Kubernetes
+    adds such access with ``fsGroup``.
     """
     where = Path(path)
     try:

@@ -2,6 +2,9 @@
 
 A new or returning node should be dialed at once. But neither a dead address nor a burst of hints, as at the start of a
 large mesh, may cause a storm of connections.
+
+A *hint* is a report of the addresses at which a node may be reached. A candidate is a *mere hint* if its id is known,
+but neither the overlay nor a message needs a link to it. Its dial can therefore wait.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Reads and creates flat records, whose fields are all registers, in a fifth of the time of the general way.
 
-The results and the operations are those of ``reading`` and ``writing``. Whatever is unusual is left to these.
+The results and the operations are those of ``reading`` and ``writing``. Those modules handle all other records.
 """
 
 from __future__ import annotations
@@ -22,8 +22,9 @@ from crdt.tables.reading import PARTS, StoredRecord
 from crdt.types.map import MapStore, flat_fields, single_write
 from crdt.types.register import RegisterStore, Write
 
-RECORD_BYTES_MAX = 64 << 10  # of the values of a record whose change surely fits a frame
-FIELDS_MAX = 256  # likewise
+# Within these two limits, the change that creates a record always fits a frame.
+RECORD_BYTES_MAX = 64 << 10  # of all its encoded values
+FIELDS_MAX = 256
 NO_PARTS = pack([])
 
 _UNCHECKED = frozenset(
@@ -138,7 +139,7 @@ def create_flat(doc: DocumentWriter, key: str, id: str, fields: dict[str, Value]
 
 
 def packed_fields(fields: dict[str, Value]) -> list[bytes] | None:
-    """The values of a flat record, packed. None if a limit may be exceeded, for which the general way has the error."""
+    """Return the packed values of a flat record, or None if it is empty, has an invalid value or may be too large."""
     if not 0 < len(fields) <= FIELDS_MAX or max(map(len, fields)) > SHORT_KEY:
         return None
     try:

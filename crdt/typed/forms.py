@@ -63,6 +63,8 @@ class Form:
     """An annotation, taken apart one level.
 
     Values of the kind "any" are unchecked on purpose, and those of the kind "unknown" because no check is known.
+    A "leaf" is a class without parts that msgspec converts, such as ``int`` or ``str``. A "text" is a class that can
+    be rebuilt from ``str(value)``, such as a path.
     """
 
     kind: Literal[
@@ -133,11 +135,13 @@ class _Parser:
         return list(self._forms.values())
 
     def _form(self, annotation: Any) -> Form:
+        # Annotations such as ``int | str`` and ``str | int`` are equal, so the key includes the repr to keep the order.
+        # Inside a model, ``Annotated`` gets no ``constraints``, so that form must not be reused outside of one.
         try:
             key = (annotation, repr(annotation), self._models_open > 0 and "Annotated" in repr(annotation))
             if key in self._forms:
                 return self._forms[key]
-        except TypeError:
+        except TypeError:  # the annotation is not hashable
             key = (id(annotation), "", False)
         form = Form(annotation)
         self._forms[key] = form  # before its parts, which may refer to it

@@ -60,9 +60,12 @@ def member_of(view: MemberView) -> Member:
 
 
 def _remembered(runtime: Runtime) -> list[Member]:
-    """Return the members that count, but of which this node has not heard since its start. They are shown as down."""
+    """Return the members that this node knows only from its disk or from reports, with the state "down".
+
+    Only those that still count for ``confirm`` and for clean-up are included (``quorum.py``).
+    """
     if runtime.joining.awaits("known members"):
-        return []  # they may well be running
+        return []  # this node is still joining, so it is too early to report them as down
     unheard = (node for node in runtime.spaces.quorum.unheard() if node not in runtime.stack.swim.table)
     name_of = runtime.spaces.quorum.remembered_name
     return [Member(node, name_of(node), "down", (), 0, None, has_disk=True, machine=str(node)) for node in unheard]
@@ -273,7 +276,8 @@ class Membership:
 
     def explain(self) -> list[dict[str, Any]]:
         """Why other nodes are reached, or are not: each way of discovery, each address with the result of the last
-        attempt, other processes with this node's key, an error of the disk, and members that cannot keep tasks."""
+        attempt, other processes with this node's key, problems of the disk, and members that are outdated, have a full
+        disk or share a machine."""
         runtime = self._running("node.explain()")
         sources = [{"kind": "source", "source": source.name, **source.explain()} for source in self._sources]
         candidates = [{"kind": "candidate", **row} for row in runtime.dialer.explain()]

@@ -116,8 +116,8 @@ MIXED: Aims = {
     "reset": (12 * SECOND, (0.0,)),
     "stall": (6 * SECOND, SHORT_PAUSES_S),
 }
-# Under all faults at once an app gets little done, and seldom reaches its critical lines. So some seeds have one of
-# these, and no other class of faults.
+# Under all faults at once an app gets little done, and seldom reaches its critical lines. So some seeds are *focused*:
+# they use one entry of ``FOCUSED``, and no other class of faults.
 POWER_CUTS: Aims = {"crash": (SECOND // 2, DOWN_S)}  # for hosts with disks; those without files will be spared
 CONNECTIONS: Aims = {
     "reset": (4 * SECOND, (0.0,)),
@@ -131,9 +131,9 @@ FOCUSED: Sequence[Aims] = (
     POWER_CUTS,
     CONNECTIONS,
 )
-FOCUS_CHANCE = 0.6
-HOSTS_FOCUS_CHANCE = 0.8  # they have more of these
-UNAIMED_CHANCE = 0.3  # that such a seed also has faults of its class at random times
+FOCUS_CHANCE = 0.6  # that a seed is focused, in a world without hosts
+HOSTS_FOCUS_CHANCE = 0.8  # the same in a world with hosts, to which more entries of ``FOCUSED`` apply
+UNAIMED_CHANCE = 0.3  # that a focused seed also has faults of its class at random times
 ONE_VICTIM_CHANCE = 0.6  # that all aimed faults are for one machine, so that the others keep it at work
 
 

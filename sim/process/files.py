@@ -153,7 +153,7 @@ def _write(scheduler: Scheduler, original: Function, file: Any, /, *args: Any, *
     if (entry := _entry(scheduler, file)) is None:
         return original(file, *args, **options)
     if entry.is_own:
-        _fail_if_asked(scheduler)
+        _raise_injected_fault(scheduler)
     count = original(file, *args, **options)
     if entry.is_own:
         touch(scheduler, _descriptor(file))
@@ -181,7 +181,7 @@ def _truncate(scheduler: Scheduler, original: Function, file: Any, /, *size: int
     return result
 
 
-def _fail_if_asked(scheduler: Scheduler) -> None:
+def _raise_injected_fault(scheduler: Scheduler) -> None:
     if (reason := _machine(scheduler).disk.refusal()) is not None:
         raise OSError(errno.ENOSPC, reason)
 
@@ -204,23 +204,24 @@ def _sync(scheduler: Scheduler, original: Function, fd: Any) -> None:
     scheduler.before_call("fsync")
     # The real call would only take time. A descriptor from ``os.dup`` has no entry, but its inode is known.
     if process.machine.files is not None and (entry is None or entry.is_own):
-        number = os.fstat(_descriptor(fd)).st_ino
-        _fail_if_asked(scheduler)
+        inode = os.fstat(_descriptor(fd)).st_ino
+        _raise_injected_fault(scheduler)
         wait_for_disk(process)
-        _store(scheduler, number)
+        _store(scheduler, inode)
     else:
         original(fd)
     scheduler.report("file", "fsync" if entry is None else f"fsync {entry.name}")
     scheduler.after_call("fsync")
 
 
-def _store(scheduler: Scheduler, number: int) -> None:
+def _store(scheduler: Scheduler, inode: int) -> None:
+    """Sync a file in the simulated cache. Under the fault ``lying_disk``, the file stays unsynced."""
     machine = _machine(scheduler)
     if machine.disk.lying:
         machine.disk.on_lie()
     elif machine.files is not None:
         with scheduler.loop.outside():
-            machine.files.cache.sync(number)
+            machine.files.cache.sync(inode)
 
 
 @stand_in(os, "sync")
@@ -237,8 +238,8 @@ def _sync_all(scheduler: Scheduler, original: Function) -> None:
 def _sync_mapping(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
     """Sync every file that the process could have mapped, since a mapping does not reveal its file."""
     if (files := files_with_disk(scheduler)) is not None:
-        for number in files.mappable:
-            _store(scheduler, number)
+        for inode in files.mappable:
+            _store(scheduler, inode)
     return original(*args, **options)
 
 

@@ -89,7 +89,10 @@ class MdnsCore:
             self.known[instance] = None
 
     def restart(self, now: int) -> None:
-        """Ask and announce as after a start: the machine has slept, or may be on another network (section 8)."""
+        """Ask and announce again, because the machine has slept or may be on another network (section 8).
+
+        Unlike a start, this sends ordinary questions and no probes. It does nothing until the last probe was due.
+        """
         if self._probes_left:
             return
         self.known.clear()

@@ -25,6 +25,7 @@ class SpanBuffer:
         self._bytes = 0
         self._chunks: deque[tuple[bytes, int]] = deque()  # each with the time of its last row
         self._newest: list[bytes] = []  # the rows that do not fill a chunk yet
+        # The caller also appends the row of each failed span here. These rows do not count towards ``bytes_max``.
         self.failed: deque[bytes] = deque(maxlen=FAILED_MAX if bytes_max else 0)
         self.dropped_ns = 0  # when the newest dropped row was added, or 0
 
@@ -51,4 +52,5 @@ class SpanBuffer:
 
 
 def _as_array(rows: list[bytes]) -> bytes:
+    """Join encoded rows into one MessagePack array. The byte 0xdd begins an array with a 32-bit length."""
     return b"".join((b"\xdd", len(rows).to_bytes(4), *rows))

@@ -5,6 +5,7 @@
 
 In a large mesh a frame with few subscribers goes to these alone (``direct_sender.py``). Every node relays all other
 frames along one tree for each origin (``mesh.protocol.plumtree``), and delivers what its subscriptions match.
+The flag ``DIRECT`` in ``frame.hlc`` marks the frames that go to subscribers alone (``runs.py``).
 
 A node keeps the last few megabytes of frames for neighbours that have missed them. Older messages are lost, and are
 counted in ``dropped``. The sequence numbers of a publisher's log show duplicates, gaps and order, so no ids of messages
@@ -286,8 +287,10 @@ class Topics:
 
     def _is_witness(self, peer: NodeId, slot: Slot, frame: SignedFrame) -> bool:
         """Whether another subscriber has sent this direct frame only for the detection of forks."""
-        is_shown = bool(frame.hlc & DIRECT) and peer != frame.origin.node
-        return is_shown and not self._is_asked(peer, slot) and not self._receiver.is_supplier(peer, slot.origin)
+        is_forwarded_direct = bool(frame.hlc & DIRECT) and peer != frame.origin.node
+        return (
+            is_forwarded_direct and not self._is_asked(peer, slot) and not self._receiver.is_supplier(peer, slot.origin)
+        )
 
     def _is_copy(self, peer: NodeId, frame: SignedFrame) -> bool:
         """Whether this is a direct frame that has yet to be kept for other subscribers."""
@@ -305,7 +308,7 @@ class Topics:
         return is_next and self._verifier.is_quiet(frame)
 
     def _has(self, log: TopicLog, frame: SignedFrame) -> bool:
-        """Whether the frame is a duplicate. Different bytes at a known position are none: they may prove a fork."""
+        """Whether the frame is a duplicate. A different frame at a known position is not, and may prove a fork."""
         return (frame.last <= log.head.seq or frame.first in log.buffered) and not self._forks.differs(log, frame)
 
     def _refuse(self, peer: NodeId, rule: str, done: Done) -> None:
@@ -543,7 +546,7 @@ class Topics:
         self._forget(log.slot)
 
     def _begin(self, log: TopicLog, seq: int) -> None:
-        """Continue ``log`` after ``seq``, without the messages up to there."""
+        """Skip the messages of ``log`` up to ``seq``. The hash of the new head is unknown, so it is ``GENESIS``."""
         log.move(Head(seq, GENESIS), self._env.mono())
         log.shared = log.head
         self._feed(Held(log.slot, 0, log.head, None, 0))
@@ -591,7 +594,9 @@ class Topics:
                 else:
                     log.move(Head(upto, GENESIS), self._env.mono())
             else:
-                log.is_admitted = True  # what was lost lies behind frames that wait
+                # The next frame is buffered, and the gap comes after it. Stop waiting for the publisher's earlier
+                # logs (``succession.py``), or this loop could not advance.
+                log.is_admitted = True
             self._take_buffered(log)
             if log.fork:
                 return

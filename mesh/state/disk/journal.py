@@ -100,6 +100,9 @@ class Journal:
     later frames of a log depend on earlier ones. The other entries stay queued. The journal then probes the disk with
     growing pauses, and calls ``on_recovered`` when that succeeds.
 
+    An error other than ``StorageFault`` may be caused by an entry itself, which would then block the queue forever. So
+    an entry without ``lost`` is dropped when two of its commits in a row fail in that way. It receives no callback.
+
     The callers keep ``backlog`` within its limit, since only they know what can wait and what must be refused.
     """
 
@@ -307,19 +310,21 @@ class Journal:
             self._delay_timer = None
         queue = self._queue
         batch = self._batch
-        left = self._config.commit_bytes_max
-        joined = True  # the first entry is taken whatever its size
+        bytes_left = self._config.commit_bytes_max
+        must_take = True  # the first entry is taken whatever its size
         puts: list[Put] = []
         cuts: list[Cut] = []
         while queue:
             entry = queue[0]
-            left -= entry.size
-            if not joined and (left < 0 or entry.cuts):
-                break  # a commit applies its cuts first, so these would miss the puts that were queued before them
+            bytes_left -= entry.size
+            if not must_take and (bytes_left < 0 or entry.cuts):
+                # The entry does not fit, or it has cuts. A commit applies all cuts before any put, so in this commit
+                # they would fail to delete the records of earlier entries.
+                break
             batch.append(queue.popleft())
             puts += entry.puts
             cuts += entry.cuts
-            joined = entry.is_joined
+            must_take = entry.is_joined
         self._is_urgent &= bool(queue)
         storage = self._storage
         self._env.offload(lambda: storage.commit(puts, cuts), self._on_committed, Thread.DISK)
@@ -371,7 +376,11 @@ class Journal:
             self._schedule_retry()
 
     def _try_again(self) -> None:
-        """On a full volume the queue may wait for space that a later entry frees, so try both as one commit."""
+        """Probe the disk after a failed commit.
+
+        On a full volume, an entry may need the space that the cuts of a later entry free. So before the probe, all
+        entries up to the last one with cuts are tried as one commit.
+        """
         self._retry = None
         self._is_hurried = False
         entries = []

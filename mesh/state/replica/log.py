@@ -1,4 +1,9 @@
-"""The log of one writer: a chain of signed frames."""
+"""The log of one writer: a chain of signed frames.
+
+Old frames are *folded*: a snapshot, called the *base*, replaces them (``folding.py``). The log keeps the *stub* of the
+last folded frame, which is that frame with a hash in place of its body. The next frame refers to the hash of this stub,
+so the chain can continue.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Sends a base that has blocks.
+"""Sends the base of a space (``base.py``) whose large maps are stored as separate blocks.
 
-A peer first gets the signed snapshot, which lists them, and then asks for those that it lacks. A member whose protocol
-version has no blocks gets one snapshot with all records, which is made when it asks.
+A peer first gets the signed snapshot, which lists the blocks, and then asks for those that it lacks. A member whose
+protocol version has no blocks gets one snapshot with all records, which is made when it asks.
 """
 
 from __future__ import annotations
@@ -64,7 +64,10 @@ def selection(maps: Maps, lacking: Maps) -> bytes:
 
 
 def blocks(state: SpaceState, signature: bytes, wanted: bytes, perform: Callable[[Actions], None]) -> Whole | None:
-    """Return the ``wanted`` blocks of the offer with ``signature``, concatenated, or ``None`` if it has expired."""
+    """Return the ``wanted`` blocks of the offer with ``signature``, concatenated.
+
+    Returns ``None`` if the offer has expired, or if ``wanted`` selects no block.
+    """
     maps = next((offer.maps for offer in state.base.offers if offer.signature == signature), None)
     if maps is None:
         return None
@@ -104,7 +107,7 @@ def flatten(state: SpaceState, waiter: Hashable, on_ready: Callable[[], None]) -
     try:
         raw = yield RunOnThread(partial(_flat, state))
         if raw is None:
-            yield Bridge()
+            yield Bridge()  # the stored base cannot be loaded, so make a new one from the live document
     except BlockDamaged:
         yield Start(base.repair(state))
     except StorageFault:
