@@ -1,1 +1,4 @@
-"""The value types, one file each. To add one, read ``flag`` and then ``counter``."""
+"""The value types, one file each.
+
+To add one, follow the steps in ``flag``. ``counter`` lists the methods of a store, and ``register`` implements them.
+"""

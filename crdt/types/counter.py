@@ -7,13 +7,15 @@ implements these methods of ``Store``. The counter inherits most of them from ``
 
 - ``value`` and ``is_live`` serve reads. A key whose object is not live appears to be missing.
 - ``dots`` and ``remove`` serve the deletion of its key, or of a map around it. The deleting replica lists the dots, and
-  every replica removes what they cover. So store each piece of state with the dot that wrote it.
+  every replica removes what they cover. So store each piece of state with the dot that wrote it. Keep a write that
+  loses to a concurrent one: a deletion may have seen only the winner.
 - ``freeze`` and ``thaw`` write and read snapshots. ``join`` merges a snapshot, and must give the state that performing
-  the operations of both sides would give.
+  the operations of both sides would give. That includes deletions: ``causal.join_dots`` returns the dots that survive.
 - ``memento``, ``restore`` and ``copy`` let a failed transaction be undone.
 
 Only a type that keeps something after a removal also needs ``is_bottom``, ``garbage`` and ``forgetting``. Only one that
-adds many operations into one number needs ``rows``. ``RegisterStore`` is an example that needs neither.
+adds many operations into one number needs ``rows``. For any other type, follow ``RegisterStore``, which has all
+methods of the list in one class.
 """
 
 from __future__ import annotations

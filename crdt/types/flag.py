@@ -8,8 +8,16 @@ This is the shortest value type, and the example to follow for a new one. ``crdt
    flag inherits the state of a set. ``counter`` explains how to write a state of your own.
 3. Define a ``Handle``, which programs use (``Flag``). Setting its ``_store`` registers it. From then on
    ``doc.object(key, YourHandle)`` opens the type, and every replica that imports your module can decode it.
-4. To build the type in, follow "A value type" in ``CONTRIBUTING.md``. ``tests/crdt/test_every_type.py`` checks the laws
-   of each registered type.
+
+The type now replicates and is stored in snapshots, but exporting it raises ``InvalidValue``. To build it in:
+
+4. Import its module in ``crdt/engine/__init__.py``, so that every replica can decode it. Only then does
+   ``tests/crdt/test_every_type.py`` check its laws. That test calls the handle's public methods that are annotated
+   ``-> None``, if its ``ARGUMENTS`` has the types of their parameters.
+5. In ``crdt/export``, add a case to ``encoder._leaf``, ``values.ValueDecoder._value`` and ``writes._write``.
+   If 0 or another falsy value differs from a missing key, add one to ``Content.is_empty``, or a restore drops it.
+   If writes cannot reach every value, add one to ``writes._can_become``, so that a restore replaces the object.
+6. Give it a method and a public name: see "A value type" in ``CONTRIBUTING.md``.
 """
 
 from __future__ import annotations

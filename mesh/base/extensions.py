@@ -9,7 +9,8 @@ from mesh.base.manifest import Manifest
 
 PACKAGE = "mesh.extensions"
 
-# Each one imports only those above it.
+# The folders whose manifests are read. Put each after those that it ``needs``, or it counts as not installed.
+# A name here does not make a node open the extension. ``Node._EXTENSIONS`` in ``mesh/node.py`` does that.
 NAMES = (
     "audit",
     "connections",

@@ -1,4 +1,4 @@
-"""What an extension declares to the core. Its ``__init__.py`` has one ``Manifest``, and imports nothing else.
+"""What an extension declares to the core. Its ``__init__.py`` sets ``MANIFEST``, and imports nothing else.
 
 A manifest is plain data, since every command and every node reads all of them. It refers to code by a *target*:
 "module:name", where the module is relative to the extension's folder.
@@ -19,6 +19,9 @@ class CommandEntry(NamedTuple):
 
     The core's sections are in ``mesh/cli/commands/root.py``. With a ``summary`` for the list, the command's module is
     imported only when it runs.
+
+    ``target`` is a click command. The ``reach`` "any member" gives it the option ``--join``. The requests that it sends
+    must then set ``for_clients``, as a ``ControlQuery`` does.
     """
 
     name: str
@@ -30,7 +33,12 @@ class CommandEntry(NamedTuple):
 
 
 class Manifest(NamedTuple):
-    """One extension. It counts as installed if its folder is there, and those that it ``needs`` are installed."""
+    """One extension. It is installed if its folder exists, ``extensions.NAMES`` lists it, and those that it ``needs``
+    are installed.
+
+    The requests below are those between nodes, by the name given to ``Context.serve``. The request of a command is a
+    ``ControlRequest``, which declares its own rights.
+    """
 
     needs: tuple[str, ...] = ()
     commands: tuple[CommandEntry, ...] = ()

@@ -1,7 +1,7 @@
 """The interface between a node and its features: ``Extension`` is a feature, and ``Context`` is what it may use.
 
 A feature that takes its clock, tasks, random numbers and storage from the context runs unchanged in the simulator.
-``docs/extensions.md`` has an example.
+``docs/extensions.md`` has an example. ``mesh/extensions/__init__.py`` has the steps for a built-in feature.
 """
 
 from __future__ import annotations
@@ -78,7 +78,8 @@ class Extension:
     Internal: ``control``, ``control_of``, ``within``.
     """
 
-    control: ClassVar[tuple[str, ...]] = ()  # the modules whose ``ControlRequest`` classes the node answers
+    # The modules whose ``ControlRequest`` classes the node answers. Give full names, unlike the targets of a manifest.
+    control: ClassVar[tuple[str, ...]] = ()
     _loads: ClassVar[str] = ""  # the module of an extension that it loads on demand; that one is ordered next to it
     _context: Context | None = None
 
@@ -113,7 +114,10 @@ class Extension:
         return self._context
 
     def open(self, context: Context) -> None:
-        """A run of the node begins: register handlers and callbacks, and declare metrics."""
+        """A run of the node begins: register handlers and callbacks, and declare metrics.
+
+        The node has set ``self.context`` already, so an override need not call this method.
+        """
         self._context = context
 
     def start(self) -> None:
@@ -385,7 +389,10 @@ class Context:
 
     @property
     def peers(self) -> Mapping[NodeId, Peer]:
-        """All known members. It is the same object until one of them changes."""
+        """All known members, including this node and those that are down or have left.
+
+        Check ``is_present`` before you send to one. The mapping is the same object until a member changes.
+        """
         return self.members.peers
 
     def is_present(self, member: NodeId) -> bool:
