@@ -4,20 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Annotated, Any
+from typing import Any
 
 import msgspec
-from msgspec import Meta
 
 from mesh.base.errors import AccessDenied
-from mesh.base.messages import ABOUT, PATTERNS_MAX
+from mesh.base.messages import PATTERNS_MAX
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
 from mesh.messaging.topics.envelopes import Envelopes
-from mesh.messaging.topics.pattern import ANY, TOPIC_BYTES_MAX, Pattern
-from mesh.messaging.topics.subscription import Chunk, Subscription
+from mesh.messaging.topics.pattern import ANY, Pattern
+from mesh.messaging.topics.subscription import Chunk, ReceivedItem, Subscription
 from mesh.protocol.reasons import DropReason
-from mesh.transport.codec import VALUE_BYTES_MAX
 from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import NodeId
 
@@ -25,39 +23,8 @@ ROUTES_MAX = 4096  # topics whose subscriptions are cached; beyond that, the cac
 
 UNREAD = "*"  # stands for the topic of an envelope that is not for this node; no message can have it
 
-_Topic = Annotated[str, Meta(max_length=TOPIC_BYTES_MAX)]
-_Body = Annotated[bytes, Meta(max_length=VALUE_BYTES_MAX)]
 
-
-class _ReceivedItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One message with its optional fields. Further fields, of a newer version, are ignored."""
-
-    topic: _Topic
-    body: _Body
-    about: ABOUT = b""
-    summary: msgspec.Raw = msgspec.Raw()  # not for readers
-    envelope: bytes = b""  # with the real item, on a private topic
-
-
-_plain: msgspec.msgpack.Decoder[list[tuple[str, bytes]]] = msgspec.msgpack.Decoder(list[tuple[_Topic, _Body]])
-_whole: msgspec.msgpack.Decoder[list[_ReceivedItem]] = msgspec.msgpack.Decoder(list[_ReceivedItem])
-
-
-def _read(
-    body: bytes, first: int, unseal: Callable[[_ReceivedItem], _ReceivedItem]
-) -> tuple[list[tuple[str, bytes]], dict[int, bytes]]:
-    """Return the topics and bodies of a frame, and their metadata by sequence. Both are empty if it is malformed."""
-    try:
-        return _plain.decode(body), {}
-    except (msgspec.MsgspecError, UnicodeDecodeError, ValueError):
-        pass  # some items have optional fields
-    try:
-        items = _whole.decode(body)
-    except (msgspec.MsgspecError, UnicodeDecodeError, ValueError):
-        return [], {}
-    items = [unseal(item) if item.envelope else item for item in items]
-    abouts = {at: item.about for at, item in enumerate(items, first) if item.about}
-    return [(item.topic, item.body) for item in items], abouts
+_decode_items = msgspec.msgpack.Decoder(list[ReceivedItem]).decode
 
 
 class TopicReaders:
@@ -154,12 +121,17 @@ class TopicReaders:
         """Pass the messages of a frame to subscriptions and handlers. A node does not receive its own broadcasts."""
         if is_own and not self._readers:
             return
-        items, abouts = _read(frame.body, frame.first, lambda item: self._unseal(frame.origin.node, item))
+        try:
+            items = _decode_items(frame.body)
+        except (msgspec.MsgspecError, UnicodeDecodeError, ValueError):
+            items = []
         if len(items) != frame.count:
             self.lose(frame.count, DropReason.INVALID_MESSAGE)
             return
         origin = frame.origin
-        topics = dict.fromkeys([topic for topic, _ in items])
+        items = [self._unseal(origin.node, item) if item.envelope else item for item in items]
+        numbers = range(frame.first, frame.last + 1)
+        topics = dict.fromkeys([item.topic for item in items])
         if (guard := self._guard) is not None:  # broadcasts are checked with the other messages to handlers
             denied = {
                 topic for topic in topics if topic not in ("", UNREAD) and guard.denial(origin.node, guard.topic(topic))
@@ -167,36 +139,36 @@ class TopicReaders:
         else:
             denied = set()
         if denied:
-            self._drop(DropReason.DENIED, sum(topic in denied for topic, _ in items))
+            self._drop(DropReason.DENIED, sum(item.topic in denied for item in items))
         readers = {() if topic in denied else self._route(topic): None for topic in topics}
         if len(readers) == 1:  # nearly always: one topic, or the same readers for all of them
             for reader in next(iter(readers)):
-                reader.put(Chunk(origin, items, range(frame.first, frame.last + 1), abouts, len(frame.raw)))
+                reader.put(Chunk(origin, items, numbers, len(frame.raw)))
         else:
             for reader in dict.fromkeys(subscription for group in readers for subscription in group):
                 matching = {
-                    number: (topic, body)
-                    for number, (topic, body) in enumerate(items, frame.first)
-                    if topic not in denied and reader in self._route(topic)
+                    number: item
+                    for number, item in enumerate(items, frame.first)
+                    if item.topic not in denied and reader in self._route(item.topic)
                 }
-                size = sum(len(body) for _, body in matching.values())
-                reader.put(Chunk(origin, [*matching.values()], [*matching], abouts, size))
+                size = sum(len(item.body) for item in matching.values())
+                reader.put(Chunk(origin, [*matching.values()], [*matching], size))
         if not is_own and "" in topics:
-            for at, (topic, body) in enumerate(items, frame.first):
-                if not topic:
-                    self._on_broadcast(origin.node, body, abouts.get(at, b""))
+            for item in items:
+                if not item.topic:
+                    self._on_broadcast(origin.node, item.body, item.about)
 
-    def _unseal(self, author: NodeId, sealed: _ReceivedItem) -> _ReceivedItem:
+    def _unseal(self, author: NodeId, sealed: ReceivedItem) -> ReceivedItem:
         """Decrypt an item. A member of the namespace misses it if the author has not heard of its grant yet."""
         envelopes = self._envelopes
         cover = sealed.topic
         if envelopes is not None and self._readers and envelopes.is_inside(cover):
             with suppress(msgspec.MsgspecError, RecursionError, ValueError):
-                item = msgspec.msgpack.decode(envelopes.open(author, cover, sealed.envelope) or b"", type=_ReceivedItem)
+                item = msgspec.msgpack.decode(envelopes.open(author, cover, sealed.envelope) or b"", type=ReceivedItem)
                 if envelopes.cover(item.topic) == cover:
                     return item
             self.lose(1, DropReason.MISSED)
-        return _ReceivedItem(UNREAD, b"")
+        return ReceivedItem(UNREAD, b"")
 
     def _route(self, topic: str) -> tuple[Subscription, ...]:
         if (known := self._routes.get(topic)) is not None:

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from itertools import repeat
+from collections.abc import AsyncIterator, Callable, Sequence
 from types import TracebackType
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
 from mesh.base.bodies import as_type, check_type
 from mesh.base.loggers import escaping_logger
+from mesh.base.messages import ABOUT
 from mesh.messaging.content.body import INVALID, decode_bodies
 from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, read_about
-from mesh.messaging.topics.pattern import Pattern
+from mesh.messaging.topics.pattern import TOPIC_BYTES_MAX, Pattern
 from mesh.protocol.reasons import DropReason
+from mesh.transport.codec import VALUE_BYTES_MAX
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId, Origin
 
@@ -26,13 +27,22 @@ READS_PER_TURN = 4096  # before the reader yields to the loop; more than arrive 
 log = escaping_logger("gossamer.topics")
 
 
+class ReceivedItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One message as a frame has it. Further fields, of a newer version, are ignored."""
+
+    topic: Annotated[str, msgspec.Meta(max_length=TOPIC_BYTES_MAX)]
+    body: Annotated[bytes, msgspec.Meta(max_length=VALUE_BYTES_MAX)]
+    about: ABOUT = b""
+    summary: msgspec.Raw = msgspec.Raw()  # not for readers
+    envelope: bytes = b""  # with the real item, on a private topic
+
+
 class Chunk(msgspec.Struct):
     """The messages of one frame that match a subscription. They stay encoded until they are read."""
 
     origin: Origin
-    items: Sequence[tuple[str, bytes]]  # topic and body
+    items: Sequence[ReceivedItem]
     numbers: Sequence[int]  # of these in the log of ``origin``
-    abouts: Mapping[int, bytes]  # the metadata of some of them, by number
     encoded_bytes: int
 
     @property
@@ -226,11 +236,12 @@ class Subscription:
     def _decode(self, chunk: Chunk) -> None:
         self._size += chunk.size
         self._reads += len(chunk.items)
-        topics, raws = zip(*chunk.items, strict=True)
-        bodies = decode_bodies(raws)
-        abouts = map(chunk.abouts.get, chunk.numbers, repeat(b""))
-        messages = map(TopicMessage, topics, bodies, repeat(chunk.origin), chunk.numbers, abouts)
-        valid = [message for message in messages if message.body is not INVALID]
+        bodies = decode_bodies([item.body for item in chunk.items])
+        valid = [
+            TopicMessage(item.topic, body, chunk.origin, number, item.about)
+            for item, body, number in zip(chunk.items, bodies, chunk.numbers, strict=True)
+            if body is not INVALID
+        ]
         self._decoded += valid
         if len(valid) < len(bodies):
             self._skip(DropReason.INVALID_VALUE, len(bodies) - len(valid))
