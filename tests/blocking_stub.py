@@ -260,7 +260,8 @@ def attributes(imports: Imports, cls: type) -> Iterator[tuple[str, str]]:
         definition = definitions(base.__module__)[create.__code__.co_firstlineno]
         given = {each.arg: each.annotation for each in ast.walk(definition.args) if isinstance(each, ast.arg)}
         for target, annotation in assignments(definition, given):
-            if isinstance(target, ast.Attribute) and not target.attr.startswith("_"):
+            is_own = isinstance(target, ast.Attribute) and ast.unparse(target.value) == "self"
+            if is_own and not target.attr.startswith("_"):
                 yield target.attr, "Any" if annotation is None else signatures.result(annotation)
 
 
