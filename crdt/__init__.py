@@ -1,7 +1,8 @@
 """Conflict-free replicated data types: a document of typed objects, its changes and its snapshots.
 
-This package does no I/O, and depends on neither the transport nor the node. ``core.causal`` is the kernel of all types,
-and ``causal.register`` adds a new one. Programs import from ``gossamer.crdt``.
+This package depends on neither the transport nor the node. It does no I/O, except that tables log warnings and can keep
+an index in an SQLite file. ``core.causal`` is the kernel of all types, and ``types.flag`` has the steps to add a new
+one. Programs import from ``gossamer.crdt``.
 """
 
 from importlib import import_module
@@ -39,7 +40,7 @@ __all__ = sorted(_HOMES)
 
 
 def __getattr__(name: str) -> object:
-    """Import a name at its first use: every command imports the roots of errors, and few need a document."""
+    """Import a name at its first use. Every command imports ``core.root_errors``, but few need a document."""
     if name not in _HOMES:
         raise AttributeError(f"module 'crdt' has no attribute {name!r}")
     return globals().setdefault(name, getattr(import_module(_HOMES[name]), name))

@@ -155,7 +155,9 @@ class Document(Intake, Objects):
         if not self.stale.defaults or self._is_reconciling or self._transaction is not None:
             return
         unread = self._unread
-        self._unread = None  # those events are to show the values after this
+        # A write would compute the pending events at once. They must show the repaired values, so they are put aside
+        # until the repair is done.
+        self._unread = None
         self._is_reconciling = True
         try:
             with suppress(MeshError):  # this replica cannot write now; another one can, or a later call
@@ -224,7 +226,7 @@ class Document(Intake, Objects):
         return [counter for counter in counters if counter.rights]
 
     def _other_holders(self, prefix: str) -> list[tuple[Bounded, str]]:
-        """Return each bounded counter with each other actor that has rights in it, and a name with ``prefix``."""
+        """Return a ``(counter, actor)`` pair for each other holder of rights whose name begins with ``prefix``."""
         counters = (Bounded(self, path) for path in bounded_paths(self._root, ()))
         holders = ((counter, actor) for counter in counters for actor in counter.holders)
         return [(counter, actor) for counter, actor in holders if actor.startswith(prefix) and actor != self.actor]
@@ -240,7 +242,10 @@ class Document(Intake, Objects):
         return snapshots.write_parts(self._root, self.actors, self._clock, self.hlc.now)
 
     def state_in_steps(self, *, live: bool) -> Iterator[bytes]:
-        """Like ``snapshot_parts``, with a few milliseconds for each part. ``live``: the input of a ``Fingerprint``."""
+        """Like ``snapshot_parts``, but each part takes only a few milliseconds.
+
+        With ``live``, the parts are the input of a ``Fingerprint``, and cannot be loaded as a snapshot.
+        """
         self._require_committed()
         return snapshots.write_steps(self._root, self.actors, self._clock, self.hlc.now, live=live)
 
@@ -296,6 +301,7 @@ class Document(Intake, Objects):
         if self._history is not None:
             self._history.skip({self.actors.names[index]: mine[index] for index in advanced})
         changed = [] if before is None else before.changed(self._root)
+        # The snapshot may include the operations that buffered changes were waiting for.
         waited: list[Change] | None = [] if events else None
         try:
             self._drain(advanced, waited)

@@ -38,7 +38,9 @@ from crdt.types.list import List
 from crdt.types.objects import Map, Objects
 from crdt.types.text import CHUNK, Text
 
-INCREMENTS_MAX = 1 << 16  # in all, for integers beyond 64 bits. Without a limit, a huge one would never finish
+# An integer beyond 64 bits is written as a counter, in increments of ``AMOUNT_MAX``. This limits their number in one
+# document, since writing a huge integer would otherwise never finish.
+INCREMENTS_MAX = 1 << 16
 
 
 def actor_for(value: dict[str, Value]) -> str:
@@ -122,6 +124,8 @@ def _type_of(value: Value, depth: int) -> type[Handle] | None:
     """
     match value:
         case dict():
+            # The entries of a dict need one more level. Unlike the keys of a plain value, those of a map have a size
+            # limit.
             is_map = depth + bool(value) <= DEPTH_MAX and all(len(key) <= SHORT_KEY or _is_key(key) for key in value)
             return Map if is_map else None
         case list():
