@@ -37,8 +37,11 @@ class ActorTable:
     def __init__(self) -> None:
         self.names: list[str] = []  # by number
         self.indices: dict[str, int] = {}  # the number of each name
-        self.unasked: set[str] = set()  # actors that have purged elements which were still visible
-        self.skipped: set[str] = set()  # actors of which a forged purge was skipped
+        # ``sequence.purge`` records faulty actors in these two sets. Those in ``unasked`` have purged elements that
+        # were still visible, so their purges need events.
+        self.unasked: set[str] = set()
+        # These have written a forged purge, which was not performed. The node reports them as misbehaving.
+        self.skipped: set[str] = set()
 
     def __len__(self) -> int:
         return len(self.names)
@@ -82,7 +85,7 @@ def check_actor(name: object) -> str:
 
 
 def is_genesis(actor: str) -> bool:
-    """Whether this actor has only written an initial value. No replica writes under it, so it never answers."""
+    """Whether this actor only writes the initial value of a document. Garbage collection does not wait for it."""
     return actor.startswith(GENESIS)
 
 
@@ -101,7 +104,7 @@ class Needs:
         self.counts: dict[str, int] = {}  # by actor, the operations that must be applied first
 
     def seen(self, flat: Sequence[int]) -> None:
-        """Call ``see`` for each pair in a flat list."""
+        """Add a dependency on each dot in ``flat``, in which references and sequence numbers alternate."""
         if len(flat) % 2:
             raise InvalidBytes("half a dot")
         for at in range(0, len(flat), 2):

@@ -16,7 +16,7 @@ import msgspec
 
 from crdt.core.errors import InvalidBytes
 
-WHOLE_BYTES_MAX = 4 << 20  # read in one call: a few milliseconds, 30 if all items are small numbers
+WHOLE_BYTES_MAX = 4 << 20  # the most that one call decodes. That takes a few ms, or 30 ms for small numbers
 PORTION = 1024  # the most items in one portion
 PORTION_BYTES = 64 << 10  # the largest portion, unless it is a single item
 BUFFER_BYTES_MAX = 1 << 20  # more than any string or bytes in a snapshot, except the content of a text
@@ -25,6 +25,7 @@ LONG_STRING = 0xDB  # MessagePack's str 32: four bytes of length follow
 
 def is_long(plain: bytes) -> bool:
     """Whether ``plain`` is an array of more than ``PORTION`` items."""
+    # 0xDC begins an array with a 16-bit length, and 0xDD one that needs 32 bits.
     kind = bytes(memoryview(plain)[:5])
     return kind[:1] == b"\xdd" or (kind[:1] == b"\xdc" and int.from_bytes(kind[1:3], "big") > PORTION)
 
@@ -124,7 +125,10 @@ def fields(plain: bytes | memoryview, count: int) -> Sequence[Any]:
 
 
 def decoder(shape: Any) -> Callable[[bytes], Any]:
-    """msgspec's ``decode`` for this type, but large tuples and lists are read in parts. Raises as ``fields`` does."""
+    """Return a function that decodes the type ``shape``, and reads large tuples and lists in parts.
+
+    That function raises ``InvalidBytes`` or msgspec's errors.
+    """
     whole = _decode(shape)
     return lambda plain: _in_parts(plain, shape) if is_large(plain) else whole(plain)
 

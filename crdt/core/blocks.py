@@ -30,11 +30,15 @@ from msgspec import Meta
 
 from crdt.core.errors import InvalidBytes
 
-BLOCK_ENTRIES = 64  # on average. An edit costs its block: about 4 KB on disk and on a link, and 0.5 ms in a fold
+# The average number of entries in a block. An edit rewrites its whole block, which costs about 4 KB on disk and on a
+# link, and 0.5 ms during log compaction.
+BLOCK_ENTRIES = 64
 BLOCK_BYTES = 128 << 10  # of bodies; a block ends when it reaches this size
-COMPRESSED_BYTES_MAX = 4 << 20  # more are stored as they are, so that a small block cannot inflate to any size
+# Bodies with a larger total size are not compressed. So a reader can stop inflating at this size, which protects it
+# from a decompression bomb.
+COMPRESSED_BYTES_MAX = 4 << 20
 DIGEST_BYTES = 16
-CACHED_MIN = 2  # whatever the limit of a cache: the keys and the bodies of one block
+CACHED_MIN = 2  # items that a cache keeps even above its limit, enough for the keys and the bodies of one block
 OBJECT_BYTES = 64  # what a key or a body takes in memory besides its content
 
 LIVE = 1  # the flag of an entry that has a visible value
@@ -49,7 +53,11 @@ position_of: Callable[[str], bytes] = msgspec.msgpack.Encoder().encode
 
 
 class Block(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What is known of a block without reading it. ``first`` and ``last`` are the positions of its keys."""
+    """What is known of a block without reading it.
+
+    ``first`` and ``last`` are the positions (``position_of``) of its first and last key. It has ``count`` entries, of
+    which ``live`` have the flag ``LIVE``. ``is_notable`` is true if any has ``NOTABLE``. ``size`` is in bytes.
+    """
 
     first: bytes
     last: bytes
@@ -77,7 +85,7 @@ class Contents(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=
     compressed: bytes
 
     def bodies(self) -> list[bytes]:
-        """Raises ``zlib.error`` and msgspec's errors."""
+        """Decompress and return the body of each key. Raises ``zlib.error`` and msgspec's errors."""
         limit = max(COMPRESSED_BYTES_MAX, len(self.compressed))
         return _decode_bodies(zlib.decompressobj().decompress(self.compressed, limit))
 
@@ -210,7 +218,8 @@ def _describe(entries: list[BlockEntry], flags: bytes, raw: bytes) -> Block:
 class BlockCache:
     """Keeps about ``bytes_max`` of decoded blocks. Beyond that, the least recently used are dropped.
 
-    A program may read a space from another thread, so no step here relies on the one before it.
+    A program may read a space from another thread, and there is no lock. So an item may be evicted between any two
+    statements, which is why ``KeyError`` is tolerated.
     """
 
     def __init__(self, bytes_max: int = 0) -> None:

@@ -9,7 +9,10 @@ are applied in order, so a dot also stands for the earlier ones of its actor. Ev
 therefore lists at most one dot for each actor.
 
 A type has three parts: a ``Store`` for its state, an ``Op`` for each kind of write, and a handle that builds those
-operations and passes them to the ``Owner``. ``register`` makes it known. ``crdt/types/register.py`` is a short example.
+operations and passes them to the ``Owner``. ``crdt/types/flag.py`` lists the steps to add a type, and is the example.
+
+An object is *live* while it has a visible value. It is *bottom* when it equals a new, empty object, and can then be
+discarded. To *freeze* an object is to convert it to plain values for a snapshot, and to *thaw* it is to read it back.
 
 Source  Bieniusa et al. 2012 (arXiv:1210.3368); Almeida, Shoker, Baquero 2018, doi:10.1016/j.jpdc.2017.08.003.
 """
@@ -56,6 +59,7 @@ def survivors(cell: Cell, by: Dot, seen: Seen) -> Cell | None:
 
 
 def as_cell(dots: Sequence[Dot]) -> Cell | None:
+    """Return the cell with these dots, or None if there are none."""
     if not dots:
         return None
     return dots[0] if len(dots) == 1 else tuple(dots)
@@ -107,6 +111,7 @@ class Store:
     """The name of the type."""
     outlasts: ClassVar[bool] = False
     """Whether its removals also win against writes of an actor that has seen nothing of this object."""
+    # A sequence breaks ties by the names of actors, and a map passes the ``ActorTable`` on to its children.
     is_ordered: ClassVar[bool] = False
     """Whether it has a slot ``names``, which receives the order of the actors when the object is created."""
 
@@ -167,7 +172,7 @@ class Store:
         return iter(())
 
     def dots(self) -> Iterator[Dot]:
-        """Yield all dots of the object."""
+        """Yield the dots that a removal of this object must cover. The latest one of each actor suffices."""
         raise NotImplementedError
 
     def rows(self) -> Rows:
@@ -237,6 +242,8 @@ class Op(msgspec.Struct, array_like=True, gc=False):
     """The type that it applies to, or None for any type, as in a deletion."""
     shows: ClassVar[bool] = True
     """Whether it can change a visible value."""
+    # An insertion is undone by cutting its author's elements back to their former count. So a transaction needs only
+    # one memento for consecutive insertions.
     adds: ClassVar[bool] = False
     """Whether undoing a directly preceding operation of this kind on the same object also undoes this one."""
     path: Path
@@ -320,13 +327,20 @@ class Owner(Protocol):
         """Return a transaction, which may be nested in an open one."""
 
     def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:
-        """Whether the open transaction has emptied that object, so that only a default is left which it had hidden."""
+        """Whether the open transaction has written to that object, which shares its key with a default.
+
+        Ask this when the object has no visible value. If true, the object counts as empty, and the default that it had
+        hidden must not be read or expanded in its place.
+        """
 
     def excess(self, path: tuple[Step, ...]) -> int:
         """Return by how much the counter at ``path`` is too high, since several replicas have expanded its default."""
 
     def weakly(self, stamp: int) -> AbstractContextManager[None]:
-        """Like ``together``. The registers that are written inside get ``stamp``."""
+        """Like ``together``, but the registers that are written in the block get the timestamp ``stamp``.
+
+        With a low timestamp, they lose to concurrent ordinary writes. ``hlc`` defines those timestamps.
+        """
 
     def write_weakly(self, path: tuple[Step, ...], value: Any) -> None:
         """Write a register so that it loses to every concurrent ordinary write."""

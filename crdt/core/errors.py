@@ -118,8 +118,8 @@ class UnknownOperation(CrdtError):
 class CausalBufferFull(CrdtError):
     """Too many changes are waiting for changes that they depend on. Nothing of the batch was kept.
 
-    Fetch the missing changes, then apply the batch again. ``missing`` has, by actor, the first sequence number that is
-    needed and was not in the batch.
+    Fetch the missing changes, then apply the batch again. ``missing`` has, by actor, the lowest sequence number that a
+    change waits for and that was not in the batch. Earlier operations of that actor may be missing too.
     """
 
     def __init__(self, held: int, offered: int, missing: Mapping[str, int]) -> None:

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, TypeAlias
 
-Value: TypeAlias = Any  # as in ``value``, which imports the errors, and those carry events
+Value: TypeAlias = Any  # importing it from ``value`` would form a cycle through ``errors``
 
-EAGER_ELEMENTS_MAX = 256  # copied in about 20 us. Without a limit, filling a watched set would take quadratic time
+# A collection up to this size is copied into its event at once, in about 20 us. A larger one is copied only if the
+# value is read. Otherwise filling a watched set would take quadratic time.
+EAGER_ELEMENTS_MAX = 256
 
 
 class Event:
@@ -45,7 +47,8 @@ class Event:
         self.present = present
         self._value = value
         self._later = later  # computes the value of a large collection when it is first read
-        self.seqs: Sequence[int] = ()  # of the changes that it stands for, if it was made together with others
+        # The sequence numbers of the changes that this event reports. It may stay empty if there is only one.
+        self.seqs: Sequence[int] = ()
 
     @property
     def value(self) -> Value:

@@ -12,13 +12,16 @@ LOGICAL_BITS = 16
 HLC_MAX = (1 << 63) - 1
 AHEAD_MS_MAX = 60_000  # guess: a clock that is synchronised at all is off by less than a minute
 
-# A weak write has a timestamp from the first minute of 1970, so that it loses to concurrent writes by the usual rule.
+# A *weak* write is one that must lose to concurrent ordinary writes. It gets a timestamp from the first 66 seconds of
+# 1970, so that the usual rule has this effect. The lowest one is that of a declared default.
 DEFAULT_STAMP = 0
 EXPANDED_STAMP = 1  # of the entries of a dict that became a map
-RESTORED_STAMP = (1 << 30) - 1  # of a default from an export; the last of its millisecond, so no clock reading is this
+# The timestamp of a default that was restored from an export. Its counter bits are all set, whereas those of a reading
+# of the wall clock are zero.
+RESTORED_STAMP = (1 << 30) - 1
 DEFAULT_STAMPS = frozenset({DEFAULT_STAMP, RESTORED_STAMP})
-WEAK_STAMPS = DEFAULT_STAMPS | {EXPANDED_STAMP}
-WEAK_STAMP_MAX = 1 << 32
+WEAK_STAMPS = DEFAULT_STAMPS | {EXPANDED_STAMP}  # only the fixed ones, not those that ``Hlc.weak`` computes
+WEAK_STAMP_MAX = 1 << 32  # all weak timestamps are below this
 CLOCK_SET_S = 1 << 30  # 2004: a clock that shows less was never set
 
 
@@ -53,7 +56,11 @@ class Hlc:
         return stamp
 
     def weak(self) -> int:
-        """Return a timestamp for a weak write. It falls by one each second, so the earlier of two wins."""
+        """Return a timestamp for a weak write, such as that of ``setdefault``.
+
+        It falls by one each second, so the earlier of two such writes wins. If the wall clock is missing or was never
+        set, it is ``DEFAULT_STAMP``.
+        """
         seconds = 0 if self._clock_ms is None else int(self._clock_ms()) // 1000
         return WEAK_STAMP_MAX - seconds if CLOCK_SET_S < seconds < WEAK_STAMP_MAX else DEFAULT_STAMP
 

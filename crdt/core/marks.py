@@ -1,7 +1,10 @@
 """The reserved keys under which tables and defaults keep their marks.
 
-Marks are ordinary maps and registers, so they need no operations of their own. Values, keys, events and conflicts
-leave them out.
+A *mark* is replicated metadata that the data itself cannot show, such as that a record or a default was deleted.
+``tables.reading`` and ``defaults.marks`` list them. They are unrelated to ``Store.mark`` and to the operation ``Mark``.
+
+Marks are registers in ordinary maps, so they need no operations of their own. Values, keys, events and conflicts leave
+them out.
 """
 
 from __future__ import annotations
@@ -23,7 +26,10 @@ def is_reserved(key: str) -> bool:
 
 
 def subject_of(path: Sequence[Any]) -> tuple[Any, ...]:
-    """The first two steps of ``path``. For the path of a mark, those of the place that it describes."""
+    """Return the first two steps of ``path``, which in a table are its key and the id of a record.
+
+    For the path of a mark, return those of the place that the mark describes.
+    """
     key = path[0]
     if key == DEFAULT_MARKS:
         return tuple(path[1:3])

@@ -37,14 +37,14 @@ from crdt.core.clock import SEQ_MAX
 from crdt.core.slots import Slot, Slots, copy_slot, stores_in
 from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX
 
-OWN_CACHE_BYTES = 4 << 20  # of a document that is used for one fold or export
-RECENT_MAX = 16  # decoded entries of one map
-SORTED_KEYS = 4096  # in one call, which keeps all other threads waiting
+OWN_CACHE_BYTES = 4 << 20  # the cache of a temporary document, as for one log compaction or export
+RECENT_MAX = 16  # the most temporary copies that one map keeps
+SORTED_KEYS = 4096  # the most keys that one call sorts, since it blocks all other threads
 END = b"\xff"  # a position after all keys
 
 Layer: TypeAlias = "dict[str, Slot | None]"  # None: the key was deleted
 
-_UNKNOWN: Any = object()
+_UNKNOWN: Any = object()  # a layer has no entry for the key, so the next layer decides
 decode_body = msgspec.msgpack.Decoder(tuple[list[str], list[tuple[str, msgspec.Raw]]]).decode
 
 
@@ -63,9 +63,10 @@ class Pager:
         self._clock = clock
 
     def decode(self, body: bytes, depth: int = DEPTH_MAX, counts: Callable[[str], int] | None = None) -> Slot:
-        """Return the objects of an entry. Those of a peer must lie within ``depth`` and the ``counts`` of its clock.
+        """Return the objects of an entry. Raises ``InvalidBytes``, ``UnknownOperation`` and msgspec's errors.
 
-        Raises ``InvalidBytes``, ``UnknownOperation`` and msgspec's errors.
+        To check an entry from a peer, pass the ``depth`` to which it may nest, and ``counts``, which returns the count
+        of an actor in the clock of the peer's snapshot.
         """
         actors, objects = decode_body(body)
         indices = [*map(self.names.intern, actors)]
@@ -230,6 +231,7 @@ class Paged(MutableMapping[str, Slot]):
         return None
 
     def _merged(self, stored: Iterable[str], changed: Iterable[str], order: Any = None) -> Iterator[str]:
+        """Merge two sorted streams of keys, without duplicates and without the keys that were deleted."""
         for key, _ in groupby(merge(stored, changed, key=order)):
             if self.written.get(key, self.frozen.get(key, _UNKNOWN)) is not None:
                 yield key

@@ -24,7 +24,11 @@ OFFSET_MAX = 1 << 20  # an operation inserts fewer elements than this
 
 
 class Route(tuple[Step, ...]):
-    """A path with names of list elements. Its class shows that each write must convert it, with new references."""
+    """A path that goes through an element of a list.
+
+    Its wire form has references to actors, which are valid in one change only, so it must be converted for each write.
+    A class of its own lets the writer recognise that without looking at each step.
+    """
 
     __slots__ = ()
 

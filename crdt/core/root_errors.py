@@ -13,10 +13,14 @@ __all__ = ["MayHaveHappened", "MeshError", "NotPermitted", "TryAgain", "UsageErr
 class MeshError(Exception):
     """Root of all that a node raises. State is unchanged unless a subclass notes otherwise."""
 
-    _may_be_hidden = False  # it reports that something does not exist, but a member with more rights may see it
+    # True for a "not found" error that missing rights can also cause. A client then checks whether it lacks them.
+    _may_be_hidden = False
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Copy and pickle it without ``__init__``, which takes the fields, whereas ``args`` has the text."""
+        """Let ``copy`` and ``pickle`` rebuild the error without calling ``__init__``.
+
+        By default they would pass ``args``, which has the message, whereas the subclasses expect their fields.
+        """
         state = {"args": self.args, **vars(self)}
         if isinstance(self, OSError):
             for name in ("errno", "strerror", "filename", "filename2"):

@@ -19,7 +19,9 @@ Value: TypeAlias = Any  # None | bool | int | float | str | bytes | list[Value] 
 VALUE_BYTES_MAX = 256 << 10
 KEY_BYTES_MAX = 512
 DEPTH_MAX = 32  # of nested containers in a value, and of nested maps
-WHOLE_DEPTH_MAX = 2 * DEPTH_MAX + 1  # of a document's value: nested maps, in the deepest a list, and a value in that
+# The depth of a whole document as a plain value: its top-level map, the objects nested in that, and a nested value in
+# the deepest of those.
+WHOLE_DEPTH_MAX = 2 * DEPTH_MAX + 1
 PART = 256  # values that are checked at once
 INT_MIN = -(1 << 63)  # the range of MessagePack's integers
 INT_MAX = (1 << 64) - 1
@@ -142,6 +144,7 @@ def _check(value: Value, depth: int) -> None:
 
 def _why_not(value: object) -> str:
     """Return the message for an object of an unsupported type."""
+    # A class can supply a more helpful message in ``no_value``, as ``Handle`` does.
     instead = getattr(value, "no_value", None)
     if type(instead) is not str:
         kinds = "None, bool, int, float, str, bytes, list or dict with str keys"
