@@ -14,7 +14,9 @@ from crdt.engine.change import Change
 
 CHANGES_MAX = 8192  # guess: two largest frames of smallest changes
 BYTES_MAX = 16 << 20  # guess: sixteen largest frames
-ROUNDS_MAX = 16  # of the dry run. This bounds the work for forged timestamps, whose batch may then be refused
+# The most passes of the dry run in ``require_capacity``. Forged timestamps could otherwise force one pass for each
+# change. A batch that needs more passes may be refused although it would fit.
+ROUNDS_MAX = 16
 
 
 class CausalBuffer:
@@ -82,7 +84,10 @@ class CausalBuffer:
         heapq.heappush(self._waiting.setdefault(index, []), (needed, self._added, change))
 
     def wanted(self, closed: Mapping[str, int]) -> dict[str, int]:
-        """Return the clock that the waiting changes depend on, ignoring those beyond the end of a ``closed`` log."""
+        """Return the highest count of each actor that a waiting change depends on.
+
+        ``closed`` has the end of each retired actor's log. A change beyond the end of its own log is ignored.
+        """
         key = (self._added, len(self.held), dict(closed))
         if self._wanted_key != key:
             counts: dict[str, int] = {}

@@ -1,4 +1,8 @@
-"""One round of garbage collection as its leader sees it. ``garbage`` runs it, and explains why it is safe."""
+"""One round of garbage collection as its leader sees it. ``garbage`` runs it, and explains why it is safe.
+
+The *leader* is the replica that has begun the round. It lists its garbage, and writes a ``Mark`` operation. Another
+actor *answers* with any change that depends on that mark, which proves that it has seen the removals in the list.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ class Census:
         self, leader: str, mark_seq: int, clock: Sequence[int], closed: Iterable[int], parts: list[GarbagePart]
     ) -> None:
         self.leader = leader
-        self.mark_seq = mark_seq
+        self.mark_seq = mark_seq  # the sequence number of the ``Mark`` in the leader's log
         self.clock = list(clock)  # when the census was taken
         self.closed = frozenset(closed)  # the actors that were retired by then, and need not answer
         self.parts = parts  # discarded from the end

@@ -37,7 +37,9 @@ VERSION = 1
 
 NO_NEEDS: Mapping[str, int] = MappingProxyType({})
 NO_NAMES: Sequence[str] = ()
-_NAMELESS = Needs("", NO_NAMES)  # it rejects every reference, so it never changes and can be shared
+# Checks the operations of a change that names no other actor. It rejects every reference, so it never collects a
+# dependency, and all such changes can share it.
+_NAMELESS = Needs("", NO_NAMES)
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -353,6 +355,7 @@ class _Decoders:
 
 
 def _not_yet(raw: Any) -> Any:
+    """Stand in for a decoder before the first ``refresh``. The error sends the caller to ``_decode_item``."""
     raise msgspec.ValidationError("no operation is known yet")
 
 

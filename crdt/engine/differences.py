@@ -53,6 +53,7 @@ def _keys(old: MapStore, new: Callable[[], MapStore]) -> Iterator[str | None]:
 
 
 def _is_same_with_marks(key: str, old: MapStore, current: Callable[[], MapStore]) -> Generator[None, None, bool]:
+    """Compare the value at ``key``, and the marks of a table there, since a mark alone can change a record."""
     for compared in (key, TABLE_MARKS + key):
         if not (yield from _is_same(old.shown(compared), current().shown(compared), old, current())):
             return False
@@ -60,6 +61,7 @@ def _is_same_with_marks(key: str, old: MapStore, current: Callable[[], MapStore]
 
 
 def _is_same(before: Store | None, now: Store | None, old: MapStore, new: MapStore) -> Generator[None, None, bool]:
+    """Return whether two objects show the same value, and yield between steps. ``old`` and ``new`` are their roots."""
     if before is None or now is None or before.kind != now.kind:
         return before is now
     if isinstance(before, MapStore) and isinstance(now, MapStore):

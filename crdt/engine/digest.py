@@ -18,7 +18,8 @@ from crdt.core.value import sorted_keys
 from crdt.engine.change import Change
 from crdt.types.map import MapStore
 
-OPERATIONS_MAX = 1000  # without a request for the digest; then the cache is dropped, since it slows each change
+# Invalidating the cache slows each change. So it is dropped after this many operations without a call of ``of``.
+OPERATIONS_MAX = 1000
 
 _encode = msgspec.msgpack.Encoder().encode
 

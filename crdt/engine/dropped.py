@@ -1,4 +1,9 @@
-"""Frees a change from its dependencies on operations that all replicas drop, for which it would wait for ever."""
+"""Removes the dependencies of a change on operations that will never be applied.
+
+All replicas drop the end of a log if its writer was revoked, or if it has forked, so that two different changes have
+one sequence number. Other actors may already have written changes that depend on the dropped part, and those would wait
+for ever.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +17,7 @@ from crdt.types.map import Delete
 
 
 def detach(change: Change, dropped: Mapping[str, int]) -> None:
-    """Alter ``change`` as if it had seen each actor only below the sequence that ``dropped`` has for it.
+    """Alter ``change`` as if its author had seen no dropped operation. ``dropped`` has the first one of each actor.
 
     Most operations may name what does not exist. But retirements and removals of counters store the sequence number
     that they saw, and a snapshot is invalid if that lies beyond its clock. So those numbers are lowered too.

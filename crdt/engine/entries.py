@@ -25,7 +25,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class EntryEncoder:
-    """Encodes objects of the document with these ``names``. It changes none, so it may run beside their readers."""
+    """Encodes the objects of one document. It changes none of them, so other threads may read them meanwhile."""
 
     def __init__(self, names: ActorTable) -> None:
         self._names = names
@@ -89,6 +89,7 @@ class EntryEncoder:
         return list(names.ranks)
 
     def _is_notable(self, stores: list[Store]) -> bool:
+        """Whether a search for garbage, conflicts, bounded counters or mentioned actors must read this entry."""
         if len(stores) > 1:
             return True
         (store,) = stores
@@ -127,7 +128,8 @@ class EntryChecker:
             stores = list(stores_in(self._pager.decode(entry.body, depth, self._count)))
         except (msgspec.MsgspecError, InvalidValue, RecursionError, ValueError, OverflowError) as error:
             raise InvalidBytes(f"bytes that are no entry: {error}") from None
-        # A snapshot finds the actors outside of its clock by the mentions in notable entries.
+        # An entry may name an actor that has never written, such as the receiver of a transfer. Writing a snapshot
+        # needs a rank for that actor, and finds it only through ``mentions`` of the notable entries.
         if strangers:
             mentioned = {self._pager.names.names[index] for store in stores for index in store.mentions()}
             if not entry.flags & NOTABLE or not mentioned.issuperset(strangers):

@@ -102,6 +102,8 @@ def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[Touch]:
                     continue
                 if path.__class__ is tuple and is_deep(path):
                     path = resolved(as_keys(path), [change.actor, *change.names])
+                # A purge normally discards only tombstones. It is visible if it has moved elements to the root, or if
+                # its author purges visible elements (see ``sequence.purge``).
                 purged = None if op.shows or op.store is None else find(root, as_keys(path), op.store)
                 is_displaced = purged is not None and change.seq <= purged.displaced <= change.last
                 if op.shows or is_displaced or change.actor in root.names.unasked:
@@ -191,7 +193,7 @@ def conflicts_under(node: Store, names: ActorTable, above: tuple[str | int, ...]
 def fold(value: dict[str, Value], events: Iterable[Event]) -> dict[str, Value]:
     """Apply ``events`` to the plain dict ``value`` in place, and return it.
 
-    A map that becomes empty is removed, as it is from a document's value.
+    A map that loses its last key is removed too, because the document reports that as the removal of the map.
     """
     for event in events:
         path = (event.key, *event.path)

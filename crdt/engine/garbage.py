@@ -8,7 +8,7 @@ A leader takes a *census* of such metadata, and then writes a ``Mark``. Each rep
 depends on the mark. Once all actors that are not retired have answered, any further operation comes from:
 
 1. an actor that has answered. It was written after the answer, so its author had seen all removals in the census.
-2. a retired actor. But no replica had accepted more of that log than its answer depends on, and that has arrived. This
+2. a retired actor. An answer depends on all that its replica had accepted of that log, so the leader has it too. This
    holds only for logs that were closed before the census (see ``retirement``).
 3. an actor that no replica knew of, or that the caller no longer waits for. Each operation that discards is defined so
    that it commutes with those (``Settle``, ``sequence.purge``).
@@ -80,6 +80,7 @@ def _require_writable(doc: DocumentWriter) -> None:
 
 
 def _collect(doc: DocumentWriter, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Progress]:
+    """Finish the current census if all have answered, begin or repeat one if leading, and answer another leader."""
     if doc.overtaken:
         doc.retire(*doc.overtaken)
     census = doc._census
@@ -121,6 +122,7 @@ def _unanswered(doc: DocumentWriter, census: Census, is_awaited: IsAwaited) -> l
 
 
 def _take_census(doc: DocumentWriter, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Progress]:
+    """Search for garbage and write a mark. If no answer is needed, discard the garbage at once instead."""
     parts: list[GarbagePart] = []
     for work in _search(doc._root, (), b"", parts):
         yield work, 0

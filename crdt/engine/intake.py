@@ -40,7 +40,8 @@ class Intake(DocumentWriter):
     ) -> None:
         super().__init__(actor, clock_ms, on_change, keep_history)
         self._buffer = CausalBuffer()
-        self._met_needs = NO_NEEDS  # the ``Change.needs`` that were last found to be met. Clocks only grow
+        # The latest ``Change.needs`` that was found to be met. The clock only grows, so it needs no second check.
+        self._met_needs = NO_NEEDS
 
     def is_ready(self, change: Change) -> bool:
         """Whether ``change`` has not been applied yet, and all changes that it depends on have."""
@@ -223,6 +224,7 @@ class Intake(DocumentWriter):
         return events
 
     def _apply_or_defer(self, batch: list[Change], out: list[Change] | None, admitted: bool) -> None:
+        """Apply or buffer each change. Raises ``LogClosed`` at the end if some lie beyond the end of a closed log."""
         closed = () if admitted else self._root.closed
         refused: list[Change] = []
         for change in batch:
@@ -307,7 +309,7 @@ class Intake(DocumentWriter):
                     self._defer(change, author)
 
     def _admit(self, change: Change, index: int, out: list[Change] | None) -> None:
-        """Perform a change that is ready."""
+        """Perform a ready change of actor number ``index``, and append it to ``out``, from which events are made."""
         if self.has_paged_maps or self.before_write is not None:
             self._prepare(change.ops)
         names = change.names
@@ -344,8 +346,9 @@ class Intake(DocumentWriter):
         Among many writers, a change then lists only the few newest changes.
         """
         deps = self._news
-        # A census recognises an answer only by a direct dependency on its leader. And the first change of a log lists
-        # all that it has seen, including the former log of the same node.
+        # Nothing is dropped while a leader of garbage collection waits for an answer, since it recognises one only by a
+        # direct dependency. Nor is it before the first change of a log (``_stamp`` is 0), which lists all that it has
+        # seen, including the former log of the same node.
         if len(deps) < 2 or self._root.is_asked or not self._stamp:
             return
         indices = self.actors.indices

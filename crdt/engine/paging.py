@@ -3,6 +3,9 @@
 Large maps are paged at two kinds of places: under a top-level key, and as a section of a table's marks. All else is the
 *trunk*, an ordinary snapshot that has the clock and is read whole. So the paged maps of two states never contain one
 another, and an operation finds its entry by the first steps of its path.
+
+A *paged* map keeps its entries in blocks that are read on demand (``core.paged``, ``core.blocks``). So it need not fit
+into memory, and saving it rewrites only the blocks that have changed.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ from crdt.engine.writer import DocumentWriter
 from crdt.types.map import MapStore
 
 PAGED_MIN = 1024  # a map with this many entries is paged; a smaller one is read whole in about 10 ms
-MARKS_SCALE = 4  # a record takes about as many bytes as this many marks
+MARKS_SCALE = 4  # marks are about this much smaller than records, so a block holds this many times more of them
 RELEASED_ENTRIES = 4096  # freed in one step, in a few milliseconds
 
 MapPath: TypeAlias = tuple[str, ...]
@@ -153,7 +156,7 @@ class Checkpoint:
     """The state of a document at one moment. The document may change while a thread encodes it.
 
     Taking it costs the encoding of the trunk, and nothing for the paged maps. ``trunk`` is None if it has more than
-    ``weight_max`` elements: then the caller has to reach the same state in another way.
+    ``weight_max`` elements: the caller must then build that state by replaying the logs.
     """
 
     def __init__(self, doc: DocumentWriter, weight_max: int | None = None) -> None:
@@ -290,6 +293,7 @@ class _EntryJoin:
     """Joins the entries of two states with these clocks."""
 
     def __init__(self, kept: dict[str, int], added: dict[str, int]) -> None:
+        # ``kept`` is the clock of the side whose blocks the result begins with, and ``added`` that of the other side.
         self._adds_nothing = all(count <= kept.get(actor, 0) for actor, count in added.items())
         self._added = added
         names = ActorTable()

@@ -29,8 +29,8 @@ from crdt.core.slots import Slots
 from crdt.core.value import Value, sorted_keys
 from crdt.types.map import MapStore
 
-# After another leader's mark, a replica skips this many chances to lead. Otherwise two leaders could end each other's
-# census for ever. It suffices if all replicas answer at once.
+# After another leader's mark, a replica begins no census in this many calls of ``collect_garbage``. Otherwise two
+# leaders could end each other's census for ever. The pause is long enough if all replicas answer without delay.
 BACKOFF_ATTEMPTS = 2
 
 
@@ -83,7 +83,8 @@ class Retire(Op, tag=44):
 class Mark(Op, tag=45):
     """A point in the causal order that changes no value. With ``asks``, each replica is to write a change after it.
 
-    A replica that has seen one no longer inserts at tombstones (``Fugue.hook``).
+    Garbage collection uses it to learn what the other replicas have seen (``garbage``). A replica that has seen any
+    mark no longer chooses a tombstone as the parent of an insertion (``Fugue.hook``).
     """
 
     shows: ClassVar[bool] = False

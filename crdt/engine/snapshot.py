@@ -7,6 +7,9 @@ HLC. Actors stay in the clock for ever, so they are stored compactly:
     counts  the clock, in that order
     closed  for each retired actor, the number of actors since the previous retired one, and by how much its count
             exceeds the end of its log, which is usually 0
+
+``forgets`` is true once the document has seen a ``Mark``, after which tombstones may be purged. ``tree`` is the
+top-level map, as a list of ``[key, type, content]``.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from crdt.engine.retirement import Root
 from crdt.types.map import Entries, MapStore
 
 VERSION = 2
-PART_OBJECTS = 16  # 4 MiB of the largest registers
+PART_OBJECTS = 16  # objects in one part of ``write_parts``, which is 4 MiB if all are registers of the largest size
 STEP_OBJECTS = 512  # encoded in one step, in about 2 ms
 STEP_BYTES = 1 << 20
 SORTED_KEYS = 4096  # in one step
@@ -276,6 +279,7 @@ def weights(root: MapStore, trunk: MapStore, table: ActorTable, clock: Sequence[
 
 
 def _ranks(root: MapStore, table: ActorTable, clock: Sequence[int]) -> Ranks:
+    """Rank the actors that a snapshot names: those that have written, and those that an object only mentions."""
     counted = {index: None for index, count in enumerate(clock) if count}
     counted.update(dict.fromkeys(root.mentions()))
     return Ranks(table, list(counted))

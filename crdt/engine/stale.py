@@ -69,6 +69,10 @@ class Stale:
                 index.invalidate(id)
 
     def _note_defaults(self, marks: MapStore, key: str, second: Any = None) -> None:
+        """Note the groups of marks that a write below ``key`` and ``second`` may affect (``defaults.marks``).
+
+        The group "" is that of a default at ``key`` itself. Without a second key, all groups are affected.
+        """
         groups = marks.child(key, MapStore)
         if groups is None:
             return

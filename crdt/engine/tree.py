@@ -132,7 +132,7 @@ class Tree:
         raise NotImplementedError
 
     def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:
-        """Whether the open transaction has emptied that object, so that only a default is left which it had hidden."""
+        """See ``Owner.has_emptied``. The writer implements it, since it has the transaction."""
         raise NotImplementedError
 
     def holders(self, steps: tuple[Step, ...]) -> list[Any]:

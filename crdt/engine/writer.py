@@ -34,7 +34,7 @@ from crdt.engine.tree import Tree
 from crdt.types.map import Delete, MapStore
 from crdt.types.register import RegisterStore, Write, Written, assign, is_weak
 
-CAUSES_FEW = 32  # dependencies that a change may have before they are bundled; in a mesh they take 2 KB
+CAUSES_FEW = 32  # with more pending dependencies, ``bundle_causes`` writes a change. This many take 2 KB in a mesh
 NAMES_UNCHECKED = 512  # a change with one value that refers to no more actors than this cannot be too large
 
 
@@ -69,7 +69,8 @@ class DocumentWriter(Tree):
         self.stale = Stale()
         self.pager = Pager(self.actors, self._clock)
         self.has_paged_maps = False
-        # Receives the table and the record, or the first two keys, that an operation is about to change.
+        # Called before a local or remote operation with the first two keys of its path (``subject_of``). The watches of
+        # a table use it to save the old version of a record.
         self.before_write: Callable[[tuple[Any, ...]], None] | None = None
         self._begin_log(actor)
         # The events that ``apply`` has returned last. The reference is weak, so discarded ones are never computed.
@@ -84,7 +85,7 @@ class DocumentWriter(Tree):
         self.index = self._intern(actor)  # the number of ``actor``
         self._news: dict[int, None] = {}  # the actors that the next local change must list as dependencies
         self._add_deps([index for index, count in enumerate(self._clock) if count])
-        self._stamp = 0  # of the previous local change
+        self._stamp = 0  # the timestamp of the previous local change; 0 if there is none or it is not known
         self._names: dict[str, int] = {}  # the reference of each actor that the change in progress refers to
         self._refs: list[int] = []  # the numbers of those actors, by reference
 
@@ -592,10 +593,14 @@ class Transaction:
                 self._repeat_weak_writes()
 
     def _repeat_weak_writes(self) -> None:
-        """A change has one timestamp, so other replicas took these for ordinary writes. Replace them there."""
+        """Write each weak value of this transaction again, as a change of its own with the weak timestamp.
+
+        A change has only one timestamp, so other replicas apply these writes with that of the transaction. The second
+        write replaces the first, and all replicas then have the same timestamp.
+        """
         doc = self._doc
         guard = doc.guard
-        doc.guard = None  # it has admitted the transaction, of which this is the end
+        doc.guard = None  # the guard has admitted the transaction, and must not reject the writes that complete it
         try:
             for path, written in self._weak:
                 store = doc.find(path, RegisterStore)
