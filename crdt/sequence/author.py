@@ -189,7 +189,7 @@ class Author(SpansByNumber):
         return number if number < next_start else 0
 
     def origin(self, number: int) -> tuple[int, int, int]:
-        """Return the sequence number of the element's insertion, its offset in that, and the size of that."""
+        """Return the sequence number of the element's insertion, the element's offset, and the insertion's size."""
         run = bisect_right(self.starts, number) - 1
         width = self.widths[run]
         if width == 1:

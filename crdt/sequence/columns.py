@@ -38,7 +38,7 @@ TO_PREVIOUS = 2 * ONE - 1  # ``2 * element - TO_PREVIOUS`` is the hook to the ri
 SIZE_MAX = 1 << 32  # elements of a run or an insertion
 COUNT_MAX = 1 << 60  # elements of an author
 RUNS_TOGETHER = 4096  # decoded in one portion
-TAKEN_MAX = 1 << 16  # elements of content that are sliced off for one portion
+TAKEN_MAX = 1 << 16  # a portion with more visible elements reads its content run by run, instead of in one slice
 SORTED_TOGETHER = 1 << 14  # spans that one call sorts, in about 5 ms
 TABLE_MAX = 4  # up to this average size of spans, placing them in a table is quicker than sorting
 
@@ -101,7 +101,11 @@ def freeze(store: Fugue, names: Ranks) -> list[Any]:
 
 
 def _write_insertions(author: Author) -> list[int]:
-    """Encode each run of insertions as its distance from the previous one, minus its count unless 1, and its width."""
+    """Encode each run of insertions as ``gap, width``, or as ``gap, -times, width`` if it has several operations.
+
+    ``gap`` is the distance from the last sequence number of the previous run, and ``width`` the number of elements in
+    each operation. The negative sign distinguishes the two forms.
+    """
     flat: list[int] = []
     last = 0
     for seq, width, times in author.runs():

@@ -50,7 +50,10 @@ def difference(old: str, new: str) -> list[Edit]:
 
 
 def _trim(old: str, begin: int, end: int, text: str) -> Edit:
-    """Leave out the equal prefix and suffix of an edit. If they are less than half, it is another word: keep them."""
+    """Narrow an edit to what differs, by leaving out the prefix and suffix that the old and the new text share.
+
+    If they share less than half, the new text counts as another word, and the edit replaces the old one whole.
+    """
     head, tail = _equal_ends(old[begin:end], text)
     if 2 * (head + tail) < max(end - begin, len(text)):
         return begin, end, text

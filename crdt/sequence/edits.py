@@ -6,6 +6,9 @@ names of the change.
 
 A forged operation may name an element that does not exist. It must not fail, since part of its change may be applied
 already. So such an insertion goes to the root, and such a removal does nothing.
+
+The *id* of an element is its actor, the sequence number of its insertion, and its offset in that insertion. A *hook* is
+the parent and the side at which an insertion is attached to the tree (``fugue``).
 """
 
 from __future__ import annotations

@@ -32,7 +32,8 @@ class Fugue:
     """The tree of one sequence, with its indexes by position and by id.
 
     An edit takes O(log n), plus a step for each span of a concurrent insertion at the same place. A span takes about
-    230 B. The arithmetic on elements and hooks is written out, since a call would cost more than it does.
+    230 B. The arithmetic on elements and hooks is written out, since a call would cost more than the arithmetic.
+    An element is ``number << INDEX_BITS | actor`` (see ``author``), so adding ``ONE`` gives its actor's next element.
     """
 
     __slots__ = ("authors", "children_at", "names", "sorts_as", "spans")
@@ -119,6 +120,9 @@ class Fugue:
         assert following is not None, "a right child follows its parent"
         if following.live or not skips_tombstones:
             return following.first << 1
+        # The usual parent is a tombstone. If the next visible element descends from the left neighbour, another right
+        # child of that neighbour could sort after it, so the new element becomes its left child. Otherwise the right
+        # subtrees have only tombstones, and any position among them has the same index.
         tombstones: dict[Span, None] = {}
         visible: Span | None = following
         while visible is not None and not visible.live:

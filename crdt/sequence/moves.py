@@ -3,6 +3,7 @@
 A move inserts a *slot*: an element that shows the value of another. A value appears in one place only, the slot of its
 winning move. Its original element and its other slots are hidden, and operations still name it by the original.
 
+The *turn* of a move is a Lamport clock that counts the moves of one value.
 The move with the greatest turn, actor name and sequence number wins. A move has a greater turn than those that its
 author had seen, so it wins against them. A removal wins against all moves.
 
@@ -108,6 +109,7 @@ class MovableStore(SequenceStore):
         return 1 if winner is None else winner.turn + 1
 
     def _priority(self, move: AppliedMove) -> tuple[int, bytes, int]:
+        """Return the sort key of the moves of one value. The greatest wins."""
         dot = self.slotless.get(move.slot) or self._dot_of(move.slot)
         return move.turn, self.names.names[dot & INDEX_MASK].encode(), dot >> INDEX_BITS
 
@@ -197,8 +199,8 @@ class MovableStore(SequenceStore):
             self._unite(other)
 
     def _unite(self, other: MovableStore) -> None:
-        # The union of the trees takes a place that a value has left for a removal. So decide the outcome for each moved
-        # value first, and set it afterwards.
+        # A move hides the former place of its value, and ``unite`` cannot distinguish that from a removal. So the
+        # outcome for each moved value is decided before the union, and applied after it.
         outcomes: list[tuple[Element, AppliedMove, bytes | None]] = []
         slotless: dict[Element, Dot] = {}
         for original in {**self.moved, **other.moved}:

@@ -5,7 +5,7 @@ element, which is its id with the actor spelled out. So it stays the same object
 insertions make two objects.
 
 A removal takes out of an object only what its author had seen. A concurrent write survives, and then the element is
-visible again, with only that write in it.
+visible again, with only that write in it. Such an element is called *revived*.
 """
 
 from __future__ import annotations
@@ -371,9 +371,9 @@ class ListStore(MovableStore):
         self._check_revived(revived)
 
     def _check_revived(self, count: int) -> None:
-        """Raise ``InvalidBytes`` unless the ``count`` revived elements are exactly the removed ones with live objects.
+        """Raise ``InvalidBytes`` unless each live object has a visible element, and each revived element a live object.
 
-        Their markers have no type, so one without an object could not be read.
+        ``count`` is the number of revived markers. They have no type, so one without an object could not be read.
         """
         for name in self._object_names():
             if self.named_element(name) in self.slots:

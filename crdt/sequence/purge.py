@@ -39,7 +39,8 @@ IsStray: TypeAlias = Callable[[Span, bool], bool]  # receives a child, and wheth
 class Purge(Erase):
     """Discard the elements in ``targets``.
 
-    ``known`` has the latest insertion that the author had seen of each actor with children there (``read_limits``).
+    ``known`` has a sequence number for each actor with children of those elements: its latest insertion that the author
+    had seen. Any other child is a stray. ``read_limits`` decodes the list.
     """
 
     shows: ClassVar[bool] = False
@@ -194,6 +195,7 @@ def _drop(store: Fugue, span: Span) -> None:
 
 
 def _move_to_root(store: Fugue, strays: list[Span]) -> None:
+    """Attach the strays to the root, sorted by ``seniority``, and rebuild the index by position."""
     siblings = _as_list(store.children_at.get(ROOT))
     keys = sorted(map(store.seniority, siblings))
     for span in strays:

@@ -12,7 +12,8 @@ from crdt.core.clock import INDEX_BITS
 from crdt.sequence.author import Element
 from crdt.sequence.sequence import Edges, SequenceStore
 
-ADJACENT_RUNS = 8  # guess: covers a sentence with a few corrections
+# A cursor records this many runs without gaps between them. A guess: it covers a sentence with a few corrections.
+ADJACENT_RUNS = 8
 
 
 class ElementRun(NamedTuple):

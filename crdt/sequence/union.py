@@ -1,7 +1,7 @@
 """Joins two states of one sequence, for a replica that receives a snapshot instead of changes.
 
 Without purges this would be the union of two trees. But an element that one side lacks may be new, or that side may
-have purged it. Its clock decides: what it has seen and lacks, it has purged. So ``align_purges`` first repeats each
+have purged it. It was purged if the clock of that side includes it. So ``align_purges`` first repeats each
 side's purges on the other, which also gives both the same numbers, and then ``unite`` takes the union.
 """
 
@@ -62,7 +62,10 @@ def _count_in(clock: Clock, actor: int) -> int:
 
 
 def _repeat_purge(store: Fugue, ranges: list[Range], model: Fugue, model_clock: Clock) -> None:
-    """Purge ``ranges`` as ``model`` has done. A child is a stray if that has not seen it, or has treated it as one."""
+    """Purge ``ranges`` from ``store``, as ``model``, the other side of the join, has done.
+
+    A surviving child moves to the root as a stray (see ``purge``) if ``model`` has not seen it, or has moved it there.
+    """
 
     def is_stray(span: Span, keeps_actor: bool) -> bool:
         actor, seq, offset = store.id_of(span.first)
