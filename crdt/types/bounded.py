@@ -2,6 +2,9 @@
 
 Checking the value before a decrement is not enough, since two replicas may both take the last unit. So the value is
 divided into *rights*. Each right belongs to one actor, and only that actor may spend it or transfer it.
+
+Each actor has a *row* with the totals of its grants and transfers (``counter_rows``). A row is called *spent* when a
+removal of the counter has seen all its operations. That is unrelated to spending rights.
 """
 
 from __future__ import annotations

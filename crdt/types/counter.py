@@ -1,6 +1,7 @@
 """The counter: all replicas increment and decrement it, and concurrent changes add up.
 
-It keeps one total for each actor, since a join of two plain sums could not know which increments both include.
+It keeps one total for each actor, since a join of two plain sums could not know which increments both include. That
+total is the actor's *row*. A row is *spent* when a removal has seen all its increments (``counter_rows``).
 
 This is also the example of a type with a state of its own; ``flag`` has the steps that every type needs. Such a store
 implements these methods of ``Store``. The counter inherits most of them from ``RowStore``.

@@ -16,7 +16,8 @@ from crdt.sequence.sequence import SequenceStore
 from crdt.sequence.successors import ElementRun, first_kept, runs_from
 from crdt.types.handle import Container
 
-# An anchor is JSON: the names of actors, and runs that refer to them by index. Programs store it, so keep reading it.
+# An anchor is JSON: the names of actors, and runs of elements that refer to them by index. Programs store anchors, so
+# later versions must still read this format.
 _Number = Annotated[int, msgspec.Meta(ge=0)]
 _Anchor = tuple[list[str], list[tuple[_Number, tuple[_Number, _Number, _Number, _Number]]]]
 

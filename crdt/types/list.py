@@ -133,7 +133,7 @@ class List(SequenceHandle, Places[int]):
         return sum(1 for _ in self._indices_of(value))
 
     def sort(self, *, key: Callable[[Any], Any] | None = None, reverse: bool = False) -> None:
-        """Sort the list by moving elements, as one change. Concurrent insertions stay beside their neighbours."""
+        """Sort the list by moving elements, as one change. A concurrent insertion does not follow a moved neighbour."""
         value = self.value
         places = range(len(value))
         self._arrange(sorted(places, key=lambda at: value[at] if key is None else key(value[at]), reverse=reverse))

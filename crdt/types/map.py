@@ -128,7 +128,8 @@ class MapStore(Slots, Store):
         children: Any = self.children
         if children.__class__ is Paged:
             return bool(children.has_live_key())
-        return any(self.shown(key) is not None for key in reversed(children))  # old keys are deleted first
+        # Programs tend to delete their oldest keys, so a search from the newest finds a live one sooner.
+        return any(self.shown(key) is not None for key in reversed(children))
 
     def is_bottom(self) -> bool:
         return not self.children
@@ -239,6 +240,7 @@ class MapStore(Slots, Store):
                 self._enter_checked(_text_decode(key), _text_decode(kind), payload, names, depth)
 
     def _enter_part(self, part: bytes, names: Thaw, existing: dict[Any, Slot], depth: int) -> None:
+        """Decode an array of a snapshot's entries, and add them to this map."""
         if not self._enter_registers(part, names, existing):
             for key, kind, payload in _entries_decode(part):
                 self._enter_checked(key, kind, payload, names, depth)

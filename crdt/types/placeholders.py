@@ -13,7 +13,7 @@ from crdt.core.value import Value, pack
 from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore
 
-EMPTY: dict[str, Value] = {"map": {}, "list": [], "set": [], "text": "", "counter": 0}  # by kind
+EMPTY: dict[str, Value] = {"map": {}, "list": [], "set": [], "text": "", "counter": 0}  # the empty value by kind
 # The type of the defaults that can become an object of each kind. A set is declared as a list.
 DEFAULT_TYPES: dict[str, type] = {
     "list": list,
@@ -24,7 +24,7 @@ DEFAULT_TYPES: dict[str, type] = {
     "flag": bool,
     "flag-disable-wins": bool,
 }
-AMOUNT_BITS = 63  # of one step of a counter
+AMOUNT_BITS = 63  # a larger default does not fit into one increment, so it cannot become a counter
 
 
 def stands_for(store: Store | None, kind: str, path: tuple[Step, ...], names: ActorTable) -> bool:
@@ -41,6 +41,7 @@ def stands_for(store: Store | None, kind: str, path: tuple[Step, ...], names: Ac
     value = store.value(names)
     if type(value) is int and value.bit_length() > AMOUNT_BITS:
         return False
+    # Expanding a value records its path in a mark, which can have only keys and no elements of lists.
     is_under_keys = all(type(step) is str for step in path)
     return is_under_keys and type(value) is DEFAULT_TYPES.get(kind)
 

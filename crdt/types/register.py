@@ -251,7 +251,10 @@ class Multi(Register):
 
 
 def is_weak(store: Any) -> bool:
-    """Whether it is a register that holds a default, or an entry of a dict that was expanded."""
+    """Whether ``store`` is a register whose writes are all defaults, or entries of a dict that became a map.
+
+    It is false for a write of ``setdefault`` that has its timestamp from the wall clock.
+    """
     return type(store) is RegisterStore and all(stamp in WEAK_STAMPS for _, stamp, _ in store.writes)
 
 
