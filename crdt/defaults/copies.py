@@ -1,7 +1,11 @@
 """Expands a plain value into a list, set, text or counter, and records which operations made that copy.
 
-Two replicas that do this at the same time make two copies, which ``duplicates`` merges. If a default was deleted or
-replaced instead, the mark is ``VOID``: of a concurrent copy, only the edits count.
+A default is stored as a register. Its first edit *expands* it: the register is deleted, and its value is written into
+an object of the real type. What that writes is a *copy*. A hidden register, the mark "copies", describes it.
+
+Two replicas that expand concurrently make two copies. The mark then has two concurrent writes, by which ``duplicates``
+finds and merges them. A replica that deletes or replaces the default writes ``VOID`` to the mark. A concurrent copy is
+then removed, and only the edits that were made to it remain.
 """
 
 from __future__ import annotations
@@ -47,7 +51,7 @@ class DefaultCopy(msgspec.Struct, array_like=True):
 
     @property
     def is_sound(self) -> bool:
-        """Whether ``expand`` can have written it."""
+        """Whether the fields are consistent with each other. The mark may come from a faulty peer."""
         has_type = type(self.value) is {"text": str, "counter": int}.get(self.kind, list)
         return has_type and sum(max(count, 0) for _, count in self.runs) == len(self.elements)
 
@@ -137,6 +141,7 @@ def copies_in(doc: DocumentWriter, mark: RegisterStore) -> list[DefaultCopy]:
 
 
 def is_void(mark: RegisterStore) -> bool:
+    """Whether a replica has deleted or replaced the default without expanding it."""
     return any(raw == pack(VOID) for _, _, raw in mark.writes)
 
 
@@ -157,7 +162,10 @@ def surplus(doc: DocumentWriter, mark: RegisterStore) -> list[DefaultCopy]:
 
 
 def _counts(doc: DocumentWriter, copy: DefaultCopy) -> bool:
-    """Whether no delete has removed the amount of ``copy``, which is the first step in its author's row."""
+    """Whether the counter still includes the amount of ``copy``.
+
+    That amount is the first increment in its author's row, so any removal that has seen the row has removed it.
+    """
     store = doc.find(copy.path, CounterStore)
     row = None if store is None else store.table.get(doc.actors.indices[copy.actor])
     return row is not None and row.first <= copy.seq and not row.base.seq

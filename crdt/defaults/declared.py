@@ -30,7 +30,11 @@ from crdt.types.remove_wins_set import StrictSetStore
 
 
 class Declared(msgspec.Struct, array_like=True):
-    """The mark of a default. It is weak until the default is replaced, so a new declaration does not undo that."""
+    """The mark of a default: a hidden register that records its path, and whether it was replaced or deleted.
+
+    A declaration writes it with the lowest timestamp, and a replacement with an ordinary one. So ``is_replaced`` stays
+    true if an outdated replica declares the default again.
+    """
 
     path: tuple[str, ...]
     is_replaced: bool
@@ -39,7 +43,8 @@ class Declared(msgspec.Struct, array_like=True):
 def declare(doc: DocumentWriter, values: dict[str, Value], records: Container[Keys]) -> None:
     """Write the defaults that have no mark yet. Raises ``InvalidValue`` before anything changes.
 
-    Each field of one of ``records`` is one default, since a dict in it may get new random keys at each start.
+    A dict is split into one default for each leaf. ``records`` has the paths of the records of tables, whose fields are
+    not split further: a dict in one may get new random keys at each start, and each would be a new default.
     """
     doc._require_committed()  # a transaction has one timestamp, which is not that of a default
     leaves = [(path, value) for path, value in _leaves(values, (), records) if not _is_declared(doc, path)]
@@ -143,7 +148,11 @@ def _delete_default(doc: DocumentWriter, path: Keys) -> None:
 
 
 def _settle_without_copy(doc: DocumentWriter, path: Keys, is_local: bool) -> None:
-    """Record what a late copy of the default must be merged with, if the object at ``path`` came from no copy."""
+    """Prepare for a concurrent expansion of a default that was replaced or deleted without being expanded.
+
+    The mark "copies" normally becomes ``VOID``, so that a copy that arrives later is removed. But if the default was
+    restored from an export and concurrent edits hide it, its value is added to their object as a copy.
+    """
     shown = shown_at(doc, path)
     register = doc.find(path, RegisterStore)
     if register is not None and register.is_live() and (register is shown or not register.is_default()):

@@ -1,5 +1,6 @@
 """Merges the copies that replicas made when they expanded one value at the same time.
 
+A *copy* is what one replica wrote when it turned a plain value into a list, set, text or counter (``copies``).
 Of equal elements, that of the oldest copy stays: the *original*. The others are its *duplicates*. An element that the
 program removes is recorded as removed, since a copy that arrives later has it too.
 
@@ -129,6 +130,7 @@ def _mask(tokens: list[Token], removed: set[Token]) -> bytes:
 
 
 def _merge_sets(doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
+    """Remove the elements that the program has removed, and that a concurrent copy has added again."""
     store = doc.find(copies[0].path, HANDLES[copies[0].kind]._store)  # a handle would show a default that came late
     elements = {
         token: element
@@ -250,6 +252,7 @@ class _SequenceMerger:
 
 
 def _carry(original: Map, initial: dict[str, Value], edited: Map) -> None:
+    """Write to ``original`` each entry of ``edited`` that differs from ``initial``. Deletions are not repeated."""
     for key, value in edited.items():
         if key in initial and value == initial[key]:
             continue

@@ -20,13 +20,17 @@ Section: TypeAlias = Literal["declared", "copies", "removed"]
 
 
 def group_of(path: Keys) -> Keys:
-    """Marks are grouped by the first two keys of their path, so that a write finds those that it may concern."""
+    """Return the path of the map that has the marks of ``path``.
+
+    Marks are grouped by the first two keys of their path, so that a write need only check its own group.
+    """
     outer = path[0]
     inner = path[1] if len(path) > 1 else ""
     return (DEFAULT_MARKS, outer, inner)
 
 
 def mark_of(path: Keys, section: Section) -> Keys:
+    """Return the path of one mark of the default at ``path``. Its last key is a hash of ``path``."""
     return (*group_of(path), section, key_for(list(path)))
 
 
