@@ -26,7 +26,8 @@ class FieldAuthor(NamedTuple):
 
 def authors_of(stored: StoredRecord, fields: Iterable[str]) -> dict[str, FieldAuthor]:
     """The authors of these fields. It leaves out a default, and a field whose latest write has left no mark."""
-    has_clock = stored.doc.hlc.now >= WEAK_STAMP_MAX  # else its first write has the timestamp of an expansion
+    # Without a wall clock, timestamps count from 1, so the first ordinary write has the value of ``EXPANDED_STAMP``.
+    has_clock = stored.doc.hlc.now >= WEAK_STAMP_MAX
     weak_stamps = WEAK_STAMPS if has_clock else DEFAULT_STAMPS
     authors = {}
     for field in fields:
@@ -42,6 +43,7 @@ def authors_of(stored: StoredRecord, fields: Iterable[str]) -> dict[str, FieldAu
 
 
 def _latest_write(stored: StoredRecord, field: str) -> Written | None:
+    """Return the write that shows who last changed ``field``: its register, its mark, or the record's creation."""
     doc = stored.doc
     key, id = stored.path
     store = stored.shown(stored.store, (field,)) if type(stored.store) is MapStore else stored.store
@@ -66,7 +68,10 @@ def _winner(stored: StoredRecord, store: RegisterStore | None) -> Written | None
 
 
 def _is_as_created(store: Any, created: Dot) -> bool:
-    """Whether ``store`` has no later write. The marks do not prove that, since a plain map writes without them."""
+    """Whether all writes in ``store`` belong to the creation of the record, which ended with the dot ``created``.
+
+    A missing mark does not prove that, since a program that opens the table as a map writes no marks.
+    """
     actor = created & INDEX_MASK
     last = created >> INDEX_BITS
     return store is None or all(dot & INDEX_MASK == actor and dot >> INDEX_BITS <= last for dot in store.dots())

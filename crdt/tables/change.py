@@ -46,7 +46,7 @@ class RecordChange(_Extras, Generic[Record]):
 
     @property
     def _is_whole(self) -> bool:
-        """Whether None stands only for an absent record."""
+        """Whether neither version is invalid, so that None in ``old`` or ``new`` means that the record is absent."""
         return self.invalid is None and getattr(self, "_old_error", None) is None
 
 
@@ -84,7 +84,11 @@ def record_change(model: Model, plain: PlainChange) -> RecordChange[Record]:
 
 
 def watched_change(model: Model, unfit: UnfitLog | None, plain: PlainChange) -> RecordChange[Record] | None:
-    """What a watch delivers for ``plain``, if anything. A strict table has no ``unfit``."""
+    """Return the change that a watch delivers for ``plain``, or None if it delivers nothing.
+
+    ``unfit`` logs the records that do not fit the model. It is None for a strict table, whose watches also receive a
+    change in which neither version is a valid record.
+    """
     change: RecordChange[Record] = record_change(model, plain)
     if change.old is not None and change.new is not None and _only_stores_defaults(model, plain):
         return None

@@ -26,14 +26,16 @@ from crdt.types.objects import Map
 from crdt.types.placeholders import EMPTY
 
 Matches: TypeAlias = dict[int, int]  # from indices of one list to those of another
-Trait: TypeAlias = Callable[[Value], Hashable]  # None: the value has no such trait
+# Returns a key by which items are matched, such as their content or their id, or None if the item has no such key.
+Trait: TypeAlias = Callable[[Value], Hashable]
 
 
 class EditOrigin(NamedTuple):
-    """What the old and the new version of a record were made from.
+    """The state on which a program has based its change of a record.
 
-    An edit has read the record as ``stored``, and knows the ``sources`` of its items. A save has only its ``base``,
-    which may be older than ``stored``; ``current`` is what the model makes of ``stored``.
+    For ``Table.edit``, ``stored`` is the record as the block read it, and ``sources`` has the program's object for each
+    plain dict. For ``Table.save``, ``stored`` is the record as it is now, and ``current`` is the same as the model
+    would write it. ``base`` is then the version that the program began with, which may be older.
     """
 
     stored: StoredRecord
@@ -138,12 +140,14 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     else:
         store = handle._doc.find(handle._path, ListStore)
         to_now = _matches(read.names, [] if store is None else names_in(store), tuple)
+    # Both are keyed by the index in ``new``. ``kept`` has the item's index as read, and ``places`` its index now.
     kept = {index: to_read[origin] for index, origin in sorted(to_old.items()) if origin in to_read}
     places = {index: to_now[origin] for index, origin in kept.items() if origin in to_now}
     for index, place in places.items():
         _edit_element(handle, place, item, old[to_old[index]], new[index])
 
-    # The items of an older version are only some of those that were read. Others have added and removed the rest.
+    # The base of a save may be older than the list that was read. Items that others have added since must not be
+    # removed, and those that others have removed must not be added again.
     is_older = read.current is not None
     known = to_read.values() if is_older else range(len(read.values))
     added = [index for index in range(len(new)) if index not in (to_old if is_older else kept)]
@@ -160,7 +164,10 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
 
 
 def _is_added_already(item: Shape, value: Value, old: list[Value], current: list[Value]) -> bool:
-    """Whether a form that was sent twice has added this item before. Equal items without an id may be intended."""
+    """Whether an earlier save of the same edit has added this item, as when a web form is submitted twice.
+
+    An item without an id never counts, since the program may want several equal ones.
+    """
     if _field("id", value) in (None, canonical(None)):
         return False
     is_there = any(is_equal(item, value, other) for other in current)
@@ -169,6 +176,7 @@ def _is_added_already(item: Shape, value: Value, old: list[Value], current: list
 
 
 def _match_read(item: Shape, old: list[Value], read: ListAsRead) -> Matches:
+    """Pair the items of ``old`` with those of ``read.values``. For a save, that goes through ``read.current``."""
     if read.current is None:
         return _match_stored(item, old, read.values)
     to_stored = _match_stored(item, read.current, read.values)

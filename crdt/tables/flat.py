@@ -25,7 +25,7 @@ from crdt.types.register import RegisterStore, Write
 # Within these two limits, the change that creates a record always fits a frame.
 RECORD_BYTES_MAX = 64 << 10  # of all its encoded values
 FIELDS_MAX = 256
-NO_PARTS = pack([])
+NO_PARTS = pack([])  # the mark of a record that was created without parts: maps, lists, sets, texts or counters
 
 _UNCHECKED = frozenset(
     {str, int, bool, bytes, type(None)}
@@ -105,6 +105,7 @@ def create_flat(doc: DocumentWriter, key: str, id: str, fields: dict[str, Value]
         return False
     if DEFAULT_MARKS in root.children and doc.find((DEFAULT_MARKS, key, id), MapStore) is not None:
         return False
+    # An id that was used before may have left fields or marks, which ``writing`` must remove first.
     for section in (table, *marks.children.values()):
         if type(section) is not MapStore or section.children.get(id) is not None:
             return False

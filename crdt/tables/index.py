@@ -7,8 +7,8 @@ A node keeps the index of a large table in a file, together with the list of blo
 for which these blocks were out of date. Blocks are named by their content. So whatever has happened since, be it a
 crash, a snapshot or a restored backup, only those ids and the blocks that differ have to be read again.
 
-That holds if the model reads a record as it did then. Code of the application can depend on anything, so the stored
-rows of a model that has some are only presumed right. A sample is checked at once, and all of them in the background.
+That holds only if the model reads a record as it did then. Validators and factories can depend on anything, so the
+stored rows of a model with such code are checked again: a sample at once, and all of them in the background.
 """
 
 from __future__ import annotations
@@ -43,13 +43,15 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-MODELS_MAX = 4  # with an index on one table. A notebook defines a new class in each run; the oldest index is dropped.
-STEP_RECORDS = 64  # read in one step: a millisecond, or 20 if each is in another block
-SAMPLES = 16  # rows that are spread over the ids, and as many over the keys of each column
+# The most models that have an index on one table. A notebook defines a new class in each run, so beyond this number the
+# least recently used index is dropped.
+MODELS_MAX = 4
+STEP_RECORDS = 64  # records that one step reads. That takes 1 ms, or 20 ms if each is in another block
+SAMPLES = 16  # ``doubt`` checks about this many rows across the ids, and as many across the keys of each column
 STALE_MAX = 1024  # noted ids beyond which a local write updates the index, so that a bulk load cannot outrun it
 
 Blocks = list[Sequence[Block]]  # of each map that the table reads
-Positions = tuple[bytes, bytes]  # from the first to before the second
+Positions = tuple[bytes, bytes]  # a half-open range of ids, each encoded by ``position_of``
 
 
 class Index:
@@ -66,7 +68,7 @@ class Index:
         self._is_all_stale = True
         self._stale: dict[str, None] = {}  # the ids to read again, as an ordered set
         self._stale_ranges: list[Positions] = []  # the ranges to read again, taken from the end
-        self._unchecked: list[Positions] = []  # whose rows are presumed right; one range at most
+        self._unchecked: list[Positions] = []  # the range, if any, that ``check_step`` has yet to read again
         self._saved_blocks: Blocks | None = None  # the table's blocks at the last save
         self._definition = b""  # identifies the model; a file that another model has built is cleared
         self._lock = RLock()  # a program may query on one of its threads while the node works on the index
@@ -130,7 +132,7 @@ class Index:
         self._guarded(lambda: self._step(doc))
 
     def _step(self, doc: DocumentWriter) -> bool:
-        """Return False if there was nothing to do."""
+        """Index a few stale records, or take the next ids from a stale range. Returns False if nothing was stale."""
         database = self._opened()
         if self._lacks_fields:
             database.clear(list(dict.fromkeys((*database.totals.fields, *self._fields))))
@@ -140,7 +142,7 @@ class Index:
             self._is_all_stale = False
             self._unchecked = []
             self._stale = dict.fromkeys(reversed(_ids_in_memory(doc, self.key)))
-            # It ends here, since the records that are added from now on are noted one by one.
+            # The range ends at the last stored id, since the records that are added from now on are noted one by one.
             lasts = [blocks[-1].last for blocks in _blocks(doc, self.key) if blocks]
             self._stale_ranges = [(b"", max([database.last_position(), *lasts]) + b"\0")]
         if not self._stale and self._stale_ranges:
@@ -176,6 +178,7 @@ class Index:
             ranges[-1] = (position_of(ids[-1]) + b"\0", end)
 
     def _row(self, doc: DocumentWriter, id: str, fields: Sequence[str]) -> IndexRow | None:
+        """Return the row of a record, or None if it is absent. ``index_database`` describes the columns."""
         plain = plain_record(doc, self.key, id)
         if plain is ABSENT:
             return None
@@ -311,6 +314,7 @@ class Index:
             self.on_failure = on_failure
 
     def _resume(self, doc: DocumentWriter, database: IndexDatabase, definition: bytes) -> None:
+        """Reuse the rows that an earlier process has saved, and note what has changed since. Clear them if unusable."""
         hashed = (index_keys.HASHED, index_keys.UNHASHABLE)
         has_hashes = any(database.size_of(index_keys.KeySpan(at, *hashed)) for at in range(len(database.totals.fields)))
         # Python's hashes differ between processes, so stored keys that contain one would find nothing.
@@ -347,7 +351,10 @@ class Index:
         return bool(self._unchecked) and self._database is not None
 
     def check_step(self, doc: DocumentWriter) -> None:
-        """Read some of the records whose rows are presumed right, and correct those. No query waits for the rest."""
+        """Read a few of the records whose rows come from an earlier process, and correct those rows.
+
+        Queries do not wait for this check, and use the unchecked rows meanwhile.
+        """
 
         def check() -> None:
             if self.has_unchecked:

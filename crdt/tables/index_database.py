@@ -5,6 +5,9 @@
 
 SQLite counts a range by walking it. So each column also has *buckets* in memory: ranges of keys with their numbers of
 rows. A count adds up whole buckets, and walks only those at its two ends.
+
+The *key* of a value is bytes that sort as the value does (``index_keys``). Its *amount* is the number that a sum adds
+(``planner.amount_of``). For the indexed field N, they are in the SQL columns ``kN`` and ``aN``.
 """
 
 from __future__ import annotations
@@ -42,7 +45,7 @@ class Buckets(msgspec.Struct, array_like=True):
         return KeySpan(column, self.starts[at], self.starts[at + 1] if at + 1 < len(self.starts) else END)
 
     def drop_empty(self) -> None:
-        """Of several empty buckets in a row the first stays, since it ends the one before it."""
+        """Merge adjacent empty buckets. The first of them stays, since its start is the end of the bucket before it."""
         kept = [at for at, count in enumerate(self.counts) if not at or count or self.counts[at - 1]]
         self.starts = [self.starts[at] for at in kept]
         self.counts = [self.counts[at] for at in kept]
@@ -78,7 +81,7 @@ class IndexDatabase:
         connection.execute("CREATE TABLE IF NOT EXISTS notes (name TEXT PRIMARY KEY, value BLOB)")
         raw = self.note("totals")
         self.totals = Totals((), []) if raw is None else msgspec.msgpack.decode(raw, type=Totals)
-        self.uncommitted = 0  # rows
+        self.uncommitted = 0  # about how many rows have changed since the last commit
         if raw is None:
             self.clear(())
 
@@ -275,4 +278,5 @@ def _conditions(spans: Sequence[KeySpan]) -> tuple[str, list[bytes]]:
 
 
 def _marks(count: int) -> str:
+    """Return ``count`` placeholders for the parameters of an SQL statement."""
     return ", ".join("?" * count)

@@ -38,6 +38,7 @@ class KeySpan(NamedTuple):
 
     @property
     def has_one_key(self) -> bool:
+        # Appending a zero byte gives the smallest key that is greater.
         return self.high == self.low + b"\0"
 
 
@@ -62,7 +63,8 @@ def key_of(value: Any) -> bytes:
 
 def is_exact(value: Any, key: bytes) -> bool:
     """Whether all values with ``key``, which is that of ``value``, are equal to it."""
-    # In an hour that its zone repeats, a datetime equals none of another zone.
+    # When daylight saving time ends, an hour repeats. Python treats a datetime in that hour as unequal to all of other
+    # zones (PEP 495), although the same instant has the same key.
     has_changing_offset = isinstance(value, datetime) and not isinstance(value.tzinfo, timezone | None)
     return key < HASHED and not has_changing_offset
 

@@ -1,6 +1,10 @@
 """Converts the records of a program to the plain values that a document stores, and back.
 
 Each record is read back before it is written. So a table rejects a record that it could not return later.
+
+A *model* is the class of the records. A ``Form`` describes a type annotation (``typed.forms``), and a ``Shape`` the
+shared type that stores it. An *item* is a model or dict inside a list. An empty list, set, text or map in an item is
+not stored, and neither is a counter at 0, so reading adds those fields back.
 """
 
 from __future__ import annotations
@@ -34,6 +38,7 @@ from crdt.types.placeholders import EMPTY
 
 FLAT_CLASSES = frozenset({*SCALARS, Decimal, date, datetime, time, timedelta})
 
+# Matches one step in the path of a ``Mismatch``: an index, a key in brackets, or a dot and a name.
 _STEP = re.compile(r"\[(\d+)\]|\['?([^\]']*)'?\]|\.([^.\[]+)")
 _INTEGER = re.compile(r"-?\d{1,20}")
 
@@ -71,11 +76,14 @@ class Model:
             )
         self.forms = {field.name: field.form for field in root.fields if field.name}
         self.names = {key: field.name for key, field in fields_by_key(root).items() if field.name}  # by stored key
+        # Such a model cannot read the stored form as it is: keys are stored as strings, and another version of the
+        # model may have written further fields.
         is_particular = any(_has_int_keys(form) or _forbids_unknown(form) for form in converter.forms)
         is_nested = any(part.fields for form in self.forms.values() for part in form.below())
         self._needs_fitting = shapes.has_items or is_particular
         self._needs_walk = shapes.has_items or is_nested
-        # Such a record shares nothing with its plain form, and has no code that could run twice.
+        # ``record`` passes a flat record directly to msgspec. It needs no copy, since scalars are immutable. And the
+        # second attempt after an error is harmless, since the class has no code of its own.
         has_only_scalars = all(without_none(form).cls in FLAT_CLASSES for form in self.forms.values())
         is_plain = root.kind == "structure" and not hasattr(self.cls, "__post_init__") and not is_particular
         self._is_flat = has_only_scalars and is_plain and root.is_native
@@ -95,6 +103,8 @@ class Model:
         back = self.record(plain)
         if _is_equal(back, record):
             return plain
+        # The record has come back different. That is accepted if a validator has normalised a value, and a second round
+        # trip changes nothing more. A loss of data is rejected.
         normalised = self.plain(back, sources)
         is_stable = _is_equal(self.record(normalised), back)
         try:
@@ -133,7 +143,7 @@ class Model:
     def normalised(self, plain: Value) -> Value:
         try:
             return self.plain(self.record(plain), {})
-        except InvalidValue:  # it is being repaired
+        except InvalidValue:  # the caller may be about to overwrite an invalid record, which must be possible
             return known_fields(self.shape, plain)
 
     def query(
@@ -169,7 +179,10 @@ class Model:
         return limits
 
     def _limit(self, name: str, value: Any) -> Any:
-        """A limit need not be a value that the field could hold, so constraints and choices do not apply to it."""
+        """Convert one limit of a ``Range`` to the type of the field ``name``.
+
+        A limit need not be a value that the field could hold, so constraints and choices do not apply to it.
+        """
         form = without_none(self.forms[name])
         is_number = isinstance(value, int | float | Decimal)
         if value is None or form.kind == "choice" or (is_number and form.cls in (int, float)):
@@ -274,7 +287,11 @@ def _forbids_unknown(form: Form) -> bool:
 
 
 def _fitted(form: Form, shape: Shape, plain: Value, is_in_item: bool = False) -> Value:
-    """``plain`` as the model takes it: with numbers as keys, with the empty fields of items, without refused fields."""
+    """Adapt a stored value so that the model accepts it.
+
+    Keys become integers again where the model has those, and items get their empty fields back. Unknown fields are left
+    out if the model forbids them.
+    """
     form = without_none(form)
     if type(plain) is list and form.kind == "list":
         return [_fitted(form.parts[0], shape.entries or REGISTER, item, is_in_item=True) for item in plain]
@@ -317,7 +334,7 @@ def _walk(value: Any, plain: Value, sources: Sources) -> None:
 
 
 def _is_normalised(change: Difference, plain: Value) -> bool:
-    """Whether the value was stored, and a validator has made another of its type from it."""
+    """Whether a difference after reading back is a validator's normalisation, and not a loss in storing the value."""
     for step in _steps(change.path):
         try:
             plain = plain[str(step) if type(plain) is dict else step]

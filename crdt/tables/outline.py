@@ -39,6 +39,7 @@ LIMITS: dict[str, Callable[[Any, Any], bool]] = {  # by the names that msgspec a
     "min_length": lambda value, limit: len(value) >= limit,
     "max_length": lambda value, limit: len(value) <= limit,
 }
+# A pydantic model with any other option in its ``model_config`` counts as having checks that an outline lacks.
 _PYDANTIC_OPTIONS = frozenset(
     {"extra", "frozen", "title", "json_schema_extra", "from_attributes", "validate_assignment"}
 )
@@ -54,7 +55,7 @@ class ShapeOutline(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class FieldOutline(msgspec.Struct, frozen=True, omit_defaults=True):
-    """``default`` is empty unless the field has a constant one."""
+    """A field with the attribute ``name``, stored under ``key``. ``default`` holds its constant default, if any."""
 
     name: str
     key: str
@@ -174,7 +175,7 @@ class _TypeWriter:
 
 
 def _settings_of(item: Any) -> dict[str, Any]:
-    """What an item of ``Annotated`` demands of a value. A demand that has no name here has the name ""."""
+    """Return the constraints in an item of ``Annotated``, by name. An unknown item is returned under the name ""."""
     if isinstance(item, msgspec.Meta):
         names = (*LIMITS, "multiple_of", "pattern", "tz")
     elif type(item).__module__ == "annotated_types" and dataclasses.is_dataclass(item):
@@ -211,7 +212,7 @@ def _has_own_code(cls: Any) -> bool:
 
 
 def _constant(default: Any) -> tuple[Value, ...]:
-    """The plain form of a default. The marker of a factory has none."""
+    """Return the plain form of a default in a tuple, which is empty for a factory or a value that cannot be stored."""
     with suppress(InvalidValue):
         return () if hasattr(default, "factory") else (stored_form(default),)
     return ()

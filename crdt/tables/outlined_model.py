@@ -15,7 +15,9 @@ from crdt.tables.outline import LIMITS, FieldOutline, Outline, ShapeOutline, Typ
 from crdt.tables.shape import Shape
 from crdt.typed.plain import is_same
 
-OUTLINES_CACHED = 256  # of all clients of a process. One that is dropped gets a new index.
+# All clients of a process share the cache. Indexes are kept by model object, so an outline that was evicted gets a new
+# index at its next use.
+OUTLINES_CACHED = 256
 
 
 class OutlinedModel:
@@ -46,7 +48,7 @@ class OutlinedModel:
         return plain if plain is None or is_number or kind == "choice" else _read(TypeOutline(kind), plain)
 
     def column(self, name: str) -> FieldOutline:
-        """Raises ``InvalidValue``."""
+        """Return the scalar field ``name``. Raises ``InvalidValue`` if there is none."""
         if name not in self.columns:
             raise InvalidValue(f"the outline of the model has no column {name!r:.80}")
         return self.columns[name]
@@ -75,7 +77,7 @@ def _shape_of(outlines: tuple[ShapeOutline, ...]) -> Shape:
 
 
 def _read(outline: TypeOutline, plain: Value) -> Any:
-    """``plain`` with the classes of its leaves. Raises ``InvalidValue``."""
+    """Check ``plain`` against ``outline``, and convert its scalars to their classes. Raises ``InvalidValue``."""
     if plain is None and outline.is_optional:
         return None
     try:

@@ -19,7 +19,7 @@ from crdt.tables.query import UNORDERED, Query, Range, require_one_kind
 if TYPE_CHECKING:
     from crdt.tables.index_database import IndexDatabase
 
-IN_RECORD = b""  # the amount of a value that the index cannot hold
+IN_RECORD = b""  # stored in place of an amount that SQLite cannot hold; a sum then reads the record
 
 
 def amount_of(value: Any) -> Any:
@@ -111,7 +111,10 @@ class QueryPlan:
         return ids[query.offset :] if is_complete else None
 
     def _kinds(self, column: int) -> dict[str, str]:
-        """An id for the lowest and the highest kind of value in a column, apart from None."""
+        """Return the kinds of the lowest and the highest value in a column, each with the id of a record that has it.
+
+        None is left out. Keys sort by kind first, so if these two are of one kind, all values are.
+        """
         return {kind_of(key): id for key, id in self._database.ends(KeySpan(column, ORDERED, END))}
 
     def _has_order(self, column: int) -> bool:

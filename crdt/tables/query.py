@@ -89,7 +89,9 @@ def sort_key(value: Any) -> SortKey:
         if offset is None:
             return f"{noun} without a time zone", value
         if type(value.tzinfo) is not timezone:
-            value = value.replace(tzinfo=timezone(offset))  # in an hour that a zone repeats, it would equal nothing
+            # Python treats a datetime in the repeated hour at the end of daylight saving time as unequal to all of
+            # other zones (PEP 495). With a fixed offset it compares by its instant.
+            value = value.replace(tzinfo=timezone(offset))
         return f"{noun} with a time zone", value
     if isinstance(value, Decimal) and value.is_nan():
         return UNORDERED, 0

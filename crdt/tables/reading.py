@@ -43,17 +43,17 @@ from crdt.types.text import TextStore
 
 PARTS = "parts"
 CHANGED = "changed"
-ABSENT: Any = object()
+ABSENT: Any = object()  # stands for a missing record or field, since None is a valid value
 SHAPES_CACHED = 256  # most records of a table are created with the same parts
 
 Kind: TypeAlias = Literal["map", "list", "set", "text", "counter"]
-Parts: TypeAlias = dict[Keys, str | None]
+Parts: TypeAlias = dict[Keys, str | None]  # the kind by path in the record, or None if removed; () is the record itself
 
 
 class RecordPart(NamedTuple):
     path: tuple[str, ...]
     kind: Kind | None
-    amount: int = 0  # that a counter was created with
+    amount: int = 0  # the initial value of a counter, which is subtracted if a concurrent creation wins
 
 
 _DELETED = pack(None)
@@ -85,7 +85,8 @@ class StoredRecord:
         self.value: Value = ABSENT
         self.item_names: dict[Keys, list[Name]] = {}  # of each list with items
         self.created_with: frozenset[Keys] | None = None  # the first parts, if a table has created the record
-        self._replaced: dict[Keys, dict[Dot, int]] = {}  # the last operation and the amount of each earlier creation
+        # By part, the concurrent creations that have lost: the dot of the last operation of each, and its ``amount``.
+        self._replaced: dict[Keys, dict[Dot, int]] = {}
         table = doc.find((key,), MapStore)
         store = None if table is None else table.shown(id)
         self.store = store
@@ -149,7 +150,10 @@ class StoredRecord:
         return fields
 
     def without_remnants(self, store: Any, path: Keys, content: Any) -> Any:
-        """The ``content`` of the object at ``path``, as a table shows it."""
+        """Return ``content``, which was read from ``store``, without the elements that ``remnants`` lists.
+
+        For a counter, subtract the initial values of creations that have lost, and surplus copies of a default.
+        """
         if type(store) is CounterStore:
             for dot, amount in self._replaced.get(path, {}).items():
                 row = store.table.get(dot & INDEX_MASK)
@@ -164,7 +168,11 @@ class StoredRecord:
         return "".join(kept) if type(store) is TextStore else kept
 
     def remnants(self, store: Any, path: Keys) -> set[int]:
-        """The indices in a list or text of what was replaced, or was edited and removed at the same time."""
+        """Return the indices of the elements that a table hides in a list or text.
+
+        Those are the items that one replica removed while another edited them, and the elements of a creation that has
+        lost to a concurrent one.
+        """
         found: set[int] = set()
         if type(store) is ListStore and store.objects is not None:
             found.update(index for index, raw in enumerate(store.content()) if raw == REVIVED)
@@ -187,6 +195,7 @@ class StoredRecord:
         return next((store for store in parent.live(path[-1]) if not is_weak(store)), None)
 
     def _with_empty_parts(self, fields: dict[str, Value]) -> dict[str, Value]:
+        """Add an empty value for each part that the marks list and ``fields`` lacks. Empty objects are invisible."""
         for path, kind in sorted(self.parts.items()):
             parent: Any = fields
             for key in path[:-1]:

@@ -22,7 +22,7 @@ from crdt.tables.versions import undone
 from crdt.tables.writing import RecordWriter, delete_record, write_lacking
 from crdt.types.map import MapStore
 
-SMALL_RECORD_BYTES = 512  # such a record surely has keys, values and a change of allowed sizes
+SMALL_RECORD_BYTES = 512  # a record up to this size cannot exceed a size limit, so it needs no trial write
 
 
 class Rows:
@@ -78,7 +78,7 @@ class Rows:
             write_lacking(StoredRecord(self.doc, self.key, id), self._model.shape, plain)
 
     def add(self, plain: Value) -> str:
-        """Store it under a new id, and return that."""
+        """Store a record under a new id, and return the id. It is a timestamp and a hash of the actor's name."""
         author = hashlib.blake2b(self.doc.actor.encode(), digest_size=4).digest()
         id = base64.b32hexencode(self.doc.hlc.tick().to_bytes(8) + author).decode().rstrip("=").lower()
         self.put(id, plain)
@@ -93,7 +93,7 @@ class Rows:
                 self.put(id, plain)
 
     def try_out(self, id: str, plain: Value) -> None:
-        """Raise what the limits of a document would raise for this record."""
+        """Raise the error that storing this record would raise for its size. It writes only to a temporary document."""
         check_key(id)
         if self._model.shape.is_flat and packed_fields(plain) is not None:
             return
@@ -134,7 +134,7 @@ class Rows:
         return now, self.get(id)
 
     def delete(self, id: str) -> None:
-        """Raises ``KeyError``."""
+        """Delete a record. Raises ``KeyError`` if it is absent."""
         self.existing(id)
         delete_record(self.doc, self.key, id)
 

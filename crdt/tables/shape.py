@@ -1,4 +1,8 @@
-"""Chooses the shared type of each field of a model, which decides how concurrent edits of that field merge."""
+"""Chooses the shared type of each field of a model, which decides how concurrent edits of that field merge.
+
+Models and dicts become maps, lists and sets keep their type, and all else is a register. A *marker* in the annotation
+chooses a counter or a text instead, as in ``Annotated[int, Counter]``. A ``Form`` is a parsed annotation.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,8 @@ class Shape:
         self.fields: dict[str, Shape] = {}
         self.entries: Shape | None = None
         self.identity = "id"  # the field by which an item of a list is recognised
-        self.cls: type | None = None  # of a register whose equal values can be stored differently, as 3.4 and 3.40 are
+        # The class of a register whose equal values can be stored differently, such as the decimals 3.4 and 3.40.
+        self.cls: type | None = None
         self.is_frozen = False  # if so, a program changes an item by replacing it with another object
 
     @cached_property
@@ -56,8 +61,10 @@ class _Inside(Enum):
     """What contains a field. That limits the shared types that the field can have."""
 
     RECORD = auto()
-    ITEM = auto()  # of a list. It has no marks, so what can be removed from it is stored as one value
-    VALUE = auto()  # which is replaced as a whole
+    # A model or dict in a list. No marks record removals there (see ``reading``), so its optional fields and the
+    # entries of its dicts are registers.
+    ITEM = auto()
+    VALUE = auto()  # a plain value, which each write replaces as a whole
 
 
 class ShapeBuilder:

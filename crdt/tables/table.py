@@ -222,7 +222,7 @@ class Table(Mapping[str, Record], Generic[Record]):
         return f"Table({self._key!r}, {self._model.name})"
 
     def _index(self) -> Index:
-        """The index for a query, which must not leave out a record in silence."""
+        """Return the index for a query. If a record does not fit the model, log that, or raise in a strict table."""
         index = self._rows.index()
         if self._is_strict:
             for id, error in index.invalid(self._doc, limit=1).items():
@@ -240,7 +240,7 @@ class Table(Mapping[str, Record], Generic[Record]):
         return record
 
     def _member(self, actor: str) -> str:
-        """The name under which people know ``actor``."""
+        """Return the name to report for ``actor``. A bare document knows no members, so it is the actor itself."""
         return actor
 
     def _own_change(self, id: str, before: Value, after: Value) -> RecordChange[Record]:
@@ -274,7 +274,10 @@ class Edit(AbstractContextManager[Record]):
         RecordWriter(stored, table._model.shape, EditOrigin(self._read, self._sources)).edit(self._old, new)
 
     def own_writes_at_stake(self) -> list[str]:
-        """The plain fields that the block has changed, and that other code has written to this document meanwhile."""
+        """Return the register fields in which this edit would overwrite a newer write of the same actor.
+
+        Other code has then written to them while the block was open. The blocking API logs a warning for that.
+        """
         table = self._table
         if self._version == table._doc.version():
             return []

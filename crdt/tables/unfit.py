@@ -7,7 +7,9 @@ from collections.abc import Hashable
 
 from crdt.core.errors import InvalidValue
 
-CAUSES_MAX = 10  # for one table. The text of a validator may contain the value, and then each record is a cause.
+# The most warnings for one table. A *cause* is an error message and its field. The message of a validator may contain
+# the value, so without a limit each record could log a warning.
+CAUSES_MAX = 10
 
 log = logging.getLogger("gossamer")
 

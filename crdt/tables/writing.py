@@ -1,4 +1,11 @@
-"""Creates, changes and deletes one record. ``reading`` explains the marks."""
+"""Creates, changes and deletes one record.
+
+A *part* is a map, list, set, text or counter in a record. *Marks* are hidden registers that list which records and
+parts exist. *Remnants* are what a concurrent edit leaves of a deleted one. ``reading`` has the rules for all three.
+
+An edit works with three versions of a value. The program began with ``old`` and made ``new``, and the document has
+``now``. Only the difference between ``old`` and ``new`` is written, so that the edits of others stay.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +38,7 @@ def delete_record(doc: DocumentWriter, key: str, id: str) -> None:
 
 
 def remove_remnants(doc: DocumentWriter, key: str, id: str) -> None:
+    """Delete the record's fields, and the marks of its edits and expansions. The caller writes ``records/ID``."""
     delete(doc, (key, id))
     delete(doc, (TABLE_MARKS + key, PARTS, id))
     delete(doc, (TABLE_MARKS + key, CHANGED, id))
@@ -103,7 +111,10 @@ class RecordWriter:
         return True
 
     def _keep_if_empty(self, value: dict[str, Value]) -> None:
-        """Mark a record without a register, or it would vanish. Others get no mark, so a plain map can delete them."""
+        """List the record itself as a part if it has no register, since it would vanish once its parts are empty.
+
+        Other records are not listed, so that deleting their key through a plain map still deletes them.
+        """
         if _can_vanish(self._shape, value):
             self._mark((), "map")
 
@@ -139,7 +150,7 @@ class RecordWriter:
             assign(self._doc, place, new)
             return
         if kind == "text" and self._origin.base is not None and now == new:
-            return  # the form was sent twice
+            return  # the same save was made before, and repeating it would insert the text twice
         if shape.kind_for(old) != kind:
             old = EMPTY[kind]
         elif shape.kind_for(now) != kind and path in self._removed_since:
@@ -198,6 +209,7 @@ class RecordWriter:
             delete(self._doc, (TABLE_MARKS + key, PARTS, id, key_for(list(part))))
 
     def _remove(self, path: Keys) -> None:
+        """Delete the field at ``path``, and mark as removed what a concurrent edit or default could bring back."""
         place = (*self._stored.path, *path)
         store = shown_at(self._doc, place)
         can_return = store is not None and (store.kind != "register" or is_weak(store))
@@ -221,7 +233,8 @@ def write_lacking(stored: StoredRecord, shape: Shape, value: dict[str, Value]) -
         _expand_plain_value(stored)
     # Inside a default, which is one value, there is no place for a field.
     lacking = [(path, field, entry) for path, field, entry in lacking if _is_live_map(doc, path[:-1])]
-    # A field that may become an object gives way to that, like the field of a plain record.
+    # A field whose shape is not a register gets ``EXPANDED_STAMP``. It then counts as weak, so readers prefer the
+    # object that an edit creates there.
     for is_register, stamp in ((True, max(doc.hlc.weak(), EXPANDED_STAMP)), (False, EXPANDED_STAMP)):
         with doc.weakly(stamp):
             for path, field, entry in lacking:
