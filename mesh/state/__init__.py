@@ -15,7 +15,11 @@ The package uses these terms:
     floor     the position up to which a log is folded; its *head* is the position up to which it is applied
     cut       one position in each log; in a commit, a range of keys to delete (``Cut``)
     trunk     a document without its large maps, which are stored in *blocks* and read on demand
-    visitor   a node without a disk
+    spool     a buffer that moves to a file when it grows large
+    visitor   a node without a disk; one that also has ``alone=False`` is a *guest*
     counted   of a member: confirmations and folds take it into account (``members/quorum.py``)
     holder    a member that has a copy of a *partial* space, which not all members have
+    keeper    a holder that was chosen to store the space, whether or not its program uses it
+    limited   of a stream: it is partial, or in a private namespace, so it bypasses the overlay
+    vouch     a node vouches for a space if it may write all of it; other nodes then accept its snapshots
 """

@@ -1,7 +1,7 @@
 """Computes the cut of a statement that ends a right: how far the logs that were written under it still count.
 
 A cut that is too low undoes confirmed writes, and one that is too high lets the writer continue. So the node asks the
-other members for their positions first. The methods receive the answers as ``heard``.
+other members for their positions first. The methods receive the answers, by member, as ``heard``.
 """
 
 from __future__ import annotations
@@ -83,7 +83,11 @@ class Cuts:
         return cut.pack(keys, [*self.positions(keys, self._me), *self._believed(keys, heard or {})], privacy)
 
     def _believed(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]) -> list[Position]:
-        """Return the positions of this node and of other writers. A false one would let ``keys`` continue to write."""
+        """Return the reported positions that may enter the cut: this node's, and those from writers of that space.
+
+        Reports from readers and from ``keys`` themselves are ignored, since a position that is too high would let
+        ``keys`` continue to write.
+        """
         believed = []
         for member, positions in heard.items():
             for stream, origin, seq in positions:
@@ -105,10 +109,14 @@ class Cuts:
     def unreported(
         self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]
     ) -> tuple[str, list[NodeId]] | None:
-        """Return a partial space in which only silent members may have confirmed writes of ``keys``, and these members.
+        """Return a partial space whose cut might undo confirmed writes of ``keys``, and its silent holders.
 
-        ``confirm`` skips offline holders only with ``replicas`` keepers online, so it takes that many among the silent
-        ones and the authors. If those are most of the mesh, they may have chosen keepers that are not listed here.
+        A member is *silent* if it has not answered, or if it reports more than the cut will have. ``confirm`` ignores
+        offline holders only while ``replicas`` keepers are online. So a confirmed write can be missing from all answers
+        only if the silent members and the authors are that many, or if no complete copy was reported.
+
+        If most of the mesh is absent, it may have chosen keepers that this node's directory does not list. Every absent
+        member is then treated as a possible holder.
         """
         trust = self._rights.trust
         network = self._services.network
@@ -174,7 +182,11 @@ class Cuts:
     def is_inside(
         self, namespace: str, before: Mapping[NodeId, Sequence[Position]], heard: Mapping[NodeId, Sequence[Position]]
     ) -> bool:
-        """Whether the ``insiders`` that were ``heard`` have all that members had of the namespace ``before``."""
+        """Whether the namespace's data has reached the members that will keep access to it.
+
+        ``before`` and ``heard`` are two rounds of reports. Each log must be at least as long on one of the ``insiders``
+        in ``heard`` as it was on any writer in ``before``.
+        """
         inside = _ends(heard[member] for member in self.insiders(namespace, heard))
         return all(inside.get(log, 0) >= seq for log, seq in self._ends_in(namespace, before).items())
 

@@ -14,9 +14,10 @@ log = logging.getLogger("gossamer.node")
 
 
 class DiskStatus:
-    """The status begins when a fault lasts or recurs in the period after it, and ends after a period without one.
+    """Checks the journal every ``PERIOD_NS`` after a failed commit, until a whole period has passed without a fault.
 
-    An almost full disk may store the journal's probe and fail the next commit, so one success is not enough.
+    The node announces "full" if the fault still exists at a check, or has recurred since the last one. One successful
+    commit does not end that status, because an almost full disk may store a small commit and fail the next.
     """
 
     def __init__(self, services: Services) -> None:

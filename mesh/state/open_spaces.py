@@ -189,6 +189,7 @@ class OpenSpaces:
             is_coming = network.lacks(DECISIONS) or network.announcers(DECISIONS, self._quorum.may_deliver)
             return not network.joining.awaits("directory") and not is_coming
 
+        # This node's own disk counts as one.
         if disks > self._services.has_disk:
             await self._fetch_from_disks(space, disks, timeout_s)
         if network.joining.awaits("directory") and not space._replica.doc.clock:
@@ -222,6 +223,7 @@ class OpenSpaces:
             logger.warning("space %r may lack values, as this node has not joined its mesh: %s", replica.title, remedy)
 
     async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None:
+        """Implement ``Space.close``: hand over a partial space, and only flush any other."""
         if replica.writer.is_closed:
             return
         replica.writer.check_home()

@@ -391,9 +391,9 @@ class Space(Objects):
         before it heard of the space. Further calls return at once until the space is closed. Any other space has all
         that this node's neighbours have announced.
 
-        The first fetch of a space waits through a cut for all that was announced to this node. Any member may deliver
+        The first fetch of a space waits for all that was announced here, even in a partition. Any member may deliver
         that. If none does, the wait ends when the member that announced it is retired or has left without a disk, or
-        when its lease ends while the mesh is not unreached.
+        when its lease ends while this node is not cut off from the mesh.
 
         Raises ``SpaceNotReady`` after ``timeout`` seconds; None means no limit. While the mesh is unreached and no
         first fetch waits, an ordinary space on a node with a disk is ready with what it has instead, unless the node
@@ -427,7 +427,7 @@ class Space(Objects):
         await self._replication.release(self, self._replica, to_seconds(timeout))
 
     def rejected_writes(self) -> list[LostWrite]:
-        """Return the writes of this node that reached its disk but could not be merged, oldest first.
+        """Return the writes of this node that reached its disk but could not be merged, in order within each log.
 
         The event ``WritesLost`` reports them. They stay on disk until you call ``clear_rejected_writes``. Raises
         ``StorageFault`` if reading from disk fails.

@@ -62,7 +62,7 @@ INTERNAL = (DECISIONS, DIRECTORY)  # these do not count towards ``spaces_max``
 class Spaces:
     """Creates and removes the replicas of a node, and connects the parts that work on all of them.
 
-    Every member holds every space of its mesh, except the partial ones. Callers use the public parts directly, on
+    Every member holds every space of its mesh, unless it is partial or private. Callers use the public parts on
     the event loop. ``on_recount`` is called when the set of members that count may have changed.
     """
 
@@ -582,7 +582,7 @@ class Spaces:
         self.reception.verifier.wake()
 
     def _on_volume_full(self) -> None:
-        self._decisions.apply_new()  # another member's drop frees space, but cannot be stored before it has
+        self._decisions.apply_new()  # another member's drop cannot be stored until acting on it has freed space
         for replica in list(self._replicas.values()):
             replica.perform(shrink(replica.state))
 

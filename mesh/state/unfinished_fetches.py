@@ -9,7 +9,7 @@ from mesh.state.disk.journal import Journal, nothing
 from mesh.transport.base import Records, StorageFault
 
 PREFIX = records.stream_key("mesh.unfinished-fetches")  # a store, with a key for each stream
-NIL = b"\xc0"  # None, packed
+NIL = b"\xc0"  # None in MessagePack; only the keys matter
 
 
 def load_unfinished(storage: Records) -> set[str]:

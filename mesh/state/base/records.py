@@ -1,4 +1,4 @@
-"""The layout of a node's database: each table, its key, and its value.
+"""The tables in which spaces and stores keep their data: the name of each, its key, and its value.
 
     own     stream                     log id of this node's current log (8 bytes), written with its first frame
                                        and followed by the id of the last restore, if any (``restore_mark.py``)
@@ -17,7 +17,7 @@
                                        (``rejected_writes.py``)
     undone  stream, origin             the document in which such frames were folded, a large one in pieces
     store   name of a store, key       what an application keeps for itself (``store.py``)
-    counted node                       whether that member has a disk and was met (one byte), seconds away (5 bytes)
+    counted node                       flags (1 byte), seconds away (5 bytes) and name of a member (``quorum.py``)
     former  node                       the name of a member with a disk that no longer counts (``former_disks.py``)
     absent  node, or b"clock"          the running time in ms since which a writer is absent (``absences.py``)
     meta    b"probe"                   written to test whether commits succeed again
@@ -102,17 +102,17 @@ def after_prefix(prefix: bytes) -> bytes:
 
 
 def cut_all(stream: str, *, spare: tuple[str, ...] = ()) -> list[Cut]:
-    """Remove all that is kept of a stream, except in the tables ``spare``."""
+    """Return the ranges of keys that delete a stream from all tables, except those listed in ``spare``."""
     key = stream_key(stream)
     tables = OWN, FRAMES, BASE, BLOCKS, SPARE, FORKS, APART, UNSENT, FOLDED, ENDS, *REJECTED
     return [(table, key, after_prefix(key)) for table in tables if table not in spare]
 
 
 def cut_up_to(slot: Slot, seq: int) -> Cut:
-    """Remove the frames of a log that end at or before ``seq``."""
+    """Return the range of keys of the frames of a log that end at or before ``seq``."""
     return FRAMES, frame_key(slot, 0), frame_key(slot, seq + 1)
 
 
 def cut_from(slot: Slot, seq: int) -> Cut:
-    """Remove the frames of a log that end at or after ``seq``."""
+    """Return the range of keys of the frames of a log that end at or after ``seq``."""
     return FRAMES, frame_key(slot, seq), after_prefix(log_key(slot))

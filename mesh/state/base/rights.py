@@ -11,6 +11,9 @@ The answer depends only on the signed statements, and not on a clock, so all mem
    both, and ends with either.
 5. When a namespace becomes private, its logs end at that statement's cut, unless their writer was *inside*, which
    means that it had a grant for the namespace. The cut marks those grants, and the log ends with them.
+
+A *cut* is a set of positions in logs, signed by an administrator (``mesh/trust/cut.py``). A member's *own entries* are
+the keys that describe it in the mesh's internal spaces, such as its groups. Even a reader may write those.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from mesh.trust.trust import Right, Trust
 
 UNLIMITED = 1 << 62
 OWN_ENTRIES = b"self"  # the prefix of the id of a log that changes only its writer's own entries
-GRANT_BYTES = 4  # of a grant's id, with which the ids of its logs begin
+GRANT_BYTES = 4  # the id of a log begins with this many bytes of the id of its grant
 CACHED_LIMITS_MAX = 8192  # the size of the cache of limits
 
 # The spaces in which a member without the right to write has entries, and the operations that change only these.
@@ -78,11 +81,14 @@ class WriteRights:
         return limit
 
     def _limit_of_right(self, stream: str, origin: Origin) -> int:
+        """Return how far a log counts by the right that its id names, ignoring any revocation of its writer."""
         trust = self.trust
         key = origin.node
         title, _ = read_stream(stream)
         if origin.log.startswith(OWN_ENTRIES):
             return UNLIMITED if title in _IS_OWN and key in trust.standings else 0
+        # ``public`` is the limit that the log would have in a public namespace. ``private`` applies the cuts at which
+        # its namespace became private.
         privacy = trust.privacy_cuts.get(_namespace(title) or "", [])
         if rights := self.grants_of(origin):
             if not _covers(rights, title):
@@ -109,7 +115,11 @@ class WriteRights:
         return max((self._limit_of_grants(choice, stream, origin, privacy) for choice in inside), default=0)
 
     def marks(self, namespace: str) -> list[Position]:
-        """Return marks for the present grants of the nodes inside. ``Privacy`` has no date, so its cut lists them."""
+        """Return the entries by which the cut of a ``Privacy`` records the present grants of the nodes inside.
+
+        That statement has no date, so dates cannot show which grants were valid when it was signed. Each such grant is
+        therefore listed in the cut as if it were a log, at position 1.
+        """
         marks = []
         for key, standing in self.trust.standings.items():
             unwithdrawn = (right for right in self.trust.grants(key) if not right.cuts)
@@ -157,7 +167,7 @@ class WriteRights:
         return granted or ([OWN_ENTRIES] if title in _IS_OWN else [])
 
     def is_current(self, stream: str, origin: Origin) -> bool:
-        """Whether a log lasts as long as a right that its author has now, so that it need not begin another."""
+        """Whether a log is covered by a right that its author has now. If not, the author has to begin a new log."""
         key = origin.node
         title, _ = read_stream(stream)
         rights = self.grants_of(origin)
@@ -235,6 +245,7 @@ def _choices(rights: Sequence[Right]) -> Iterator[tuple[Right, ...]]:
 
 
 def _prefix(rights: Sequence[Right]) -> bytes:
+    """Return the bytes with which the id of a log begins that is written under ``rights``."""
     return (rights[0].id if len(rights) == 1 else fingerprint(*(right.id for right in rights)))[:GRANT_BYTES]
 
 
@@ -256,6 +267,7 @@ def _until_ms(rights: Sequence[Right]) -> int:
 
 
 def _is_inside(rights: Sequence[Right]) -> bool:
+    """Whether a result of ``_choices`` includes a grant for a namespace, which always comes last."""
     return rights[-1].grant.kind == "namespace"
 
 

@@ -59,7 +59,7 @@ class Services:
     reach: Callable[[NodeId, LinkMessage], bool]  # to any member, over its link or relayed by others
     on_fault: Callable[[NodeId, str], None]  # a peer has sent what no correct node sends
     trust: Trust | None = None  # in a mesh by invitation
-    is_shut_out: Callable[[], bool] = lambda: False  # members refuse this node as revoked, which is no proof
+    is_shut_out: Callable[[], bool] = lambda: False  # members refuse this node as revoked; it may lack the statement
     is_clone: Callable[[], bool] = lambda: False  # it is refused, since another process had its key first
     has_disk: bool = True
     dangers: Dangers = field(default_factory=Dangers)
@@ -105,7 +105,10 @@ class Services:
         return self.trust is not None and self.trust.is_revoked(self.identity.id)
 
     def in_place_bytes_max(self) -> int:
-        """Return the largest size of a base that is written in place. It is 0 unless the volume is almost full."""
+        """Return how large a base may be to be written in the same commit that deletes the old one.
+
+        The result is 0 unless the volume is almost full. ``replica/base.py`` describes both ways to write a base.
+        """
         space = disk_space(self.storage)
         if space is None or not (self.journal.is_full or space.free < 4 * space.headroom):
             return 0

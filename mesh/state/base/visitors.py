@@ -1,6 +1,6 @@
 """The ids of the logs of visitors. A visitor is a node without a disk: it has a new key in each run.
 
-Its log ids are therefore counted, not drawn at random, and add almost nothing to a compressed list of names. Their
+Since the key is new, a counter is enough to make its log ids unique, and it compresses better than random bytes. The
 prefix shows any member that the writer has no disk, also when the member table has long forgotten it.
 """
 

@@ -1,7 +1,7 @@
-"""Hashes what decides the rows of an index, so that a stored one is used only by the code that has built it.
+"""Hashes the code that computes an index, so that a stored index is not used after that code has changed.
 
-That is the fields of the model and the source of its module. A validator may call anything, so for a model with code of
-its own it is also the source of all modules of the application that this module imports, directly or not. That
+The hash covers the fields of the model and the source of its module. A validator or a factory may call anything. So for
+a model that has one, the hash also covers all modules of the application that its module imports, directly or not. That
 still misses settings and data files, so the rows of such a model are also checked against the records (``Index``).
 """
 

@@ -17,7 +17,7 @@ from mesh.transport.spool import Bytes, Spool, Spools
 PIECE_BYTES = CHUNK_BYTES_MAX  # so that each piece of a snapshot is sent as one message
 NAME_BYTES = 8
 HEAD = b"\x02"  # the first byte of a head; a snapshot begins with a MessagePack array, and so with another byte
-MARK_BYTES = 64  # a signature, or all of a head
+MARK_BYTES = 64  # the last bytes of a record identify it: they are a snapshot's signature, or a whole head
 _END = b"\xff" * (NAME_BYTES + 5)  # above every name and number
 
 
@@ -75,7 +75,11 @@ def strays(disk: Records, table: str, key: bytes, current: list[Cut]) -> list[Cu
 
 
 class Whole:
-    """A value that is read piece by piece. ``head`` is the value itself, unless ``read`` returns its pieces."""
+    """Gives a sender the pieces of a value one by one.
+
+    Without ``read``, ``head`` is the value itself. With ``read``, the last 4 bytes of ``head`` are the number of
+    pieces, and ``read(number)`` returns one of them.
+    """
 
     def __init__(
         self,

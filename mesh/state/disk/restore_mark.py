@@ -25,6 +25,7 @@ class RestoreMark(Struct, array_like=True):
     is_copy: bool
     id: bytes = b""
     at_ms: int = 0
+    # The steps of recovery that the node has completed since the restore.
     has_former_writes: bool = False  # it has fetched what it wrote after the backup, as far as any member has that
     has_rights: bool = False  # its new logs have the rights of the former ones in bounded counters
     has_rejoined_voters: bool = False  # it votes with a new log, or is no voter
@@ -56,7 +57,7 @@ def read_mark(storage: Records) -> RestoreMark | None:
 
 
 def open_mark(storage: Storage, env: Env) -> RestoreMark | None:
-    """Return the mark for a node that starts."""
+    """Return the mark, if there is one. The first start after a restore also chooses and stores its id."""
     mark = read_mark(storage)
     if mark is not None and not mark.id:
         mark.id = env.entropy(ID_BYTES)

@@ -1,13 +1,16 @@
 """Decides which commits still fit on the volume, so that a node can always start and delete.
 
-In SQLite a delete needs space too, for its log. So a node stops writing before the volume is full:
+In SQLite a delete needs space too, for the write-ahead log. So a node stops writing before the volume is full:
 
     free space                  what is committed
     above the headroom          everything
     above half of the headroom  small commits, such as the change that deletes a key or drops a space
     less                        commits that free space, and the first small ones after a start
 
-The last kind may use the reserve. All of this runs on the disk's thread, except for ``measure``.
+The *headroom* is the space that large writes must leave free. The *reserve* is a file that occupies space, and is
+emptied for the duration of a commit that needs it (``volume.py``). The last kind of commit may use the reserve.
+
+All of this runs on the disk's thread, except for ``measure``.
 """
 
 from __future__ import annotations
@@ -21,15 +24,15 @@ from pathlib import Path
 from mesh.base.sizes import show_size
 from mesh.state.disk.volume import BLOCK_BYTES, LOW_BYTES_MAX, DiskSpace, Reserve, VolumeFull
 
-SMALL_BYTES = 8 << 10
+SMALL_BYTES = 8 << 10  # a commit that writes at most this many bytes counts as small
 COMMIT_BYTES = 16 << 10  # roughly what even the smallest commit adds to the log
 UNMEASURED_BYTES = 8 << 20  # written between two measurements, while the volume is far from full
 NEAR_BYTES = 4 * UNMEASURED_BYTES  # with less than this above the headroom, every commit is measured
 START_COMMITS = 32  # small commits that may use the reserve after a start
-SHRINK_PAGES = 64  # moved in one commit, whose log has to fit into the reserve
-SHRINK_STEPS = 128  # the most after one commit, since the next commit has to wait for them
-AMPLE_UNUSED_PAGES = 4096  # 16 MiB; fewer are kept for later writes where space is ample
-AMPLE_SHRINK_PAGES = 512  # moved in one commit there
+SHRINK_PAGES = 64  # pages that one step of vacuuming frees; its log has to fit into the reserve
+SHRINK_STEPS = 128  # at most this many steps follow a commit, since the next commit has to wait for them
+AMPLE_UNUSED_PAGES = 4096  # 16 MiB; with ample space, vacuuming begins only at this many unused pages
+AMPLE_SHRINK_PAGES = 512  # replaces ``SHRINK_PAGES`` on a volume with ample space
 INCREMENTAL = 2  # a value of ``PRAGMA auto_vacuum``
 REMEDY = "Free space there, enlarge the volume, or remove blobs, spaces or finished tasks: `gossamer doctor` shows how"
 
@@ -43,7 +46,7 @@ class SpaceBudget:
         self._unmeasured = 0  # bytes that may still be written without a measurement
         self._start_commits = 0
         self._erases: bool | None = None  # whether this build of SQLite overwrites what is deleted
-        self._unused_max: int | None = None  # bytes of free pages that the database may keep
+        self._unused_max: int | None = None  # bytes of free pages that the database may keep; None with ample space
 
     def opening(self) -> AbstractContextManager[None]:
         """Return a context in which to open the database, which needs space for its log and the log's index."""

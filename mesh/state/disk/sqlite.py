@@ -25,11 +25,11 @@ from mesh.transport.system.private_files import make_private, make_private_folde
 
 FILE = "state.db"
 LOCK = "lock"
-SUSPECT = "state.suspect"  # it exists if the next start has to check all pages
-CHECKED_BYTES_MAX = 16 << 20  # of a file that is checked at each start, in about 10 ms
-CHECK_BYTES = 8
+SUSPECT = "state.suspect"  # this file marks that damage was found, so the next start checks all pages
+CHECKED_BYTES_MAX = 16 << 20  # a file up to this size is checked at each start, which takes about 10 ms
+CHECK_BYTES = 8  # the length of the checksum that precedes each stored value
 DAMAGED_MAX = 65_536  # records that ``damaged`` lists; further ones are not listed, and are still never returned
-ROWS = (256, 64, 16, 4, 2, 1)  # of one statement: few sizes, so that each is prepared once
+ROWS = (256, 64, 16, 4, 2, 1)  # the numbers of rows in a statement; they are few, so each is prepared only once
 FREE_BYTES = 16 << 20  # a file is compacted at a start if more than this, and more than half of it, is unused
 _SHRINKABLE = "PRAGMA auto_vacuum = INCREMENTAL"  # takes effect in a new file, or with the next VACUUM
 _REMEDY = "move it aside and start again: the node fetches its state from its peers, and writes a new log"
@@ -126,7 +126,7 @@ class SqliteStorage:
     first written.
 
     A file with broken pages is salvaged into a new one, and kept as ``state.db.broken-N``. It is unknown which records
-    were lost, so ``damaged`` then lists each table with the key ``b""``. If that fails too, it raises ``StorageFault``.
+    were lost, so ``damaged`` then lists each table with the key ``b""``. A failed salvage raises ``StorageFault``.
 
     Writes to a file that was removed or replaced succeed, but the next start would not find them. So each commit checks
     that the files are still those that were opened.

@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol, runtime_checkable
 from mesh.transport.base import Cut, StorageFault
 
 RESERVE = "state.reserve"
-BLOCK_BYTES = 256 << 10  # enough to start a small node
+BLOCK_BYTES = 256 << 10  # the reserve grows in steps of this size, and one is enough to start a small node
 RESERVE_BYTES_MAX = 32 << 20  # guess: the log of the largest commit that deletes blobs
 HEADROOM_BYTES_MAX = 64 << 20
 LOW_BYTES_MAX = 5 << 30  # about what the default limits of a node add up to; ``deploy/alerts.yml`` has it too
@@ -75,7 +75,7 @@ def disk_space(storage: object) -> DiskSpace | None:
 
 
 class Reserve:
-    """A file that holds space which other programs cannot take. It is as large as the volume allows."""
+    """A file that occupies disk space, so that the node can still start and delete when the volume is full."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / RESERVE
@@ -92,7 +92,7 @@ class Reserve:
 
     @contextmanager
     def released(self) -> Iterator[None]:
-        """Free its space for the block only, since the program that has filled the volume may still be writing."""
+        """Empty the file during the ``with`` block, and refill it afterwards, before another program uses the space."""
         self._released = max(self._released, self._size())
         with suppress(OSError):
             os.truncate(self._path, 0)

@@ -12,7 +12,8 @@ class Audience:
     """A *limited* stream is never named or sent to the overlay. There are two kinds:
 
     - ``partial`` streams, which any member may hold. The directory lists those that do.
-    - Spaces for whose name ``members`` returns a set. Exactly these hold it, and the directory does not list it.
+    - Spaces in a private namespace. Their holders are ``fixed``: they are the set that ``members`` returns for the
+      name of the space. The directory does not list them.
 
     ``may_keep`` returns whether a member may be a keeper of a partial space. After a change of either function, call
     ``Holders.audience_changed``.

@@ -3,7 +3,7 @@
 It is an ordinary space, so every member has it. Each key is a register, and consists of the id of the member that
 writes it, one of the verbs below, and a subject.
 
-Any member may delete a key that is out of date. A member that misses one of its own writes it again.
+Any member may delete a key that is out of date. If the key was still needed, its member writes it again.
 """
 
 from __future__ import annotations

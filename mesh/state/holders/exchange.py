@@ -2,6 +2,9 @@
 
 Unlike ``mesh.protocol.antientropy`` it needs no link, so any message may be lost. Each question has a number, and is
 repeated until it is answered. An answer also reports what is on the partner's disk, for ``ready`` and hand-overs.
+
+A *partner* is another holder with which this node exchanges changes. A *question* is a ``Compare`` message, and its
+*answer* is one or more ``Holds`` messages. Missing frames are then *requested* with ``Want``.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ class Partner:
     # The complete answers.
     answer: Holds | None = None  # the last one
     logs: dict[Origin, Position] = field(default_factory=dict)  # the positions in it
-    first: dict[Origin, Position] | None = None  # the positions when this node began to fetch the space
+    first: dict[Origin, Position] | None = None  # the positions that this node must reach for ``has_fetched``
 
     def needs_question(self, now: int) -> bool:
         return now >= self.again_at if self.number else self.is_due
@@ -94,7 +97,11 @@ class Exchange:
         self.compare(self.partners)
 
     def step(self, invitation: Callable[[NodeId], int], *, is_leaving: bool) -> None:
-        """Send the questions and requests that are due."""
+        """Send the questions and requests that are due.
+
+        ``invitation`` returns the number of keepers for a partner that should be one of them, and 0 for any other. With
+        ``is_leaving``, the partners commit without delay, since this node waits until they have its data on disk.
+        """
         self._fetch()
         now = self._env.mono()
         due = [node for node, partner in self.partners.items() if partner.needs_question(now)]
@@ -151,6 +158,8 @@ class Exchange:
             return
         positions = partner.mine if answer.is_same else partner.pages
         partner.logs = {Origin(position.origin): position for position in positions}
+        # The target stays fixed, so that a fetch ends although the partner continues to write. It moves only when the
+        # partner has completed its own fetch, since its earlier answer covered just a part of the space.
         if partner.first is None or (partner.answer is not None and answer.is_complete > partner.answer.is_complete):
             partner.first = partner.logs
         partner.answer = answer

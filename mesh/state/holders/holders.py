@@ -1,4 +1,9 @@
-"""All partial spaces of one node: passes events and messages to them, and lets callers wait for them."""
+"""All partial spaces of one node: passes events and messages to them, and lets callers wait for them.
+
+A *holder* is a member with a copy of a space, and a *keeper* is a holder that was chosen to store it. An *invitation*
+is a ``Compare`` message that asks its receiver to become a keeper. In a *hand-over*, a holder waits until the keepers
+have all its data, before it deletes its copy or stops.
+"""
 
 from __future__ import annotations
 
@@ -29,11 +34,11 @@ from mesh.state.replica.replica import Replica
 from mesh.transport.base import MILLISECOND, SECOND, StorageFault
 from mesh.transport.identity import NodeId, Origin
 
-STAY_NS = 10 * SECOND  # a copy stays after a start, an invitation or a command: it may be needed in a moment
+STAY_NS = 10 * SECOND  # an unused copy is kept this long after a start, an invitation or a command
 LAST_WRITES_NS = 5 * SECOND  # holders that stop together wait this long for each other
 POLL_NS = 50 * MILLISECOND  # how often ``until`` checks its condition, besides after each step
 EARLY_MAX = 1024  # invitations that wait for the directory; beyond that the oldest is dropped, and comes again
-LINKS_MAX = 64  # to other holders that stay open while idle; further ones are opened when they are needed
+LINKS_MAX = 64  # at most this many idle links to other holders stay open; further ones are opened on demand
 
 
 class LocalReplicas(Protocol):
@@ -69,7 +74,7 @@ class Holders:
         self.holdings: dict[str, Holding] = {}  # by stream
         self._waiting: dict[asyncio.Event, None] = {}  # wakes each call of ``until``
         self._early: dict[tuple[str, NodeId], Compare] = {}  # invitations that arrived before the directory's entry
-        self._notes: set[tuple[Origin, NodeId]] = set()  # notes for subscribers that the next clean-up may delete
+        self._notes: set[tuple[Origin, NodeId]] = set()  # the entries of ``Directory.outstanding`` to delete next
         self._is_stopping = False
         self.handles: Handled = {Compare: self._on_compare, Holds: self._on_holds}
         directory.on_holders.add(self._on_directory)
@@ -362,7 +367,10 @@ class Holders:
         return network.announcers(DIRECTORY, may_deliver) or network.announcers(DECISIONS, may_deliver)
 
     def misses_insiders(self, stream: str) -> bool:
-        """Whether ``stream`` is private, this node has no disk, and only absent members that may hold it have one."""
+        """Whether this node has no disk, and cannot reach the stored copies of the private ``stream``.
+
+        That is the case if some member with access has a disk, but all present members with access are guests.
+        """
         insiders = self.audience.fixed(stream)
         if insiders is None or self._services.has_disk:
             return False

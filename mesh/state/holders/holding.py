@@ -3,11 +3,13 @@
 A keeper exchanges changes with all holders, any other holder with the keepers. Each holder invites the keepers that are
 missing, so one copy is enough for repair.
 
-A holder that is no keeper and does not use the space deletes its copy. It first notes what it has. It then waits until
-enough keepers have answered that this is on their disks, and that they consider themselves keepers.
+A holder that is no keeper and does not use the space deletes its copy. It notes its log heads, and then waits until
+enough keepers have answered that they have these on disk, and that they consider themselves keepers. This is the
+*hand-over*.
 
-Holders may disagree on who the keepers are, but two of them never rely on each other. A holder that has answered as a
-keeper can only begin to leave later, so it then notes, and hands over, all that it has confirmed.
+Holders may disagree on who the keepers are, but two of them never both delete their copies in reliance on the other.
+A holder that is leaving does not answer as a keeper. So one that did can only begin its own hand-over later, and that
+hand-over includes all that it has confirmed.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from mesh.transport.identity import NodeId, Origin
 from mesh.transport.upkeep import UpkeepCall, next_of
 from mesh.trust.statements import is_own_space
 
-GATHER_NS = 20 * MILLISECOND  # changes of members and failed pushes come in bursts
+GATHER_NS = 20 * MILLISECOND  # delays a step, so that it handles a burst of member changes or failed pushes at once
 BUSY_NS = 250 * MILLISECOND  # between steps while something is awaited
 ROUND_NS = 10 * SECOND  # between comparisons with one keeper otherwise
 PASSED_OVER_NS = 60 * SECOND  # a member that ignored three invitations gets no other for this long
@@ -39,7 +41,10 @@ SOURCES_MAX = 16  # with more holders than this online, a node that opens the sp
 
 
 class _Leaving(NamedTuple):
-    """What the keepers have to confirm, in answers to questions after ``number``."""
+    """A running hand-over. The keepers must have each log on disk up to its position in ``seqs``.
+
+    ``number`` is that of the last question before the hand-over began. Only answers to later questions count.
+    """
 
     number: int
     seqs: dict[Origin, int]
@@ -76,7 +81,7 @@ class Holding:
         self.stays_until = 0  # an unused copy is kept until then, in monotonic ns
         self.is_stopping = False
         self.is_ready = False  # fetched since it was opened
-        self.is_placed = False  # ``keepers`` were chosen from the mesh as it is now, not from a part or a former state
+        self.is_placed = False  # the directory has arrived, and no member has changed since ``keepers`` were chosen
         mine = self.entries.get(self._me)
         has_copy = any(log.head.seq for log in replica.logs.values()) or replica.was_stored  # else its disk was lost
         self._is_complete = mine is not None and mine.is_complete and has_copy  # it was fetched at some time
@@ -373,7 +378,11 @@ class Holding:
         return not seq or self._is_pruned_by(partner, origin)
 
     def _is_pruned_by(self, partner: Partner, origin: Origin) -> bool:
-        """Whether ``partner`` has pruned a finished log. It has if it has all others, since one of them closes it."""
+        """Whether ``partner`` omits a log from its answer because it has pruned it, and not because it lacks it.
+
+        A finished log is closed by an operation in another log, which depends on all of it. So a partner that has saved
+        all unfinished logs has the content of this one too.
+        """
         state = self.replica.state
         if not state.is_finished(str(origin)) or state.doc.clock.get(state.own.actor) > state.own.head.seq:
             return False

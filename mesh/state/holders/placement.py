@@ -1,6 +1,6 @@
 """Finds the members that can keep a partial space. ``mesh.base.placement`` chooses among them.
 
-A keeper stays one when a member of higher rank joins: a space may be large, and joins frequent.
+The present keepers are preferred to a member that has just joined, so that frequent joins do not move large spaces.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ def choose_keepers(
 
     def is_able(member: Member) -> bool:
         record = member.record
+        # A member has a status only while it is stopping or its disk is full.
         is_willing = member.state.is_present and not record.status
         return is_willing and may_keep(record.node)
 

@@ -18,7 +18,7 @@ from mesh.transport.identity import Mesh, NodeId, Suite
 from mesh.transport.link import QUIET_NS
 
 Done = Callable[[], None]
-LONE_OPERATIONS = 16  # the most in a frame that skips the queue, which then takes 0.1 ms
+LONE_OPERATIONS = 16  # a frame with at most this many operations may skip the queue; it takes about 0.1 ms
 
 
 class Pending(Struct, eq=False):

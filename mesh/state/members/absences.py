@@ -14,7 +14,9 @@ CLOCK = b"clock"  # the key of the running time, beside the keys of nodes
 
 
 class Absences:
-    """A lease for each absent writer, in this node's running time, added up over its runs.
+    """Gives each absent writer a lease of ``lease_s``, after which garbage collection stops waiting for it.
+
+    Leases are measured in *running time*: the time for which this node has run, added up over all its runs.
 
     ``Quorum`` cannot provide this. It forgets a member that has left, which may still write offline, and it never knew
     the writers that ended before this node joined.

@@ -165,11 +165,15 @@ class Confirmations:
         return any(all(self._reports.has(node, log.slot, log.saved.seq) for log in logs) for node in disks)
 
     def awaited_disks(self) -> list[NodeId]:
-        """Return the absent members of which a script with ``alone=False`` needs one, if no present one has a disk."""
+        """Return the absent members with a disk, of which a guest must reach one before it confirms.
+
+        The list is empty if this node is no guest, or if a member with a disk is present.
+        """
         return self._quorum.missed_disks() if self._is_guest else []
 
     @property
     def _is_guest(self) -> bool:
+        """Whether this node has no disk and has ``alone=False``, as a short-lived script may."""
         return not (self._services.has_disk or self._services.network.joining.may_be_alone)
 
     def failure_alone(self, space: str, level: str, *, is_syncing: bool = False) -> NotConfirmed:
@@ -241,7 +245,11 @@ class Confirmations:
         confirm.again = self._services.env.call_at(when, lambda: self._ask_again(number, confirm))
 
     def _ask_again(self, number: int, confirm: _Confirm) -> None:
-        """Ask all that are silent and have no link. The holders of a partial space change, so they are all asked."""
+        """Ask the present members that have not confirmed, and schedule the next round.
+
+        Linked members are skipped, since they were asked over their link. In a limited stream they are asked too,
+        because its holders change.
+        """
         is_limited = self._is_limited(confirm.slot.stream)
         for node in self._counted(confirm.slot.stream):
             is_far = (is_limited or node not in self._links) and self._quorum.is_present(node)
@@ -270,8 +278,8 @@ class Confirmations:
         lacking = self._lacking(confirm.level, [me, *others], having)
         if not self._is_guest:
             return lacking
-        # Scripts that overlap must not confirm each other. The majority of all is needed too, since other nodes
-        # rely on sharing a member with it.
+        # Guests that run at the same time must not confirm each other, so the level must also be reached without the
+        # other guests. The majority of all members is still needed, since other nodes rely on overlapping with it.
         table = self._services.network.table
         hosts = [node for node in others if (member := table.get(node)) is None or not member.record.is_guest]
         return max(lacking, self._lacking(confirm.level, [me, *hosts], having))

@@ -8,7 +8,7 @@ from mesh.transport.identity import NodeId
 
 
 def shortfall(members: Collection[NodeId], having: Container[NodeId], votes: Callable[[NodeId], bool]) -> int:
-    """Return how many more of ``members`` it takes until those ``having`` something are a majority."""
+    """Return how many voters among ``members`` must be added to ``having`` for a majority of the voters."""
     voters = [member for member in members if votes(member)] or members
     majority = len(voters) // 2 + 1
     return max(0, majority - sum(voter in having for voter in voters))

@@ -34,7 +34,8 @@ LEVELS = ("one", "quorum", "all")  # of confirmation: one other member, a majori
 REMEMBERED_MAX = 4096  # members known only from disk or from reports; a dishonest member can invent any number
 STORE_EVERY_NS = 60 * SECOND  # how often the absences are stored
 REPORTED_MAX = 32  # absent members in one report that the receiver probably knows already
-MET = 2  # a bit of the first byte on disk, beside `records.DURABLE`
+# The flags in the first byte of a stored member, beside ``records.DURABLE``. ``MemberStanding`` explains them.
+MET = 2
 WAS_PARTED = 4
 LEFT_UNSEEN = 8
 NON_VOTER = 16
@@ -136,6 +137,7 @@ class Quorum:
                 if is_present and (held is None or held.state not in PRESENT):
                     came.append(node)
                 was_met = is_present or (held is not None and held.met)
+                # A member that goes from "down" straight to "left" has stopped while this node could not reach it.
                 was_unseen = held is not None and (held.state == "down" or held.has_left_unseen)
                 has_left_unseen = durable and state == "left" and was_unseen
                 members[node] = MemberStanding(node, state, durable, since, was_met, has_left_unseen, self.votes(node))
@@ -212,6 +214,9 @@ class Quorum:
         return StoredMember(bits, away_s, "" if old is None else old.name)
 
     def _may_forget(self, standing: MemberStanding) -> bool:
+        """Whether a member that is not in the member table may be removed from memory and disk."""
+        # An absent member may hold the keys of tasks. With ``alone=False`` this node counts it among those that decide
+        # whether a key is unused, until it is retired. So it must be remembered beyond its lease.
         may_hold_keys = standing.durable and standing.state != "left" and not self._is_retired(standing.node)
         if may_hold_keys and not self._services.network.joining.may_be_alone:
             return False

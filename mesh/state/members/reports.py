@@ -25,7 +25,7 @@ from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId, Origin
 
-ENTRIES_MAX = 1024  # of one question or answer: a relayed message has 256 KiB, an entry at most 200 B
+ENTRIES_MAX = 1024  # logs in one request or report: a relayed message has 256 KiB, an entry at most 200 B
 
 
 class Reports:
@@ -66,9 +66,14 @@ class Reports:
         return head is not None and head.seq >= seq
 
     def _awaited(self, replica: Replica) -> list[NodeId]:
-        """Return the members that must have a frame on disk before it is folded. The others get a snapshot."""
+        """Return the members that must have a frame on disk before it is folded.
+
+        These are all counted members, until the logs have grown too long (``is_overdue``). Then the absent ones are
+        left out where that is safe, and get a snapshot when they return.
+        """
         counted = self.counted(replica.name)
-        # Writes in doubt may be withdrawn in a moment, and folded ones cannot be returned one by one.
+        # If this disk may be a restored backup, its writes may soon be withdrawn. Once folded, they could not be
+        # returned to the program one by one.
         if not is_overdue(replica.state) or replica.state.backup.doubted:
             return counted
         present = [node for node in counted if self._quorum.is_present(node)]

@@ -19,7 +19,7 @@ from mesh.transport.base import SECOND, StorageFault, Timer
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
 
-STOP_FOLD_BYTES = 64 << 10  # a shorter log is replayed in a few milliseconds
+STOP_FOLD_BYTES = 64 << 10  # shorter logs are not folded at a stop, since they are replayed in a few milliseconds
 STOP_FOLDS_NS = 3 * SECOND  # the longest time that a stop waits for folds
 
 

@@ -116,7 +116,8 @@ class Writers:
         if self._quorum.counts(origin.node):
             return True
         if replica.doc.end_of(actor) is not None:
-            # The census begins anew for a log that was closed meanwhile. Among frequent visitors it would never end.
+            # A round of garbage collection starts again if it awaits a log that was closed meanwhile. If it awaited
+            # visitors that have ended, frequent visitors would keep it from ever finishing.
             return not self.has_ended(origin)
         if origin.node in self._left or self._decisions.is_retired(origin.node):
             return False

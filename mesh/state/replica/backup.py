@@ -6,6 +6,8 @@ original one, so that one stays. The writes since the restore are withdrawn, and
 
 An own log is *unchecked* from the start of the node until a peer's history agrees with it. It is *doubted* while a peer
 reports another history that it has not proven yet.
+
+A node writes *apart* while no peer has checked its log. Such writes may belong to a second history.
 """
 
 from __future__ import annotations
@@ -60,6 +62,7 @@ def on_peer_head(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeI
         if not (folded and folded.excludes(Head(seq, head))):
             return
     elif _is_history(state, log, Head(seq, head)):
+        # A peer that has less than this disk had at the start cannot show that the rest is the mesh's history.
         if seq >= log.unchecked.brought:
             yield from own_log.mark_checked(state, log)
         return
@@ -112,7 +115,10 @@ def _expire_doubt(state: SpaceState, log: Log) -> Actions:
 
 
 def is_ours_alone(state: SpaceState, log: Log) -> bool:
-    """Whether this is an own log that may be withdrawn. That is done only once: a third history is a real fork."""
+    """Whether this is an own log that may be withdrawn.
+
+    A log that already has rejected writes is not withdrawn again. A further history of it is treated as a fork.
+    """
     return log.slot.origin.node == state.node and log.slot.origin not in state.rejected.own_logs
 
 

@@ -45,7 +45,7 @@ from mesh.transport.base import Cut, Put, StorageFault
 from mesh.transport.identity import SIGNATURE_BYTES, Origin
 from mesh.transport.spool import Bytes
 
-PAGED_COMMIT_BYTES = 4 << 20  # cut commit waits for a turn of the loop, of which a bulk load leaves few
+PAGED_COMMIT_BYTES = 4 << 20  # large, since each commit waits for a turn of the loop, and a bulk load leaves few
 SWEPT_BLOCKS = 2048  # the most blocks that one commit deletes
 
 
@@ -57,7 +57,7 @@ class NewBase(NamedTuple):
     commits: Iterator[list[Put]]  # all records but the head
     head: Put
     size: int  # without compression
-    trunk_size: int
+    trunk_size: int  # the size of the state without its large maps
     is_in_place: bool = False
 
 
@@ -102,7 +102,7 @@ def repair(state: SpaceState) -> Actions:
 
 
 def heads_in(state: SpaceState, snapshot: Snapshot) -> dict[Origin, Head]:
-    """Return where cut log ends in ``snapshot``. A log that it has pruned is included if this node still has it."""
+    """Return where each log ends in ``snapshot``. A pruned log is included if this node still has it."""
     heads = {origin: Head(stub.last, stub.digest) for origin, stub in snapshot.stubs.items()}
     for origin, log in state.visitor_logs.items():
         if log.actor in snapshot.pruned:
@@ -332,6 +332,7 @@ def sweep_blocks(state: SpaceState) -> Actions:
             yield Write([], cuts)
         if len(cuts) < SWEPT_BLOCKS:
             return
+        # Commits are ordered, so this waits until the deletes are on disk.
         yield SaveWithRetry([])
 
 

@@ -21,7 +21,7 @@ from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND, StorageFault
 
-AGAIN_NS = SECOND // 4  # while a fold or rebuild is running, or writing to disk fails
+AGAIN_NS = SECOND // 4  # the pause between attempts while a fold or rebuild is running, or writing to disk fails
 PEER_WAIT_NS = SECOND  # guess: a node that has started is linked to its peers within this time
 
 

@@ -3,6 +3,8 @@
 The live document is frozen where its logs end, which costs next to nothing. Once the members have those frames on disk,
 a thread encodes the frozen entries into blocks (``folding.py``), and the document forgets them. So a fold costs what
 was written since the last one, and the document keeps in memory only that.
+
+The *trunk* is the document without its large maps. It is encoded whole for each fold.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from mesh.transport.base import StorageFault
 from mesh.transport.frame import SignedFrame, parse, parse_stub
 from mesh.transport.identity import Origin
 
-# A trunk up to these sizes is encoded on the loop, in about 30 ms. A larger one is reached by a replay on a thread.
+# A trunk up to these sizes is encoded on the loop, in about 30 ms. For a larger one, a thread replays the frames.
 TRUNK_BYTES_MAX = 512 << 10  # in the last base
 TRUNK_WEIGHT_MAX = 20_000  # visible elements in the live document
 
@@ -39,7 +41,11 @@ def take(state: SpaceState, *, with_trunk: bool = False) -> Deciding[PendingFold
 
 
 def take_at(state: SpaceState, cut: Snapshot, *, with_trunk: bool = False) -> PendingFold:
-    """Take a checkpoint of a document that is known to be at ``cut``."""
+    """Take a checkpoint of a document that is known to be at ``cut``.
+
+    The checkpoint includes the trunk if that is small, or if ``with_trunk`` is true. Without it, the fold has to read
+    the frames from disk.
+    """
     weight_max = TRUNK_WEIGHT_MAX if state.base.trunk_size <= TRUNK_BYTES_MAX else -1
     state.folds.checkpoint = PendingFold(Checkpoint(state.doc, None if with_trunk else weight_max), cut.bare)
     return state.folds.checkpoint

@@ -30,7 +30,7 @@ from mesh.transport.base import SECOND, StorageFault
 from mesh.transport.identity import NodeId, Origin, fingerprint
 from mesh.transport.spool import Bytes
 
-AGAIN_NS = SECOND // 4  # while the document is being rebuilt
+AGAIN_NS = SECOND // 4  # how often ``adopt`` checks whether the document has been rebuilt
 
 
 class StateVersion(NamedTuple):

@@ -26,10 +26,10 @@ from mesh.transport.base import Put, Records, StorageFault
 from mesh.transport.frame import parse
 from mesh.transport.identity import Origin
 
-FOLD_READ_BYTES = 4 << 20  # of frames in one attempt, unless the base is larger still
+FOLD_READ_BYTES = 4 << 20  # one fold reads this many bytes of frames, or twice the size of the base if that is more
 FEW_MEMBERS = 16  # with more members, the cost of asking them before a fold is considered too
 ASKED_SHARE = 32  # a fold must then save this multiple of the bytes in those requests and answers
-ENTRY_BYTES = 100  # of one log in such a request
+ENTRY_BYTES = 100  # the size of the entry for one log in such a request
 FRAME_WEIGHT = 128  # what a frame costs in an index besides its bytes
 
 
@@ -45,6 +45,7 @@ def is_worth(state: SpaceState, members: int, frames: int, size: int) -> bool:
     """Whether ``frames`` frames of ``size`` bytes in all justify a fold, which reads and rewrites the whole base."""
     config = state.config
     weight = size + FRAME_WEIGHT * frames
+    # The logs must be at least as large as the base, so the cost of all folds stays in proportion to what is written.
     if weight < state.base.size or (weight < config.fold_bytes and frames < config.fold_frames):
         return False
     if members > FEW_MEMBERS:

@@ -44,7 +44,7 @@ from mesh.transport.base import SECOND, StorageFault
 from mesh.transport.identity import NodeId, Origin
 from mesh.transport.spool import Spools
 
-AGAIN_NS = SECOND // 4  # while a fold is running, or the base is not on disk yet
+AGAIN_NS = SECOND // 4  # the pause between attempts while a fold is running, or the base is not on disk yet
 Grown: TypeAlias = Mapping[Origin, Head]  # the logs in which a snapshot is ahead of this node, with their heads there
 
 

@@ -16,8 +16,8 @@ from mesh.state.replica.provenance import Provenance
 from mesh.transport.base import Records, Storage
 from mesh.transport.frame import GENESIS, SignedFrame, parse, span_of
 
-BOTTOM = Head(0, GENESIS)
-UNKNOWN_HASH = b"\xff" * len(GENESIS)  # of the last frame of a pruned log
+BOTTOM = Head(0, GENESIS)  # the head of an empty log
+UNKNOWN_HASH = b"\xff" * len(GENESIS)  # stands for the last hash of a pruned log, which has no stub
 
 
 def follows(frame: SignedFrame, head: Head) -> bool:

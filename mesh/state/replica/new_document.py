@@ -112,7 +112,7 @@ def catch_up(state: SpaceState, new: NewDocument) -> Deciding[bool]:
 
     Returns ``False`` if ``new`` is outdated. After ``True`` it can replace the live document, until the next wait.
     """
-    # The cost of event frame counts only in the first round, or a steady flow of small frames might never let this end.
+    # The cost of each frame counts only in the first round, or a steady flow of small frames might never let this end.
     overhead = FRAME_OPERATIONS
     while True:
         yield TransactionEnd(new)

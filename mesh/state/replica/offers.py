@@ -27,7 +27,7 @@ from mesh.transport.spool import Bytes
 
 OFFERED_NS = 30 * SECOND  # how long a peer may ask for blocks after their snapshot was sent
 FLAT_NS = 60 * SECOND  # how long a snapshot with all records is kept for further peers
-AGAIN_NS = SECOND // 4  # while a fold is running
+AGAIN_NS = SECOND // 4  # the pause between attempts while a fold is running
 
 
 def begin(state: SpaceState) -> OfferedBase:

@@ -16,7 +16,11 @@ from mesh.transport.identity import Origin
 
 
 def take_back(state: SpaceState, fault: str, reason: str, to: Head | None = None) -> Actions:
-    """Undo the local writes that are not on disk, and also those after ``to``. Every waiting ``flush`` fails."""
+    """Undo the local writes that are not on disk, and also those after ``to``. Every waiting ``flush`` fails.
+
+    Writing continues in a new log. ``fault`` is the text for the errors and for ``StateLost``, and ``reason`` is the
+    text for ``LogRenewed``.
+    """
     yield TransactionEnd("take back")
     log = state.own
     first = log.saved.seq + 1

@@ -20,8 +20,9 @@ from mesh.protocol.effects import Head
 from mesh.state.base import records
 from mesh.transport.base import Cut, Put, Storage
 
-PREFIX_BYTES = 4  # of a hash
-# Each start adds the frames that were on disk then, 10 kB at most by default. Later folds are not recorded.
+PREFIX_BYTES = 4  # this much of a frame's hash is recorded
+# Each start adds the frames that were on disk then, 10 kB at most by default. Once the prefixes have reached this
+# size, further folds are not recorded.
 PREFIXES_BYTES_MAX = 256 << 10
 
 
@@ -33,7 +34,7 @@ class FoldedFrames(Struct, frozen=True):
     prefixes: bytes = b""
 
     def excludes(self, head: Head) -> bool:
-        """Whether a peer cannot have got ``head`` from this disk."""
+        """Whether ``head`` lies in the folded range but matches no recorded frame, and so is of another history."""
         return self.after < head.seq <= self.last and head.hash[:PREFIX_BYTES] not in self.prefixes
 
     def pack(self) -> bytes:

@@ -38,7 +38,7 @@ from mesh.state.replica.state import SpaceState
 from mesh.state.replica.stored_blocks import BlockDamaged
 from mesh.transport.base import SECOND, StorageFault
 
-AGAIN_NS = SECOND // 4  # while a fold or a join is running
+AGAIN_NS = SECOND // 4  # the pause between attempts while a fold or a join is running
 
 
 def follow(state: SpaceState, *, is_forced: bool = False) -> Actions:

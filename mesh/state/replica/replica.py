@@ -6,6 +6,9 @@
 Invariant: the head of a log equals the document's clock for that actor. A frame whose dependencies are missing does
 not enter its log, but waits in ``early_frames.py``. So equal heads mean equal states, and this node can serve all that
 it announces. Any frame outside a log may be dropped, because anti-entropy fetches it again.
+
+The clock is ahead of a log in two cases: while local writes wait to be signed, and after a log was truncated, until the
+document is rebuilt. ``Held`` is the event by which the protocol stack learns how far this node has a log.
 """
 
 from __future__ import annotations
@@ -65,9 +68,9 @@ from mesh.trust.statements import is_own_space
 
 FOLD_EVERY_NS = SECOND  # the shortest time between two attempts to fold
 CHECKPOINT_EVERY_NS = SECOND // 20  # shorter, since a restart replays all that a bulk load wrote after the last one
-BULK_BYTES = 256 << 10  # of frames since the last flush: about a thousand records
-BULK_WAIT_NS = SECOND // 4  # a fold of scattered records takes longer, and gains by collecting more of them
-POLL_S = 0.002
+BULK_BYTES = 256 << 10  # this much between two flushes counts as a bulk load: about a thousand records
+BULK_WAIT_NS = SECOND // 4  # the longest that such a flush waits for its fold; a slower fold gains by larger batches
+POLL_S = 0.002  # how often a waiting caller checks whether a fold has ended
 
 
 class Replica:
@@ -182,6 +185,7 @@ class Replica:
             self.perform(base.repair(self.state))
 
     def _is_own_broken(self, loose: list[SignedFrame]) -> bool:
+        """Whether this disk may have lost a part of the own log. An empty damaged key stands for a salvaged table."""
         mine = self.state.own.key
         damaged = any(
             key.startswith(mine) or not key or (table == records.BASE and key.startswith(self.state.key))
@@ -540,8 +544,11 @@ class Replica:
         return (is_long or state.folds.checkpoint is not None or pruning.is_worth(state)) and state.may_replace_base
 
     def fold(self, cut: Mapping[Origin, Head]) -> None:
-        """Fold the logs up to ``cut``, which every member that counts has on disk, if that gains enough. Raises
-        ``StorageFault``."""
+        """Fold the logs up to ``cut``, if that gains enough. Raises ``StorageFault``.
+
+        ``cut`` is what the awaited members have on disk. Once the logs are too long, these no longer include the absent
+        ones (``members/reports.py``).
+        """
         if checkpoints.are_used(self.state):
             self.fold_after = self.services.env.mono() + CHECKPOINT_EVERY_NS
             self.perform(folding.fold_stable_checkpoint(self.state, cut))

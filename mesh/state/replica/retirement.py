@@ -1,8 +1,8 @@
 """Closes the logs of writers that will not return, so that garbage collection need not wait for them.
 
 A log is closed by an operation in another writer's log (``crdt.engine.retirement``). A node closes a log by itself only
-if no node can write to it any more: its own former logs, and those of visitors that have ended. The logs of any other
-member are closed by ``gossamer retire``.
+if no node can write to it any more: its own former logs, those of visitors that have ended, and those whose right to
+write has ended. The logs of any other member are closed by ``gossamer retire``.
 
 If that member returns after all, it continues in a new log. Its writes beyond the end of the old log are returned to
 its program (``rejected_writes.py``), and the members that refuse them report that too.
@@ -145,7 +145,8 @@ def check_own_log(state: SpaceState) -> Actions:
         return
     yield Seal()  # only frames can be kept as rejected writes
     truncated: list[Log] = []
-    # A member that has not heard of another grant closes the log at a withdrawal. These writes count all the same.
+    # A member closes a log at the withdrawal of its grant, and may not know yet that another grant covers it. The
+    # later writes still count in that case, so nothing is truncated.
     is_early = state.rights is not None and state.rights.outlasts(*state.own.slot, end)
     for log in [] if is_early else list(state.logs.values()):
         last = state.doc.end_of(log.actor)
@@ -155,7 +156,7 @@ def check_own_log(state: SpaceState) -> Actions:
     yield from own_log.on_closed(state, f"it was retired at {end}")
     for log in truncated:
         yield Feed(Held(log.slot, 0, log.head, None, 0))  # peers that have accepted the rest send it again
-    if beyond := state.doc.overtaken:  # kept, or folded here before the closing came
+    if beyond := state.doc.overtaken:  # operations beyond an end remain, so raise that end for the other members
         with contextlib.suppress(AccessDenied, BacklogFull, Closed, SpaceReadOnly):  # garbage collection tries again
             state.doc.retire(*beyond)
 

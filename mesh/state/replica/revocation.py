@@ -75,7 +75,7 @@ def review(state: SpaceState) -> Actions:
         yield FailFlushes(state.rights.denial(state.node, state.title))
         yield from own_log.on_closed(state, ENDED)
     elif truncated or has_risen:
-        yield Rebuild(is_forced=has_risen)  # changes were applied without causes that count again
+        yield Rebuild(is_forced=has_risen)  # changes were applied without dependencies that now count again
     for log in truncated:
         yield Feed(Held(log.slot, 0, log.head, None, 0))
     yield from _choose_own_log(state)
@@ -111,6 +111,7 @@ def start_over(state: SpaceState) -> Actions:
 
 
 def _end_of(state: SpaceState, log: Log) -> int:
+    """Return the last sequence number of ``log`` that stays. Folded operations stay even without a right."""
     assert state.rights is not None
     if not state.rights.is_judged(log.slot.origin.node):
         return UNLIMITED
@@ -129,7 +130,10 @@ def _record(state: SpaceState, log: Log, end: int) -> Actions:
 
 
 def _choose_own_log(state: SpaceState) -> Actions:
-    """Write under a right that this node has now. A new log is the last resort: bounded counters give it no units."""
+    """Begin a new log if the current one is not covered by a right that this node has now.
+
+    The log is kept whenever possible, since the node's shares in bounded counters belong to it.
+    """
     assert state.rights is not None
     rights = state.rights
     origin = state.own.slot.origin

@@ -12,7 +12,7 @@ from mesh.state.replica.actions import Actions, Pause, Seal, TransactionEnd
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND
 
-AGAIN_NS = SECOND // 4  # while a fold or a rebuild is running
+AGAIN_NS = SECOND // 4  # the pause between attempts while a fold or a rebuild is running
 BYTES_MIN = 64 << 10  # a smaller space is not worth it
 
 

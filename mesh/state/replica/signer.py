@@ -38,7 +38,10 @@ class Sealer:
         self.bytes = self.count = self.first = self.hlc = 0
 
     def add(self, item: bytes, first: int, count: int, hlc: int) -> None:
-        """Take one change's item; ``first`` and ``count`` are its dots. An item always fits a frame of its own."""
+        """Queue one encoded change, which must fit into a frame of its own.
+
+        It has ``count`` operations from the sequence number ``first``, and the hybrid logical timestamp ``hlc``.
+        """
         size = len(item)
         if self.items and self.bytes + size > BODY_BYTES_MAX:
             self._close()
@@ -68,7 +71,7 @@ class Sealer:
             self._close()
 
     def take(self) -> tuple[list[bytes], int, int, int]:
-        """Remove the waiting items. Return them with their first sequence number, operations and first stamp."""
+        """Remove the waiting changes, and return ``(items, first, count, hlc)`` for the frame that will hold them."""
         taken = self.items, self.first, self.count, self.hlc
         self._taken_ns = self._env.mono()
         self.items = []

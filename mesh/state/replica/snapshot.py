@@ -44,9 +44,9 @@ VERSION = 1
 VERSION_PRUNED = 2  # some logs have no stub
 VERSION_COMPRESSED = 3  # the same, and the state is compressed with zlib
 VERSION_PAGED = 4  # some logs may have no stub, and the state has paged maps
-COMPRESSED_BYTES_MAX = 128 << 20  # of such a state; the names and sums of the most actors that a document can have fit
-COMPRESSED_BYTES_PER_LOG = 1024  # in a state with more for each pruned log, their names do not matter
-SNAPSHOT_BYTES_MAX = (4 << 30) - 1  # of a byte string in MessagePack
+COMPRESSED_BYTES_MAX = 128 << 20  # before compression; enough for a document with the greatest number of actors
+COMPRESSED_BYTES_PER_LOG = 1024  # a state is compressed only if it has fewer bytes than this for each pruned log
+SNAPSHOT_BYTES_MAX = (4 << 30) - 1  # the longest byte string that MessagePack can encode
 ORIGINS_MAX = 65_536
 
 

@@ -286,7 +286,10 @@ class SpaceState:
 
     @property
     def prunes(self) -> bool:
-        """Whether a new base omits the stubs of finished logs. A few visitors are not worth the loss of the proofs."""
+        """Whether a new base omits the stubs of finished logs.
+
+        A stub is the writer's signed proof of where its log ends, so the stubs are kept while there are few visitors.
+        """
         return len(self.visitor_logs) + len(self.pruned) >= self.folds.prune_logs_min
 
     def recount_size(self) -> None:

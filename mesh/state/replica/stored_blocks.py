@@ -2,6 +2,9 @@
 
 A block is written before the first base that names it, and removed once no base, document or loan does. The record
 ``spare`` lists those that are on disk without being in the base, so that a start finds them without a search.
+
+A block is a part of a large map, and is stored under its digest. A *loan* keeps the blocks of a base on disk while a
+transfer or a thread still reads them, even if a newer base has replaced it.
 """
 
 from __future__ import annotations

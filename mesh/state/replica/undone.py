@@ -31,8 +31,12 @@ class UndoneWrites:
         self._is_unseen = False
 
     async def guard(self, confirm: Callable[[], Awaitable[None]]) -> None:
-        """Await ``confirm``. Raises ``WritesUndone`` if its outcome would cover only the writes that remain."""
+        """Await ``confirm``. Raises ``WritesUndone`` if writes are undone meanwhile, or were undone and not reported.
+
+        Otherwise ``confirm`` could succeed for the writes that remain, and the program would take all for confirmed.
+        """
         if not self._is_unseen:
+            # This timeout has no deadline until ``add`` sets one, so a deadline shows that writes were undone.
             wait = asyncio.timeout(None)
             try:
                 async with wait:

@@ -179,7 +179,10 @@ class LogWriter:
         check_home(self._services.env, f"space {self._state.title!r}")
 
     def end_transaction(self, has_turned: bool) -> None:
-        """Run what has waited for the transaction. If the loop ``has_turned`` meanwhile, frames may wait too."""
+        """Run what has waited for the transaction.
+
+        ``has_turned`` means that the event loop ran other code during it, so received frames may be waiting too.
+        """
         self.open_transaction = None
         if has_turned:
             self.on_transaction_end()
@@ -217,6 +220,7 @@ class LogWriter:
         if log.unchecked:
             puts += log.unchecked.on_write()
         self._state.seqs[log.actor] = self._state.grow(log, frame).seq
+        # Without a ``lost`` callback the journal retries a failed commit, so deletes on a full volume are not undone.
         lost = None if self._state.keeps_writes else self._on_own_lost
         services.journal.append(puts, saved=partial(self._on_own_saved, log, frame), lost=lost)
         if lost is None:
@@ -232,6 +236,7 @@ class LogWriter:
         return size
 
     def _bundle(self) -> None:
+        """After many concurrent writes, add an empty change that later ones can name as their only dependency."""
         self._bundling = None
         if self.open_transaction is None:
             with contextlib.suppress(AccessDenied, BacklogFull, Closed, LogClosed, SpaceDropped, SpaceReadOnly):
