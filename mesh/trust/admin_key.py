@@ -27,13 +27,16 @@ from mesh.trust.trust import Trust
 Entropy: TypeAlias = Callable[[int], bytes]
 
 PREFIX = "gossamer-admin-"
-WEEK_MS = 7 * 86_400_000  # as the life of a certificate, it lets the only issuer be down over a long weekend
+WEEK_MS = 7 * 86_400_000  # certificates last this long by default, so the only issuer may be down for a long weekend
 YEAR_MS = 365 * 86_400_000  # replicas are added and replaced long after their invitation was made
 REPLICAS_NAME_BYTES_MAX = NAME_BYTES_MAX - 9  # a dash and a short id follow
 
 
 class AdminKey:
-    """A secret key, and the statements from the charter to its appointment. Raises ``ValueError``."""
+    """An administrator's key or the spare key, with the ``chain`` of statements that proves its authority.
+
+    The chain begins with the charter. Raises ``ValueError`` if it does not appoint this key.
+    """
 
     def __init__(self, seed: bytes, chain: Sequence[bytes], suite: Suite = ED25519) -> None:
         trust = Trust(chain[0], suite)
@@ -54,7 +57,7 @@ class AdminKey:
     def create(
         cls, mesh: str, entropy: Entropy, suite: Suite = ED25519, lifetime_ms: int = WEEK_MS
     ) -> tuple[AdminKey, AdminKey]:
-        """The administrator's key of a new mesh, and its spare key."""
+        """Found a new mesh, and return its administrator's key and its spare key."""
         seed = entropy(KEY_BYTES)
         spare = entropy(KEY_BYTES)
         chain = [sign(Identity(spare, suite), b"", Charter(mesh, Identity(seed, suite).id, lifetime_ms))]
@@ -79,8 +82,10 @@ class AdminKey:
         valid_ms: int | None = None,
         replicas: int | None = None,
     ) -> Invite:
-        """An invitation for one key, or for ``replicas`` nodes at a time. It has to be used within ``valid_ms``, by
-        default a week, or a year for replicas. Raises ``ValueError``."""
+        """Return an invitation for one key, or for ``replicas`` nodes at a time. Raises ``ValueError``.
+
+        It has to be used within ``valid_ms``. The default is a week, or a year for replicas.
+        """
         if valid_ms is None:
             valid_ms = WEEK_MS if replicas is None else YEAR_MS
         seed = entropy(KEY_BYTES)
@@ -96,8 +101,10 @@ class AdminKey:
         return Invite(seed, [*self.chain, self.sign(invitation)], self._suite)
 
     def revoke(self, member: str | NodeId, trust: Trust, now_ms: int, cut: Callable[[list[NodeId]], bytes]) -> bytes:
-        """The revocation of one invited key, or of a name with all its invitations so far, also the unused ones.
-        ``cut`` returns how far the writes of some keys count."""
+        """Sign the revocation of one invited key, or of a name with all its invitations so far, used or not.
+
+        ``cut`` receives the keys that are revoked, and returns the encoded positions up to which their writes count.
+        """
         if isinstance(member, str):
             name = member
             before_ms = now_ms
@@ -112,8 +119,10 @@ class AdminKey:
         return self.sign(Revocation(name, before_ms, tuple(tickets), cut(keys)))
 
     def revoke_unused(self, name: str, trust: Trust, now_ms: int) -> bytes:
-        """The revocation of the invitations for ``name`` so far, except those that ``trust`` knows to be used.
-        One for replicas ends too, except for the keys that have used it."""
+        """Sign the revocation of the invitations for ``name`` so far, except those that ``trust`` knows to be used.
+
+        An invitation for replicas admits no further keys, but those that have used it remain members.
+        """
         tickets = sorted(ticket for ticket in trust.invitations if trust.invitation(ticket).name == name)
         shared = [ticket for ticket in tickets if isinstance(trust.invitation(ticket), ReplicaInvitation)]
         replicas = sorted({key for ticket in shared for key in trust.users(ticket)})
@@ -122,8 +131,10 @@ class AdminKey:
         return self.sign(Revocation(name, now_ms, unused, b"", (*used, *replicas), is_for_unused=True))
 
     def replace_admins(self, trust: Trust, entropy: Entropy) -> tuple[AdminKey, list[bytes]]:
-        """With the spare key: a new administrator's key, and the statements that put it in the place of all others.
-        What those have signed stays valid as far as ``trust`` holds it."""
+        """Return a new administrator's key, and the statements that appoint it and dismiss all others.
+
+        Call it on the spare key. A statement of a dismissed key stays valid only if ``trust`` holds it now.
+        """
         seed = entropy(KEY_BYTES)
         appointment = self.sign(Appointment(Identity(seed, self._suite).id))
         dismissals = [

@@ -23,7 +23,10 @@ _decode = msgspec.msgpack.Decoder(_Cut).decode
 
 
 def pack(keys: Iterable[NodeId], heads: Iterable[Position], earlier: Iterable[bytes] = ()) -> bytes:
-    """The cut of ``keys`` at the highest of ``heads`` and ``earlier`` cuts. A log takes about 20 bytes."""
+    """Encode a cut for the logs of ``keys``, which takes about 20 bytes for each log.
+
+    Each log ends at its highest position in ``heads`` and in the ``earlier`` cuts.
+    """
     cut: _Cut = {bytes(key): {} for key in sorted(keys)}
     for stream, origin, seq in sorted(heads):
         if seq and origin.node in cut:
@@ -35,8 +38,10 @@ def pack(keys: Iterable[NodeId], heads: Iterable[Position], earlier: Iterable[by
 
 
 def position(cuts: Iterable[bytes], stream: str, origin: Origin) -> int:
-    """The lowest position of a log among the cuts that name its key. It is 0 where one of them lacks the log, and if
-    none names the key."""
+    """Return the sequence number up to which a log counts: the lowest in the cuts that name its writer.
+
+    The result is 0 if one of these cuts lacks the log, or if no cut names the writer.
+    """
     name = _name(stream, origin)
     return min((cut[origin.node].get(name, 0) for cut in map(_read, cuts) if origin.node in cut), default=0)
 

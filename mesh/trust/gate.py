@@ -1,7 +1,10 @@
 """Decides in a handshake whether a peer gets a link. It is the only part of ``mesh.trust`` that reads a clock.
 
 A certificate ends at its date, or when this node has held it for a whole lifetime, whichever is first. The second rule
-needs no wall clock, so a date that a wrong clock has put far ahead keeps no revoked node in.
+needs no wall clock, so a certificate that a wrong clock has dated far ahead cannot admit a revoked node for longer.
+
+An *issuer* is a node with the role admin, and renews certificates. In this module ``claimed`` holds only the statements
+that the peer has presented. Their signatures are verified, but the peer may have left out others, such as a revocation.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from mesh.trust.statements import HASH, ReplicaInvitation
 from mesh.trust.trust import REPLICA_KEYS_MAX, Trust
 from mesh.trust.witnesses import WITNESSES_MAX, chain_of, is_witnessed
 
-REVOCATIONS_MAX = 32  # statements in a credential; its size admits no more
+REVOCATIONS_MAX = 32  # the most statements in ``Credential.revocations``; more would exceed its size limit
 
 
 class Credential(msgspec.Struct, frozen=True, array_like=True):
@@ -83,7 +86,7 @@ class Gate:
         self.age_ms = age_ms  # for how long this node has held the certificate of a key
         self.replica_objection = replica_objection  # why an invitation admits no further replica now
         self.on_refused = on_refused
-        self.on_other_id = on_other_id  # a writer has shown which id this mesh has
+        self.on_other_id = on_other_id  # called with the mesh id of a writer or admin, if it differs from this node's
         self.is_settled = False  # it has had a link to an invited member
         self.is_joining = False  # it is starting, and waits for its first link ever
         self.local_client: NodeId | None = None  # the key that the control socket hands out
@@ -124,10 +127,15 @@ class Gate:
         return msgspec.msgpack.encode(shown)
 
     def check(self, peer: NodeId, credential: bytes, *, dialed: bool, is_for_client: bool) -> None:
-        """Raise a ``HandshakeError`` unless ``peer`` may have a link."""
+        """Raise a ``HandshakeError`` unless ``peer`` may have a link.
+
+        ``dialed`` means that this side opened the connection. ``is_for_client`` means that the side that opened it is a
+        client, and not a node.
+        """
         is_client = is_for_client and not dialed
         if self.trust.is_revoked(peer):
             raise Revoked(peer)
+        # A peer without a credential has already proven in the handshake that it knows the secret.
         if not credential or (is_client and peer == self.local_client):
             return
         try:
@@ -171,6 +179,8 @@ class Gate:
         users = trust.users(ticket)
         if claimed.standings[key].is_replica:
             return InvitationUsed if key not in users and len(users) >= REPLICA_KEYS_MAX else None
+        # If this node is still joining with the same invitation, it may itself be the second user. So its own use is no
+        # reason to refuse the peer.
         if users and key not in users and not (self.is_joining and users == [self.identity.id]):
             return InvitationUsed
         return None
@@ -214,7 +224,8 @@ class Gate:
             return True
         if self.is_settled or me not in trust.standings:
             return False
-        # A device that was set up offline is a newcomer as long as its invitation lasts, and believes a mesh's dates.
+        # This node has never had a link to a member, so it cannot know who joined when. While its own invitation is
+        # valid, it accepts the date that an established member claims.
         is_newcomer = trust.invitation_of(me).expires_ms >= self.now_ms()
         is_mesh = me not in trust.issuers and (shown.is_settled or peer in claimed.issuers) and not shown.is_joining
         return is_newcomer and is_mesh and claimed.joined_ms(peer) <= invitation.expires_ms

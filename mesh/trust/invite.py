@@ -13,7 +13,11 @@ PREFIX = "gossamer-invite-"
 
 
 class Invite:
-    """The secret key of a ticket, and the statements from the charter to its invitation. Raises ``ValueError``."""
+    """An invitation as its user holds it. Raises ``ValueError`` if the statements do not match the key.
+
+    It has a secret key, the *ticket*, and the statements from the charter to the ``Invitation`` that names this key.
+    The ticket signs the key of the new node, so the node can join while the administrator is offline.
+    """
 
     def __init__(self, seed: bytes, chain: Sequence[bytes], suite: Suite = ED25519) -> None:
         trust = Trust(chain[0], suite)

@@ -23,14 +23,17 @@ _decode = msgspec.msgpack.Decoder(tuple[_SEED, _CHAIN]).decode
 
 
 def to_text(prefix: str, seed: bytes, chain: Sequence[bytes]) -> str:
-    """Base32 behind ``prefix``, so that it needs no quotes in a shell, a URL or a file of settings."""
+    """Return ``prefix`` followed by Base32, which needs no quotes in a shell, a URL or a file of settings."""
     body = msgspec.msgpack.encode((seed, chain))
     return prefix + base64.b32encode(body + fingerprint(body)[:_CHECK_BYTES]).decode().rstrip("=").lower()
 
 
 def from_text(prefix: str, text: str) -> tuple[bytes, tuple[bytes, ...]]:
-    """The seed and the statements. Capitals, quotes, line breaks, comment lines and text before and after do not
-    count. Raises ``ValueError``, which never quotes the text."""
+    """Return the seed and the statements in ``text``.
+
+    It ignores case, quotes, line breaks, comments and surrounding text. Raises ``ValueError``, whose message never
+    quotes the text, since that is a secret.
+    """
     _, found, rest = re.sub(r"#.*", "", undo_code_page(text)[:TEXT_CHARS_MAX]).lower().partition(prefix)
     if not found:
         raise ValueError(f"it does not begin with {prefix!r}")

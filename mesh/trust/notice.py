@@ -1,6 +1,9 @@
 """An administrator's signed announcement that a statement with a cut will follow.
 
 A notice is encoded like a statement. But it is not stored, and does not affect which writes count.
+
+A member that receives one briefly stops accepting the logs concerned. That keeps writes beyond the cut from being
+confirmed or compacted while the cut is computed (``mesh/state/intake/authorization.py``).
 """
 
 from __future__ import annotations
@@ -16,8 +19,11 @@ _BODY_AT = KEY_BYTES + SIGNATURE_BYTES
 
 
 class Notice(msgspec.Struct, frozen=True, array_like=True):
-    """Announces the privacy of ``namespace``, the withdrawal of ``grants`` of ``keys``, the revocation of ``keys``, or
-    without any of these the closure."""
+    """Announces one statement. The fields that are set show which kind it is.
+
+    ``namespace`` announces a ``Privacy``. ``keys`` announces a ``Revocation``, or together with ``grants`` a
+    ``Withdrawal``. A notice with none of these announces a ``Closure``.
+    """
 
     nonce: bytes
     keys: tuple[KEY, ...] | None = None

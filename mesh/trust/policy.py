@@ -26,7 +26,11 @@ SHUT_OUT = "Members refuse it as revoked: ask for a new invitation, and use a ne
 
 
 class Need(NamedTuple):
-    """The right to the thing ``name``. Without a ``kind``, ``name`` is an action for which only ``role`` will do."""
+    """The right that an action needs.
+
+    With a ``kind``, it is ``access`` to the resource ``name``, such as a space or a topic, which a grant can give.
+    Without one, ``name`` describes the action, and the caller needs at least ``role``.
+    """
 
     kind: Kind | None
     name: str

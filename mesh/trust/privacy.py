@@ -33,8 +33,11 @@ def may_write(trust: Trust, key: NodeId, namespace: str | None) -> bool:
 
 
 def may_keep(trust: Trust, key: NodeId, namespace: str | None) -> bool:
-    """Whether ``key`` gets new copies. A reader gets none even while the former secret is valid, so that its copies
-    have moved when that ends."""
+    """Whether ``key`` may be chosen to store new copies of the data of ``namespace``.
+
+    A reader is not chosen even while the former secret still lets it write. So its copies have already moved to other
+    members when that secret stops being valid.
+    """
     standing = trust.standing(key)
     if standing is None:
         return namespace is None and trust.is_mixed
@@ -69,6 +72,6 @@ class Insiders:
         return insiders
 
     def of_space(self, title: str) -> frozenset[NodeId] | None:
-        """None if the space is not private."""
+        """Return the nodes that may read a space, or ``None`` if it is not private."""
         namespace = of_space(self._trust, title) if self._trust.private else None
         return None if namespace is None else self.of(namespace)

@@ -6,7 +6,11 @@
           issuer, a node with the role admin ── Certificate
           any invited node ── Witness
 
-A statement depends only on statements with a lower order. A *cut* names positions in logs, up to which writes count.
+Each line names a key and what it may sign. The *spare key* founds the mesh, and is then needed only to replace an
+administrator's key. A *ticket* is a key pair that is made for one invitation, and given to the invited user.
+
+A statement depends only on statements with a lower ``Signed.order``. A statement that ends a right has a *cut*: the
+positions in logs up to which writes still count (``cut.py``).
 """
 
 from __future__ import annotations
@@ -27,8 +31,8 @@ ROLES: tuple[Role, ...] = get_args(Role)  # each has the rights of those before 
 PURPOSE = b"statement"
 CONSENT = b"consent"  # the purpose under which a node signs the ticket that it accepts
 STATEMENT_BYTES_MAX = 200 << 10  # one fits into a message
-CREDENTIAL_BYTES_MAX = 512  # of a statement that a handshake may carry
-REPLICAS_MAX = 256  # of one invitation at a time
+CREDENTIAL_BYTES_MAX = 512  # the size limit of each statement that proves membership in a handshake
+REPLICAS_MAX = 256  # the most nodes that may run with one invitation at a time
 _BODY_AT = KEY_BYTES + SIGNATURE_BYTES
 
 KEY = Annotated[bytes, Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
@@ -47,7 +51,10 @@ class _Statement(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Charter(_Statement, frozen=True, tag=1):
-    """Founds a mesh. Its signer is the spare key. ``lifetime_ms``: of certificates."""
+    """Founds a mesh, and names its first administrator's key. Its signer is the spare key.
+
+    ``lifetime_ms`` is how long the certificates of this mesh last.
+    """
 
     mesh: _NAME
     admin: KEY
@@ -61,7 +68,7 @@ class Appointment(_Statement, frozen=True, tag=2):
 
 
 class Dismissal(_Statement, frozen=True, tag=3):
-    """Of all that the administrator's key ``key`` has signed or will sign, only ``keeps`` counts."""
+    """Voids all that the administrator's key ``key`` has signed or will sign, except the ids in ``keeps``."""
 
     key: KEY
     keeps: tuple[HASH, ...]
@@ -89,7 +96,7 @@ class Invitation(_Statement, frozen=True, tag=4):
 class ReplicaInvitation(Invitation, frozen=True, tag=12):
     """An invitation for many keys, of which ``replicas`` may run at a time. All have the rights of ``name``.
 
-    It has its own tag, since a reader that took it for an ordinary one would miss the revocation of one replica.
+    It has its own tag, since a node that decoded it as an ordinary one would miss the revocation of one replica.
     """
 
     replicas: Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
@@ -101,10 +108,13 @@ class ReplicaInvitation(Invitation, frozen=True, tag=12):
 
 
 class Revocation(_Statement, frozen=True, tag=5):
-    """Ends the invitations with ``tickets``, and those for ``name`` that were issued before ``before_ms``, except
-    those with the tickets in ``spared``. ``is_for_unused``: it does not shut out a caller that has only the name.
+    """Ends invitations for ``name``, and with them the membership of the keys that have used them.
 
-    The key of a replica can stand in both lists in place of a ticket, and then means that replica alone.
+    It ends the invitations in ``tickets``. It also ends those that were issued before ``before_ms``, unless they are in
+    ``spared``. Either list may hold the key of a replica in place of a ticket, which means that replica alone.
+
+    ``is_for_unused`` marks a revocation of unused invitations only. It does not affect a caller that is identified by
+    the name and has no key (``Trust.named``).
     """
 
     name: _NAME
@@ -123,8 +133,11 @@ class Revocation(_Statement, frozen=True, tag=5):
 
 
 class Acceptance(_Statement, frozen=True, tag=6):
-    """``key`` uses the invitation whose ticket signs this. ``consent`` is its own signature of the ticket, without
-    which a member could attach its name, and its revocation, to the key of another."""
+    """Records that ``key`` uses the invitation whose ticket signs this statement.
+
+    ``consent`` is the signature of the ticket by ``key``. Without it, a member could attach its own invitation to the
+    key of another node, which would then be revoked along with it.
+    """
 
     key: KEY
     at_ms: _MS
@@ -132,8 +145,10 @@ class Acceptance(_Statement, frozen=True, tag=6):
 
 
 class Certificate(_Statement, frozen=True, tag=7):
-    """``key`` may have links until ``end_ms``, under the name and role of its invitation. The issuer knows that it
-    has used the one with ``ticket``."""
+    """Allows ``key`` to have links until ``end_ms``, under the name and role of its invitation.
+
+    ``ticket`` identifies the invitation that the issuer knows ``key`` to have used.
+    """
 
     key: KEY
     end_ms: _MS
@@ -167,8 +182,11 @@ class Grant(_Statement, frozen=True, tag=8):
 
 
 class Withdrawal(_Statement, frozen=True, tag=9):
-    """Ends the grant with that id. It also ends those from before ``before_ms`` that its signer may not have known:
-    the grants of that name with the same kind and pattern, or with ``is_all`` any."""
+    """Ends the grant whose id is ``grant``.
+
+    Its signer may not know all grants of that member. So it also ends those that are dated before ``before_ms`` and
+    have the same kind and pattern. With ``is_all``, it ends them whatever their kind and pattern.
+    """
 
     grant: HASH
     cut: bytes
@@ -193,7 +211,7 @@ class Privacy(_Statement, frozen=True, tag=10):
 
 
 class Closure(_Statement, frozen=True, tag=11):
-    """The secret that the mesh had before admits no node any more."""
+    """Completes the change from a shared secret to invitations: the secret no longer admits any node."""
 
     cut: bytes
 
@@ -234,7 +252,7 @@ class Signed(Struct, frozen=True):
 
     @property
     def changes_rights(self) -> bool:
-        """False for those that matter only in a handshake."""
+        """Whether it can change what a key may do. Certificates and witnesses matter only for links."""
         return not isinstance(self.statement, Certificate | Witness)
 
     def is_authentic(self, suite: Suite, charter_id: bytes) -> bool:

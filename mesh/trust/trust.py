@@ -2,6 +2,8 @@
 
 Law: names, roles, rights and revocations are a function of the set of statements. They depend on no clock, and not on
 the order of arrival, provided that a statement comes with or after those that it depends on.
+
+The limits on the keys of one invitation are an exception: beyond them, a node keeps the keys that arrived first.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ from mesh.trust.statements import (
 
 NEVER_MS = 1 << 46  # after every date in a statement
 USES_MAX = 8  # keys that are recorded for one invitation; the second is reported, and those beyond are not members
-REPLICA_KEYS_MAX = 1000  # that one invitation for replicas admits in its life: their cut has to fit into a revocation
+REPLICA_KEYS_MAX = 1000  # the most keys that a replica invitation ever admits; their cut must fit into a revocation
 
 
 class Standing(Struct, frozen=True):
@@ -64,7 +66,7 @@ class Standing(Struct, frozen=True):
 
     @property
     def is_client(self) -> bool:
-        """A client has no disk, so its key is the ticket of its invitation."""
+        """Whether this is a client. It has no disk to store a key, so it uses the ticket of its invitation as one."""
         return self.key == self.ticket
 
 
@@ -130,7 +132,7 @@ class Trust:
         return bool(self._kept)
 
     def standing(self, key: NodeId) -> Standing | None:
-        """None if ``key`` is not invited, or its statements have not arrived yet."""
+        """Return the standing of ``key``, or ``None`` if it is not invited or its statements have not arrived yet."""
         return self.standings.get(key)
 
     def is_revoked(self, key: NodeId) -> bool:
@@ -191,7 +193,7 @@ class Trust:
         return sorted(key for key in self.standings if name in self.names(key))
 
     def grants_so_far(self, key: NodeId) -> list[Right]:
-        """The ``rights`` of all its ``names``: what it wrote under them outlasts a change of name."""
+        """Return the grants of all names that ``key`` has had, since its writes stay valid after a change of name."""
         return [right for name in self.names(key) for right in self.rights(name)]
 
     def was_granted(
@@ -210,7 +212,8 @@ class Trust:
                 own = self._withdrawals.get(id, [])
                 others = [other for other in withdrawals if other.includes(given[other.grant], given[id])]
                 until_ms = min((withdrawal.before_ms for withdrawal in (*own, *others)), default=NEVER_MS)
-                # Its own withdrawals take precedence. Otherwise each later one could lower the cut of an old grant.
+                # A withdrawal that names this grant takes precedence over those that only include it. Otherwise each
+                # later withdrawal could lower the cut of an old grant.
                 cuts = sorted(withdrawal.cut for withdrawal in own or others)
                 return Right(id, given[id], tuple(cuts), until_ms)
 
@@ -218,7 +221,11 @@ class Trust:
         return self._rights.get(name, ())
 
     def next_grant_ms(self, name: str, now_ms: int) -> int:
-        """The date for a new grant or withdrawal of ``name``: after all its grants, and before no withdrawal."""
+        """Return the date for a new grant or withdrawal of ``name``, which is later than ``now_ms`` if necessary.
+
+        It is after all known grants, so that a new withdrawal covers them. It is not before any known withdrawal, so
+        that none of them ends a new grant.
+        """
         given = (right.grant.at_ms + 1 for right in self.rights(name))
         return max([now_ms, *given, *(withdrawal.before_ms for withdrawal in self._withdrawals_of(name))])
 

@@ -1,7 +1,8 @@
 """Proves to a member that was away that a key joined before its invitation expired.
 
-The key's own date proves nothing. So its most senior neighbour signs a ``Witness``, and has one in turn. This chain
-leads back to a member that the returning one knows, also if all members were replaced several times meanwhile.
+The key could claim any date. So the neighbour that has been a member longest signs a ``Witness`` for it. That neighbour
+has a witness too, and so on. This chain leads back to a member that the returning one knows, even if all members were
+replaced several times meanwhile.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from mesh.transport.identity import NodeId
 from mesh.trust.statements import Witness, parse
 from mesh.trust.trust import Trust
 
-WITNESSES_MAX = 12  # in a chain: they take half of a credential
+WITNESSES_MAX = 12  # the longest chain, which fills half of a credential
 
 
 def better_witness(trust: Trust, me: NodeId, peer: NodeId) -> Witness | None:
