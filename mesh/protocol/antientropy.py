@@ -45,8 +45,8 @@ from mesh.transport.identity import NodeId
 
 Event: TypeAlias = Started | LinkUp | LinkClosed | Received | Arriving | LoopLate | Held | Forked | TimerFired | Leave
 
-ROUND = ("repair", "round")
-SWEEP = ("repair", "sweep")
+ROUND = ("repair", "round")  # the timer that sends a digest to a random neighbour
+SWEEP = ("repair", "sweep")  # the timer that checks the open requests for timeouts
 SCAN_MAX = 1024  # queued logs that one event examines, which bounds the work that a hostile vector can cause
 
 
@@ -94,8 +94,9 @@ class AntiEntropy:
         self._rng = rng
         self._rtt_ns = rtt_ns
         self._sent_version: dict[NodeId, int] = {}  # the ``Logs.version`` that each neighbour has received
-        self._unequal: dict[NodeId, int] = {}  # how often its digest differed although there was nothing new to send
-        self._progress: dict[NodeId, int] = {}  # when frames that were requested from it last arrived
+        # By neighbour: how often its digest differed although this node had no new entry to send.
+        self._unequal: dict[NodeId, int] = {}
+        self._progress: dict[NodeId, int] = {}  # by neighbour: when requested frames last arrived from it
         self.queue: dict[Slot, int] = {}  # the logs to request, each with its number of failed attempts
         self._forks: dict[tuple[NodeId, Slot], bytes] = {}  # the conflicting hashes that were investigated
         self._sweeping = False  # whether the timer ``SWEEP`` is set
@@ -210,11 +211,12 @@ class AntiEntropy:
         return [Send(peer, Vector(entries[at : at + size], whole=whole)) for at in range(0, len(entries), size)]
 
     def _on_vector(self, peer: NodeId, entries: list[Have], now: int) -> list[Effect]:
+        """Request the logs in which ``peer`` is ahead, check for forks, and reply with this node's changes."""
         out: list[Effect] = []
         for entry in entries:
             slot = slot_of(entry.stream, entry.origin)
             if 0 < entry.seq <= self._logs.pruned_end(slot):
-                continue  # this node holds that much, and has no hash left to compare
+                continue  # this node has pruned the log: it has these writes, but no hash to compare
             head = self._logs.head(slot)
             if self._logs.claim(peer, slot, entry.seq):
                 if slot not in self._logs.asked:
@@ -244,8 +246,8 @@ class AntiEntropy:
             holders = dict(self._logs.holders(slot))
             if not holders:
                 continue
-            # A retry goes by this order, in which the peer that timed out is last. By load, that peer would look idle
-            # and be asked for ever.
+            # A retry takes the first holder, because ``_sweep`` has moved the peer that timed out to the end. If it
+            # chose by load, that peer would look idle and be asked for ever.
             peer = next(iter(holders))
             if not tries:
                 peer = min(holders, key=lambda holder: self._logs.loads.get(holder, 0))

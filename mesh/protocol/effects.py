@@ -34,7 +34,8 @@ def slot_of(stream: str, origin: bytes) -> Slot:
     return Slot(stream, origin_of(bytes(origin)))
 
 
-# The prefix of streams that are kept in memory for a short time. They are broadcast, but anti-entropy ignores them.
+# The prefix of streams whose frames are kept only briefly and in memory, as those of topics are. They are broadcast,
+# and missing frames are requested, but the digests and vectors of anti-entropy leave them out.
 TRANSIENT = "\0"
 
 
@@ -69,13 +70,13 @@ class LinkClosed(Struct, frozen=True):
 
 
 class Wanted(Struct, frozen=True):
-    """This node has a message for ``member``, so a link to it would be useful."""
+    """This node needs a link to ``member``. The overlay dials it only if it has a free slot."""
 
     member: NodeId
 
 
 class Reached(Struct, frozen=True):
-    """There is a link on demand to ``member``, as after a ``Reach``."""
+    """There is a link to ``member``: one outside the overlay has opened, or ``Reach`` has found one open."""
 
     member: NodeId
 
@@ -109,16 +110,19 @@ class Received(Struct, frozen=True):
 
 @final
 class Heard(Struct, frozen=True):
-    """Some data arrived from ``peer``, so it is alive. It is reported at most once for each turn of the loop."""
+    """Some data arrived from ``peer``, so it is alive.
+
+    The runtime does not report each frame, but only enough of them to prevent a probe.
+    """
 
     peer: NodeId
 
 
 class Arriving(Struct, frozen=True):
-    """Frames from ``peer`` wait on this node to be verified and applied.
+    """Data from ``peer`` has arrived, and may still be waiting to be verified and applied.
 
-    It keeps requests to that peer from timing out while this node is the slow one. It is reported at most once for each
-    heartbeat.
+    It restarts the timeouts of the requests to that peer, so they do not expire while this node is the slow one. The
+    runtime reports it before each check of those timeouts.
     """
 
     peer: NodeId
@@ -196,7 +200,7 @@ class Ended(Struct, frozen=True):
 
 
 class Pruned(Struct, frozen=True):
-    """The set of pruned or finished logs of ``stream`` has changed. Comparisons leave those logs out."""
+    """The set of pruned or finished logs of ``stream`` has changed. ``logs.py`` explains both terms."""
 
     stream: str
 

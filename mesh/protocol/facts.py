@@ -36,7 +36,7 @@ class Fact:
         return line if line.isprintable() else line.encode("unicode_escape").decode("ascii")
 
     def _sentence(self, name_of: Callable[[NodeId], str]) -> str:
-        """How ``gossamer up`` prints an event of an extension, escaped. Without a sentence it prints the fields."""
+        """Return the escaped text that ``gossamer up`` prints for an extension's event, or "" to print the fields."""
         return ""
 
 
@@ -61,8 +61,11 @@ class MemberSuspect(Fact):
 
 @dataclass(frozen=True, slots=True)
 class MemberDown(Fact):
-    """``member`` stopped. ``cause``: "closed" (its process ended), "timeout" (no answer), "left" (it was stopped) or
-    "revoked" (an administrator removed it)."""
+    """``member`` has stopped, or cannot be reached.
+
+    ``cause`` is "closed" (its links closed and it cannot be dialled, usually because its process ended), "timeout" (it
+    does not answer), "left" (it was stopped) or "revoked" (an administrator removed it).
+    """
 
     name: ClassVar[str] = "member.down"
     member: NodeId

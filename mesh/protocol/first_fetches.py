@@ -2,6 +2,9 @@
 
 ``Logs`` forgets the claims of a neighbour when its link ends, since it can ask no other node for them. A lost link
 would then look like the end of the fetch, and ``space.ready()`` would return with a part of the space.
+
+A *claim* is a neighbour's report that it holds more of a log than this node. The *directory* is the internal space that
+lists which members hold which partial spaces. A joining node has it once ``Joining`` no longer awaits it.
 """
 
 from __future__ import annotations
@@ -28,10 +31,13 @@ class FirstFetches:
         self.has_met = False  # whether a neighbour was met; all logs before that are from the disk
         self._stored: set[str] = set()  # streams with writes of other nodes from the disk
         self._received: set[str] = set()  # streams with such writes from neighbours
-        self.awaited: dict[str, dict[Slot, dict[NodeId, int]]] = {}  # by stream: who announced a log, and how much
+        # The claims that are not fetched yet. By stream, log and announcing node: the highest sequence number.
+        self.awaited: dict[str, dict[Slot, dict[NodeId, int]]] = {}
         self._count = 0  # the number of logs in ``awaited``
-        self.unfinished: set[str] = set()  # streams of which only a part has arrived, also in an earlier run
-        self.on_unfinished: Callable[[str, bool], None] = lambda stream, is_unfinished: None  # stores a change
+        # The streams of which only a part has arrived. The runtime stores this set through ``on_unfinished``, or a
+        # restarted node would take the part on its disk for a completed fetch.
+        self.unfinished: set[str] = set()
+        self.on_unfinished: Callable[[str, bool], None] = lambda stream, is_unfinished: None
 
     def is_over(self, stream: str) -> bool:
         """Whether this node has fetched ``stream`` before."""

@@ -4,9 +4,13 @@ In Plumtree every lazy link carries *ihave*. In a full mesh of n nodes, that wou
 But a link loses frames only when it ends, which both ends notice. So ihaves are needed only if a link is cut silently,
 or if the origin crashes after pushing to some of its peers.
 
-For that, one announcer is enough: the next peer in the order of keys. A second one announces what the first one writes.
+For that, one announcer is enough: the next peer in the order of keys. It cannot cover a cut of its own link, so a
+second one announces the frames that the first one writes.
+
 The announcers form a ring, so each frame reaches all nodes, and a write costs n - 1 frames and n ihaves. A node that
 lacks a link of the full mesh listens to all its peers.
+
+In a mesh that is too large to be fully linked, a few peers announce at a time, and they take turns.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ from mesh.protocol.logs import Logs
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId
 
-LISTEN = ("tree", "listen")
+LISTEN = ("tree", "listen")  # the timer after which the announcers are chosen again
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,7 +88,8 @@ class FrameSources:
                 first, second = self._next_links(2)
                 chosen = {first: b"", second: first}
         else:
-            # The members of a site that listened only to each other would hear nothing from outside.
+            # A hub may be the only link out of a site behind NAT (see ``hyparview.py``). If the members of the site
+            # listened only to each other, they would get no announcements from outside.
             hubs = filter(self._overlay.may_be_hub, links)
             chosen = dict.fromkeys((*self._next_links(self._config.apart), *hubs), b"")
             self._turn += 1

@@ -1,6 +1,7 @@
 """Chooses the members to link to: HyParView (Leitão, Pereira, Rodrigues, DSN 2007).
 
-The *active view* has the members with a link, and the *passive view* has replacements. In a small mesh all members
+The *active view* has the members with a link. The *passive view* has only the nodes that are known from a *shuffle*
+(an exchange of addresses with a peer) and are not in the member table yet. In a small mesh all members
 are linked to each other (a *full mesh*). In a larger one a node aims for ln(N) + 2 links, by default between 6 and 12.
 It evicts peers only above 16 links, so that a mesh that grows past the limit keeps the links that it has.
 
@@ -8,12 +9,13 @@ There are two differences from the paper. Members that are down are dialled agai
 HyParView's overlay can split for good (iroh-gossip #86, #152). And there are no random walks (JOIN, FORWARDJOIN), since
 membership is flooded anyway. Candidates come from the member table, and shuffles add those whose record is missing.
 
-The paper assumes that every member can dial every other. Behind NAT only a hub can be dialled, so a member that is
-evicted and finds no replacement returns, and marks the link as needed. The hub keeps such a dependant beside its
-active view, until the dependant has enough other links.
+The paper assumes that every member can dial every other. That is not so in a *site*, a group of members behind one NAT.
+They can dial each other and a *hub* with a public address, but cannot be dialled from outside. So a member that is
+evicted and finds no replacement *returns*: it dials the evicting peer again, and marks the link as needed. The hub
+neither evicts such a *dependant* nor counts it towards its limit, until the dependant has enough other links.
 
 A large site has enough links within itself, so their number does not show that it is cut off. Therefore an eviction
-names a witness: a member whose link stays. An evicted member that cannot dial the witness returns, too. A site
+names a *witness*: a member whose link stays. An evicted member that cannot dial the witness returns, too. A site
 can also lose its link to the hub with the member that held it, so the neighbours of that member make the same check.
 """
 
@@ -62,12 +64,16 @@ Event: TypeAlias = (
 
 DUTY = ("overlay", "duty")  # the timer of the periodic maintenance
 SHUFFLE = ("overlay", "shuffle")
-ABSENT_DIALS_MAX = 4  # at once: a dial to a silent host takes one of the dialer's 16 places for seconds
+# How many members that are down are dialled at once in a large mesh. A dial to a silent host occupies one of the
+# dialer's 16 slots for seconds.
+ABSENT_DIALS_MAX = 4
 DEPENDANTS_MAX = 400  # further ones are evicted like any neighbour: a process usually has 1,024 file descriptors
 REPLACE_NS = 2 * SECOND  # an evicted node that has other links looks this long for a replacement, and then returns
 RETURN_NS = 10 * SECOND  # a link that opens this soon after its eviction is a return
 WITNESS_PAUSE_NS_MAX = 15 * SECOND  # between dials of a witness, which fail for as long as the NAT is there
-FIRST_DUTY_S = (0.05, 0.3)  # after the mesh outgrew full links: soon, since each later link disturbs all trees
+# The range of seconds until the first maintenance after the mesh has become too large for a full mesh. It is short
+# because each link that opens later disturbs all broadcast trees.
+FIRST_DUTY_S = (0.05, 0.3)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,7 +131,7 @@ class _Peer(Struct, gc=False):
 
 
 class _Witness(Struct, gc=False):
-    """A member that this node has to reach, to show that it is not in a site of its own."""
+    """A member that this node dials after an eviction. Until that succeeds, it needs its link to the evicting peer."""
 
     member: NodeId
     dial_at: int
@@ -390,7 +396,7 @@ class HyParView:
         return [*map(Forget, pending), SetTimer(DUTY, self._random_ns(FIRST_DUTY_S))]
 
     def _lacks(self, member: NodeId) -> bool:
-        """Whether ``member`` has no link and may be dialled."""
+        """Whether ``member`` has no link and may be dialled. One that is down may be, but not one that has left."""
         known = self._peers.get(member)
         return self._started and known is not None and known.state is not LEFT and member not in self.links
 
@@ -492,16 +498,20 @@ class HyParView:
         return out
 
     def _on_reached(self, member: NodeId) -> list[Effect]:
+        """Stop needing the peers whose witness is ``member``, since this node now has a link to it."""
         out: list[Effect] = []
         for peer, witness in [*self._witnesses.items()]:
             if witness.member != member:
                 continue
             if peer in self.links and self._lacks(member):
-                out += self._dial(member)  # the site was closed until now, so its other links all end within it
+                # This node had to return to ``peer``, so its other links may all end within its site. It adds the
+                # witness to the overlay before it allows ``peer`` to evict it again.
+                out += self._dial(member)
             out += self._drop_witness(peer)
         return out
 
     def _drop_witness(self, peer: NodeId) -> list[Effect]:
+        """Forget the witness of ``peer``, and notify ``peer`` whether its link is still needed."""
         del self._witnesses[peer]
         return [self._shuffle_to(peer, [], answer=True)] if peer in self.links else []
 
@@ -538,10 +548,11 @@ class HyParView:
         return out + self._fill(now)
 
     def _retry_some(self, down: list[NodeId], chosen: set[NodeId], now: int) -> list[Effect]:
-        """End the last turn's dials of members that are down, and add a few others to ``chosen``.
+        """Cancel the previous round's dials of members that are down, and add the next few to ``chosen``.
 
-        Each is tried once, the latest first. After that the members share the work, as in Serf: the whole mesh dials
-        one that is down a few times a turn, whatever its size.
+        This node tries each of them once, beginning with the one that went down last. After that the nodes share the
+        work, as in Serf. Each dials a random sample, so that a member that is down is dialled a few times in each round
+        by the whole mesh, whatever its size.
         """
         over = [node for node in down if node in self._wanted]
         for node in over:
@@ -559,6 +570,7 @@ class HyParView:
         return [*map(Forget, over)]
 
     def _check_ring(self, now: int) -> list[Effect]:
+        """Start and cancel the dials with which ``RingCheck`` looks for unwatched members after a mass failure."""
         alive = (node for node, known in self._peers.items() if known.state is ALIVE and not self.is_full_mesh)
         failed, fresh = self.ring.turn(alive, self.links, now)
         for node in failed:
@@ -587,6 +599,10 @@ class HyParView:
         return [*out, self._shuffle_to(peer, self._sample(peer), answer=False)]
 
     def _shuffle_to(self, peer: NodeId, contacts: list[Contact], *, answer: bool) -> Send:
+        """Return a shuffle for ``peer``, which also states whether this node needs their link.
+
+        An ``answer`` gets no reply, so an answer without contacts serves to send only that flag.
+        """
         return Send(peer, Shuffle(contacts, answer, is_needed=self._needs(peer)))
 
     def _on_message(self, peer: NodeId, message: Message, now: int) -> list[Effect]:

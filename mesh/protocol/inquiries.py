@@ -2,6 +2,12 @@
 
 The system closes the connections of a process that dies, so a closed link is evidence at once. If no peer reaches the
 member and its host refuses a new connection, ``Swim`` declares it down within a round trip, without a suspicion.
+
+It does the same without a refusal if all peers report that their own links to the member have just closed. In the other
+cases in which no peer reaches the member, it is only suspected.
+
+Each peer answers with a *verdict*: "alive" (the member answered its probe), "silent" (it did not), "closed" (their link
+closed unexpectedly a short time ago) or "unlinked" (they have no link).
 """
 
 from __future__ import annotations
@@ -35,8 +41,8 @@ class Inquiry:
 
     def __init__(self, target: NodeId, number: int, asked: Iterable[NodeId], dial: str) -> None:
         self.target = target
-        self.number = number  # the verdicts repeat it
-        self.asked: dict[NodeId, str | None] = dict.fromkeys(asked)  # None: no answer yet
+        self.number = number  # matches the verdicts with this inquiry
+        self.asked: dict[NodeId, str | None] = dict.fromkeys(asked)  # each peer's verdict; None until it answers
         self.due = 0  # when it is judged at the latest
         self.dial = dial  # "refused", "failed", or empty while it is running
 
@@ -66,7 +72,10 @@ InquiryEffect: TypeAlias = Effect | InquiryEnded
 
 
 class Inquiries:
-    """The open inquiries, at most one for each member. It also remembers closed links, for those of other nodes."""
+    """The open inquiries, at most one for each member.
+
+    It also remembers which links have closed lately, so that this node can answer the inquiries of its peers.
+    """
 
     __slots__ = ("_closed", "_inquiries", "_late_ns", "_memory_ns", "_number", "_wait_ns")
 

@@ -8,6 +8,10 @@ once, it would confirm a write that no other node has, or report that a task doe
         │            ▲
         └──▶ alone or unreached
 
+A node is ``searching`` while it looks for a first member, ``syncing`` while it fetches what its neighbours have
+announced, and then ``joined``. If it reaches no member, it is ``unreached`` if it has ``alone=False`` or evidence that
+a mesh exists. Otherwise it is ``alone``, and acts as a mesh of one.
+
 The state is computed on demand from the ``Surroundings``, since it depends on time as much as on events.
 """
 
@@ -34,18 +38,18 @@ Awaited = Literal[
 
 E = TypeVar("E", bound=Exception)
 
-DISCOVERY_S = 1.0  # a new node searches at least this long: the scout asks four times, and is answered in 12 ms
-JOIN_S = 10.0  # and this long for an address that it was given, or a first connection that is under way
+DISCOVERY_S = 1.0  # the shortest search by discovery: multicast asks four times, and an answer takes 12 ms
+JOIN_S = 10.0  # the longest search, for a node that was given addresses or whose first connection is under way
 TICK_S = 0.25  # the longest interval at which a new node checks whether to extend its search
-# The next three are times, since no message marks the end of a list of members, or promises that no agent will follow.
-SETTLE_S = 0.25  # after the first member was met: by then it has listed the others (guess)
-SETTLE_RTTS = 3  # and on a slow link
+# The next three are fixed waits, because no message marks the end of the list of members or of their announcements.
+SETTLE_S = 0.25  # the time that the first member gets to list the others (guess)
+SETTLE_RTTS = 3  # round trips that are added to ``SETTLE_S``, for slow links
 TOGETHER_S = 2.0  # members that start together with this node have announced their agents and routes by then (guess)
 RECORD_S = 2.0  # a new neighbour has sent its record by then, which takes one round trip
 CATCH_UP_S = 15.0  # a call without a timeout waits this long for the logs that it needs
 
 UNREACHED = "this node reaches no member of its mesh"
-UNKNOWN_MEMBERS = "the members of the unreached mesh"  # where a list names those that did not answer
+UNKNOWN_MEMBERS = "the members of the unreached mesh"  # replaces the names in a list of members that did not answer
 CHECK_MESH = "Check that a member runs and can be reached, and that the secret is the same"
 
 

@@ -1,7 +1,9 @@
 """Decides when a link on demand is probed, released or given up. Such links are outside the overlay's active view.
 
 An idle link costs nothing, so nothing shows that its path was cut. It is probed before it is used again, and while an
-answer is outstanding. It is closed only when both ends agree, so that no message is under way: the end that sends
+answer is outstanding. If the peer stays silent, the link is closed.
+
+A working link is closed only when both ends agree, so that no message is under way: the end that sends
 ``Release`` sends nothing more until the other has closed the link, or has answered ``Retain``.
 
 Time is counted in ticks. So the time in which this node did not run is no evidence against a peer.
@@ -20,9 +22,9 @@ from mesh.transport.identity import NodeId
 
 TICK_NS = 250 * MILLISECOND
 FRESH_TICKS = 12  # a link that was silent for longer is probed before use: the overlay notices a cut in this time
-CHECK_TICKS = 5  # for the answer to that probe, plus four round trips
-QUIET_TICKS = 4  # of silence while an answer is outstanding, before a probe
-SILENT_TICKS = 12  # and before the link is given up, plus four round trips
+CHECK_TICKS = 5  # the timeout of the probe before use; four round trips are added
+QUIET_TICKS = 4  # while an answer is outstanding, the link is probed after this much silence
+SILENT_TICKS = 12  # while an answer is outstanding, the link is closed after this much silence and four round trips
 
 
 class _CachedLink(Struct):
@@ -57,7 +59,7 @@ class LinkCache:
         return not (link.is_checking or link.is_releasing)
 
     def is_silent(self, peer: NodeId) -> bool:
-        """Whether the other end may have given the link up."""
+        """Whether nothing has arrived for twice ``QUIET_TICKS``, so that the other end may have closed the link."""
         return self._now - self.links[peer].heard >= 2 * QUIET_TICKS
 
     def check(self, peer: NodeId) -> list[Send]:
@@ -91,6 +93,7 @@ class LinkCache:
             link.expires = self._now + self._idle_ticks
 
     def on_release(self, peer: NodeId, *, is_needed: bool) -> list[Send | CloseLink]:
+        """Handle the peer's ``Release``: close the link, or answer ``Retain`` if this node still needs it."""
         if is_needed:
             return [Send(peer, Retain())]
         self.links[peer].is_releasing = True

@@ -2,6 +2,11 @@
 
 Broadcast and anti-entropy share this table, so that they do not fetch the same frames twice. When a partition heals,
 several neighbours announce the same logs, and each log is requested from one of them at a time.
+
+The *vector* of a node has the head of each of its logs. Some logs are not part of the comparison of vectors. A
+*finished* log was closed by an operation in another log, so nodes that agree on the other logs agree on it too. A
+*pruned* log is a finished one that was compacted so far that no head is left (``pruning.py`` in ``mesh/state``). A
+*withheld* stream goes only to some members, which exchange it directly.
 """
 
 from __future__ import annotations
@@ -16,7 +21,7 @@ from mesh.protocol.first_fetches import FirstFetches
 from mesh.protocol.generations import Generations
 from mesh.transport.identity import NodeId, Origin, fingerprint, framed
 
-NOTHING = Head(0, bytes(16))
+NOTHING = Head(0, bytes(16))  # the head of a log of which this node has no frame
 _FRAMED_HEAD = struct.Struct(">IQI16s").pack  # the same bytes as ``framed`` gives for a sequence number and a hash
 
 
@@ -67,9 +72,10 @@ class Logs:
         self.heads: dict[Slot, Head] = {}
         self.forked: dict[Origin, None] = {}  # the origins that have signed two histories
         self._generations = Generations()
-        self.is_withheld: Callable[[str], bool] = lambda stream: False  # whether only some members get a stream
-        self.finished: Callable[[], Iterable[Slot]] = tuple  # logs that others vouch for, and that peers may prune
-        self.pruned_end: Callable[[Slot], int] = lambda slot: 0  # how far a log is held though it has no head here
+        # The runtime replaces these three functions with those of the spaces.
+        self.is_withheld: Callable[[str], bool] = lambda stream: False
+        self.finished: Callable[[], Iterable[Slot]] = tuple
+        self.pruned_end: Callable[[Slot], int] = lambda slot: 0  # a pruned log's last sequence number, or else 0
         self.version = 0  # counts changes of ``heads``
         self._touched: dict[Slot, int] = {}  # the ``version`` of the last change of each log that is compared
         self._order: dict[Slot, bytes] = {}  # a cache for ``digest``: those logs sorted, with their encoded names
@@ -157,7 +163,7 @@ class Logs:
             self._repaired[slot] = 0 if ask.is_graft else seq
         if slot not in self.lacking:
             return
-        # These must not wait for a higher claim to be satisfied, since its peer may leave and never deliver.
+        # Each satisfied claim is removed now, even if another peer claims more. That peer may leave and never deliver.
         for peer in [peer for peer, upto in self.lacking.get(slot, {}).items() if upto <= seq]:
             self._disclaim(peer, slot)
 
@@ -194,6 +200,7 @@ class Logs:
     # -- neighbours --------------------------------------------------------------------------------------------------
 
     def met(self, peer: NodeId) -> None:
+        """Begin to record what the new neighbour ``peer`` holds."""
         self.known[peer] = {}
         self._claims[peer] = 0
         self.first_fetches.has_met = True
@@ -291,7 +298,10 @@ class Logs:
         self.listed(peer)
 
     def listed(self, peer: NodeId) -> None:
-        """Handle the whole vector of ``peer``. If it announced more over an earlier link, it has lost that."""
+        """Lower what first fetches await from ``peer`` to what it offers now. Call it when its whole vector is known.
+
+        If the peer announced more over an earlier link, it has lost those frames, and waiting for them would not end.
+        """
         first = self.first_fetches
         for slot in [slot for logs in first.awaited.values() for slot, claims in logs.items() if peer in claims]:
             if offered := self.lacking.get(slot, {}).get(peer):

@@ -116,7 +116,11 @@ class Member(Struct, eq=False, gc=False):
 
 
 class MemberTable:
-    """The members by key, including this node. ``Roster`` keeps their number within ``members_max``."""
+    """The members by key, including this node. ``Roster`` keeps their number within ``members_max``.
+
+    A member is *present* while it is alive or suspect, and otherwise *absent*. A *former* member has left, or is down
+    and has no disk. A new neighbour is sent only some former members, so the ``digest`` leaves them all out.
+    """
 
     __slots__ = ("_absent", "_digest", "_members", "_members_max", "changed", "former_raws", "me", "raws")
 
@@ -172,9 +176,10 @@ class MemberTable:
         ]
 
     def shared_machines(self) -> dict[NodeId, str]:
-        """The machine of each member that shares it with another one, for ``placement.spread``.
+        """Return the machine of each member that shares it with another one, for ``placement.spread``.
 
-        It is empty while a member is present that places data without them, since all have to choose alike.
+        The result is empty while a present member is too old to know about machines, because all members have to choose
+        the same keepers.
         """
         if any(member.state.is_present and member.record.version < MACHINES_VERSION for member in self):
             return {}
@@ -193,11 +198,13 @@ class MemberTable:
         return self._digest
 
     def introduced(self) -> list[Member]:
-        """The members to send to a new neighbour.
+        """Return the members to send to a new neighbour.
 
-        Only the latest of those that ended without a disk are included, so replaced pods add no cost. A member with a
-        disk is always included: a node that misses its end would count it for days. The limit for members that are
-        down exceeds the number of present ones, so a node that joins a minority does not take it for the whole mesh.
+        Of the absent members without a disk, only the latest are included, so replaced pods add no cost. A member with
+        a disk is always included: a node that missed that it has left would wait for it for days.
+
+        The limit for members that are down is higher than the number of present ones. So a node that joins the minority
+        side of a partition learns that it is a minority.
         """
         omitted = {*self._diskless(LEFT)[:-MEMBERS_FEW], *self._diskless(DOWN)[: -MEMBERS_FEW - self.size]}
         return [member for member in self if member not in omitted]
@@ -207,7 +214,7 @@ class MemberTable:
         return [member for member in self._absent.values() if member.state is state and not member.record.durable]
 
     def left_for_good(self) -> set[NodeId]:
-        """The members that have signed that they left, and have no disk on which their key could outlast that."""
+        """Return the members that have signed that they left, and have no disk on which to keep their key."""
         return {member.record.node for member in self._diskless(LEFT) if member.record.left}
 
     def _set_record(self, member: Member, record: MemberRecord) -> None:
@@ -295,10 +302,11 @@ class MemberTable:
         return oldest.record.node
 
     def stale(self, before: int, diskless_before: int) -> list[NodeId]:
-        """The members that have been down or left since before ``before``, or ``diskless_before`` without a disk.
+        """Return the members to forget: those absent since before ``before``, or ``diskless_before`` without a disk.
 
-        One that is down may be behind a cut. It then dials the members with a disk on this side. If there are none,
-        the latest are kept for the longer time, or the two sides would forget each other.
+        A member that is down may only be behind a partition. It is safe to forget it early if a member with a disk is
+        present, since the other side remembers that one and keeps dialling it. Otherwise the members that went down
+        last are kept for the longer time, or the two sides would forget each other.
         """
         early = {
             member for member in self._absent.values() if member.since < diskless_before and not member.record.durable

@@ -12,8 +12,8 @@ from mesh.protocol.facts import PartitionHealed, PartitionSuspected
 from mesh.transport.base import MILLISECOND
 from mesh.transport.identity import NodeId
 
-SUSPECTED = ("partition", "suspected")
-HEALED = ("partition", "healed")
+SUSPECTED = ("partition", "suspected")  # the timer that ends a window in which members went down
+HEALED = ("partition", "healed")  # the timer that ends a window in which members returned
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +43,10 @@ class PartitionWatch:
         self._returned: dict[NodeId, None] = {}  # those that have returned, for the next ``PartitionHealed``
 
     def on_gone(self, member: NodeId, *, is_silent: bool) -> list[Effect]:
-        """``member`` went down and its host did not refuse a dial. ``is_silent``: without closing its links either."""
+        """Record that ``member`` went down, and that no refused dial has shown that its process ended.
+
+        ``is_silent`` is true if it timed out, and false if its links were closed.
+        """
         first = not self._failed
         self._failed[member] = is_silent
         self._returned.pop(member, None)

@@ -70,7 +70,7 @@ Event: TypeAlias = (
 
 RELAY = ("tree", "relay")
 IHAVE = ("tree", "ihave")
-CROWD_LOGS = 10  # logs in one ihave from which their writers count as a crowd
+CROWD_LOGS = 10  # this many logs that wait to be announced are a *crowd*: see ``Announcements``
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -315,12 +315,14 @@ class Plumtree:
         if peer not in self._links:
             return []
         logs = self._logs
-        # As far as this node knew when it relayed the frame.
+        # Whether the peer seemed to lack the frame. If it is also eager and no batch is waiting, this node has already
+        # pushed the frame to it, and the two copies have crossed on the link.
         was_lacking = logs.knows(peer, slot) < seq <= logs.head(slot).seq
         logs.given(peer, slot, seq)
         if not self._overlay.is_full_mesh:
             if logs.is_repaired(slot, seq):
-                # Repair fetched the first copy, and that makes no parent. Pruning this peer would leave none.
+                # The first copy came from anti-entropy, whose requests make no peer eager. So this peer may be the only
+                # one that pushes the log to this node, and must not be pruned.
                 return []
             has_crossed = was_lacking and not self._relays and self.routes.is_eager(slot.origin, peer)
             self.routes.set(slot.origin, peer, False)  # the peer has another parent, too
@@ -417,7 +419,7 @@ class Plumtree:
         self.routes.listens(peer, of if on else None)
         if not on:
             return []
-        # The peer learns of missed frames by comparing digests. Those omit transient logs, so announce them now.
+        # The peer learns of missed frames by comparing digests. Those omit the logs of topics, so announce them now.
         out: list[Effect] = []
         for slot, head in self._logs.heads.items():
             is_asked = slot.stream.startswith(TRANSIENT) and of in (b"", slot.origin.node)

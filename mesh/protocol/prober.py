@@ -4,9 +4,10 @@ The first probe is direct. The second is also sent through other peers. If that 
 and the probes continue. Unlike in the paper, timeouts follow each link's round-trip time (RFC 6298). A node that ran
 late probes again before it suspects a peer (Lifeguard's local health, Dadgar et al. 2017, arXiv:1707.00788).
 
-The cost of idle links does not grow with their number. Each node often probes its *successor*, the peer with the next
-key. In a full mesh these links form a ring, which every partition cuts. The other links are *spare*, and share the
-probes of one link. A missed answer causes probes on all links, and a rumour causes one to the member that it names.
+The more links a node has, the less it probes most of them. It often probes its *successor*, the peer with the next
+key. In a full mesh these links form a ring, which every partition cuts. The other links are *spare*: together they
+get about as many probes as one link, but each is still probed every ``interval_max_ms``. A missed answer causes
+probes on all links, and a rumour causes one to the member that it names.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from mesh.protocol.members import MemberTable
 from mesh.transport.base import MILLISECOND
 from mesh.transport.identity import NodeId
 
-RING_LINKS = 2  # of a node, on average: the one that it chose, and one that a peer chose
+RING_LINKS = 2  # a node's links in the ring, on average: one to its successor, and one from its predecessor
 SENT_MAX = 8  # probes whose time of sending is kept; the answer to an older one gives no round-trip time
 RTT_INTERVALS = 10  # an end whose peer always probes first measures the round trip after this many intervals
 
@@ -128,7 +129,9 @@ class LinkWatch:
         self.unanswered_since = now  # when the first probe since ``heard`` was sent
         self.own_pace = Pace()  # as last sent
         self.peer_pace = Pace()  # as last received
-        self.is_doubted = False  # something has failed since it was heard, so it is probed soon whatever the pace
+        # Since the peer was last heard, a rumour has named it or another link has missed a probe. It is then probed at
+        # the shortest interval, whatever the pace.
+        self.is_doubted = False
         self.rtt_ns = rtt_ns  # SRTT in RFC 6298
         self._deviation = rtt_ns // 2  # RTTVAR in RFC 6298
         self._sent: dict[int, int] = {}  # when each unanswered probe was sent, by its number
@@ -384,7 +387,8 @@ class Prober:
             out += self._choose_successor(now)
         if watch.stage is not QUIET:
             return out
-        # If the peer's interval is the shorter one, the turn of this end never comes.
+        # If the peer's interval is the shorter one, the turn of this end never comes. But only its own probes measure
+        # the round trip and carry its pace, so it sends one when either is out of date.
         is_rtt_old = now - watch.probed_at > RTT_INTERVALS * self._interval_ns(watch)
         if is_rtt_old or watch.own_pace != self._pace(watch):
             return out + self._probe(watch, now)

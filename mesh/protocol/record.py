@@ -3,6 +3,8 @@
     record     MessagePack array (node key, name, incarnation, left, addresses, protocol version, durable, status, …)
     signature  Ed25519 over purpose "member", mesh id, record; 64 bytes, last
 
+The *incarnation* is the version of the record. A member raises it to change its record, or to refute a suspicion.
+
 Only the member can sign one, so no other node can raise its incarnation, change its address or make it leave. Fields
 that a newer version appended are covered by the signature, kept and forwarded; this version does not read them.
 """
@@ -22,15 +24,17 @@ from mesh.protocol.facts import MemberUp
 from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Suite, verify
 
-PURPOSE = b"member"
+PURPOSE = b"member"  # covered by the signature, so that it is not valid for anything but a record
 PROTOCOL_VERSION = 4
 BLOCKS_VERSION = 4  # from here on, the member reads snapshots whose large maps are in blocks
 MACHINES_VERSION = 4  # from here on, it reads ``machine`` and ``keeping``
 OLDEST_VERSION = 3  # a node with an earlier one is outdated, and is refused
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
-SHARED_MAX = 2048  # records that nodes in one process, as in a simulated world, read and check once; 8 MB at most
-BOOT_PREFIX_BYTES = 4
+# The size of the caches of decoded and verified records, 8 MB at most. All nodes of a process share them, so a
+# simulated mesh checks each record only once.
+SHARED_MAX = 2048
+BOOT_PREFIX_BYTES = 4  # of the random id of a process, which exposes a copied key: see ``core/second_process.py``
 INCARNATION_MAX = 1 << 62  # far above any real one, and low enough that a refutation can still be encoded
 
 Status: TypeAlias = Literal["", "stopping", "full"]
@@ -69,15 +73,15 @@ class MemberRecord(msgspec.Struct, frozen=True):
     left: bool
     addresses: tuple[str, ...]
     version: int
-    durable: bool  # it has a disk: it counts for quorum and all even while it is down
+    durable: bool  # it has a disk, so ``space.confirm`` waits for it much longer while it is down
     status: Status
     raw: bytes
     order: str  # a sort key for name and id, several times as fast as a tuple
     names: tuple[str, str]  # its name and its short id
     up: MemberUp  # the event that it is alive
-    is_guest: bool = False  # it has no disk and may not be alone, so meeting it does not count as joining the mesh
+    is_guest: bool = False  # it has no disk and ``alone=False``, so another guest does not take it for the mesh
     boot: bytes = b""  # a prefix of the boot id in its handshakes; empty without a disk, and before version 3
-    machine: str = ""  # the member's id if it names none
+    machine: str = ""  # the name of its machine; the member's id if it has given none
     keeping: Keeping = "yes"
 
     @property

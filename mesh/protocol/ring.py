@@ -16,10 +16,12 @@ from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId
 
 WINDOW_NS = 10 * SECOND  # failures within this time count together, and the check lasts as long after the last
-FAILURES_LEAST = 3  # a mass failure takes this many neighbours, or this many members and a twentieth of the mesh
-FAILURES_MAX = 256  # that are remembered
-DIAL_NS = 700 * MILLISECOND  # a member that takes longer refutes the suspicion
-DIALS_MAX = 10  # at once
+# In a mass failure at least this many members go down. In addition, either they are a twentieth of the remaining mesh,
+# or this many of this node's own links and dials have failed.
+FAILURES_LEAST = 3
+FAILURES_MAX = 256  # the number of failures whose times are remembered
+DIAL_NS = 700 * MILLISECOND  # the timeout of a dial; a member that is merely slower can refute the suspicion
+DIALS_MAX = 10  # the most successors that are dialled in one turn
 
 
 class RingCheck:

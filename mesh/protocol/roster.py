@@ -8,7 +8,8 @@ correct peer has sent that record before.
 When a large mesh starts or heals, each node receives hundreds of records within milliseconds, over every link. So it
 batches them for a moment, and forwards each only to the peers that have not sent it meanwhile.
 
-A new neighbour receives only some former members. If it sends older news of another one, the reply corrects it.
+A *former* member has left, or is down and has no disk. A new neighbour is sent only some of them. If it then sends
+outdated news about one that was left out, it gets the current state in reply.
 """
 
 from __future__ import annotations
@@ -41,9 +42,9 @@ from mesh.transport.base import MILLISECOND
 from mesh.transport.errors import PeerFault, WrongVersion
 from mesh.transport.identity import Identity, Mesh, NodeId
 
-GATHER = ("swim", "gather")
+GATHER = ("swim", "gather")  # the timer that sends the batch of records
 GATHER_NS = 5 * MILLISECOND  # guess: about what the same news takes to come by the other links of a LAN
-ACCUSERS_MAX = 16  # of one incarnation; Lifeguard counts three
+ACCUSERS_MAX = 16  # accusers that are remembered for one incarnation; by default only three confirmations matter
 CAUSES = ("closed", "timeout")  # the causes of a failure that are shown; an accuser could send any text
 
 
@@ -198,7 +199,7 @@ class Roster:
         return self._describe(peer, self.table.introduced())
 
     def _correct(self, peer: NodeId, held: Iterable[tuple[NodeId, int, State]]) -> list[Effect]:
-        """``peer`` holds these incarnations and states: send it the members that have ended since."""
+        """Send ``peer`` the current state of each former member about which its news in ``held`` is outdated."""
         if len(self.table) <= MEMBERS_FEW:  # the introduction omitted no member
             return []
         ended = []
@@ -206,7 +207,8 @@ class Roster:
             member = self.table.get(node)
             if member is None or not member.is_former or (incarnation, state) >= member.rank:
                 continue
-            if member.state is DOWN or member.record.left:  # a revocation travels by itself
+            # A revoked member counts as left, but has signed no such record. The peer gets the revocation instead.
+            if member.state is DOWN or member.record.left:
                 ended.append(member)
         return self._describe(peer, ended)
 
@@ -315,7 +317,10 @@ class Roster:
         return out
 
     def _refuse(self, peer: NodeId, record: MemberRecord, now: int) -> list[RosterEffect]:
-        """Refuse a running node whose version is too old. One that has ended is listed, since it may be upgraded."""
+        """Refuse a running node whose version is too old.
+
+        The callers do add such a node to the table if it is down or has left, since it may return upgraded.
+        """
         out: list[RosterEffect] = []
         member = self.table.get(record.node)
         is_stale = member is not None and record.rank <= member.record.rank

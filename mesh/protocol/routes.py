@@ -192,5 +192,7 @@ class Routes:
             elif peer in listeners and listeners[peer] in (b"", author):
                 lazy += (peer,)
             elif self._overlay.may_be_hub(peer):
-                lazy += (peer,)  # it listens to a few links only, which may all lead to other sites
+                # This may be the only link out of a site behind NAT. The hub gets announcements without asking, since
+                # the few peers that it listens to may all be in other sites.
+                lazy += (peer,)
         return eager, lazy

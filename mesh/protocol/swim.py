@@ -57,9 +57,12 @@ Event: TypeAlias = (
 SwimEffect: TypeAlias = Effect | MemberChanged | MemberForgotten
 
 TICK = ("swim", "tick")
-PLAIN = frozenset({Send, SetTimer, CancelTimer})  # nearly all effects, and nothing follows from them here
-VOUCHED_NS = 60 * SECOND  # a peer that reaches a member also reports its failure, so it is asked again only this late
-DOUBTED = (SUSPECT, DOWN)
+# The most frequent effects. ``_process`` passes them on before it tries its slower ``match``.
+PLAIN = frozenset({Send, SetTimer, CancelTimer})
+# After a peer has reported that it reaches a member, this node does not ask about that member for this time. That is
+# safe because the peer probes the member, and would flood its failure.
+VOUCHED_NS = 60 * SECOND
+DOUBTED = (SUSPECT, DOWN)  # the states that a member has to refute if it is alive
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -326,6 +329,7 @@ class Swim:
         return self._process(self._inquiries.begin(member, self._watches, now, redial=redial), now)
 
     def _on_found(self, target: NodeId, finding: Finding, now: int) -> list[SwimEffect]:
+        """Act on the result of an inquiry about ``target``."""
         match finding:
             case Finding.OPEN:
                 return []
