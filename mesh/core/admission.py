@@ -2,6 +2,11 @@
 
 A new neighbour with other statements is sent all of them, and news floods on links. Both use the control lane, ahead of
 the records of members. So a node knows the invitation of a member before it hears that the member is alive.
+
+``mesh/trust/statements.py`` defines the signed *statements*. The *charter* founds the mesh. A *ticket* is the key of an
+invitation, and identifies it. A *standing* is the name and role of an invited key. An *issuer* is a node with the role
+admin, which signs the *certificates* that allow other keys to have links for a limited time. *Replicas* are nodes that
+share one invitation. A mesh is *mixed* while its former secret still admits nodes without an invitation.
 """
 
 from __future__ import annotations
@@ -117,6 +122,8 @@ class Admission:
         """Wait up to ``wait_s`` for a member's answer to a new invitation. Raises ``NotAdmitted`` and ``OtherMeshId``.
 
         The invitation is stored only after that, so a node that is refused can try another one.
+
+        ``OtherMeshId`` is raised only if ``may_restart``, which is false once the node has started again because of it.
         """
         if not self._is_confirmed.is_set():
             await self._wait_for_confirmation(wait_s)
@@ -142,7 +149,11 @@ class Admission:
         self._runtime.spaces.keep([(META, CHARTER, self.trust.root.raw), (META, UNCONFIRMED, unconfirmed)])
 
     async def _wait_for_confirmation(self, wait_s: float) -> None:
-        """A refusal counts only if no member accepts, since the one that refuses may be behind."""
+        """Wait until a member accepts the invitation to which this node has changed.
+
+        Raises ``NotAdmitted`` if one has refused and none has accepted within ``wait_s``. A refusal does not end the
+        wait, since that member may lack recent statements.
+        """
         await _wait_for(self._is_confirmed, wait_s)
         if not self._is_confirmed.is_set() and isinstance(self._failure, NotAdmitted):
             why = f"a member refused this node with its new invitation: {self._failure.reason}"
@@ -169,6 +180,7 @@ class Admission:
             self._shut_out(True)
 
     def _shut_out(self, is_out: bool) -> None:
+        """Set whether this node acts as revoked on a member's word alone, without having the signed revocation."""
         assert self._runtime.guard is not None
         self._runtime.guard.is_shut_out = is_out
 
@@ -209,7 +221,9 @@ class Admission:
     def on_statements(self, peer: NodeId, message: Statements) -> None:
         if peer not in self.trust.standings or self.trust.is_revoked(peer):
             return
-        if not self._is_confirmed.is_set():  # a link alone is no proof: the side that dials checks last
+        # Only this message shows that a member has accepted the new invitation. A link does not, because the side that
+        # dials checks last, and may still refuse.
+        if not self._is_confirmed.is_set():
             self._is_confirmed.set()
             if self._has_joined:
                 self._runtime.spaces.keep([(META, UNCONFIRMED, b"")])
@@ -220,6 +234,10 @@ class Admission:
             self._issuer_offset_ms = message.now_ms - self._mono_ms()
 
     def _witness(self, peer: NodeId) -> None:
+        """Sign that ``peer`` has joined, unless a member that is at least as senior has done so.
+
+        This proves to a member that was offline that the peer joined before its invitation expired.
+        """
         trust = self.trust
         are_invited = self._me in trust.standings and peer in trust.standings  # a dismissal may have just ended that
         if are_invited and (witness := better_witness(trust, self._me, peer)):
@@ -272,7 +290,7 @@ class Admission:
         await self._runtime.spaces.journal.write([(META, CHARTER, self.trust.root.raw)])
 
     def positions(self, keys: Sequence[NodeId] | None, asker: NodeId) -> list[Position]:
-        """How far this node has the logs of ``keys``, or those of all authors that are not invited to write."""
+        """Return how far this node has the logs of ``keys``, or with None, of all authors not invited to write."""
         cuts = self._runtime.spaces.cuts
         return cuts.positions(cuts.authors() - self._writers() if keys is None else keys, asker)
 
@@ -305,10 +323,12 @@ class Admission:
         return [link for link in self._runtime.dialer.links.values() if link.credential]
 
     def _is_welcome(self, link: EstablishedLink) -> bool:
+        """Whether ``link`` may stay open. A peer that has shown no invitation may stay only while the mesh is mixed."""
         is_proven = bool(link.credential) or self.trust.is_mixed
         return link.peer == self.gate.local_client or (is_proven and self.trust.is_member(link.peer))
 
     def _admits(self, record: MemberRecord) -> bool:
+        """Whether ``record`` may enter the member table. An invited node must use a name that its invitation allows."""
         if (standing := self.trust.standing(record.node)) is None:
             return self.trust.is_mixed
         return not standing.is_revoked and not standing.is_client and self.trust.may_be_called(record.node, record.name)
@@ -327,6 +347,10 @@ class Admission:
         return max(0, min(self._ahead_of_issuer_ms, ahead_now_ms))
 
     def _note_certificates(self, keys: Iterable[NodeId]) -> None:
+        """Start counting the age of each new certificate of ``keys``.
+
+        A certificate also ends once it was held for a whole lifetime, so a wrong date cannot keep it valid.
+        """
         for key in keys:
             self._age_ms(key)
 
@@ -342,6 +366,7 @@ class Admission:
         return self._mono_ms() - since_ms
 
     def _tick(self) -> None:
+        """Renew certificates, close the links of expired peers, and warn if this node's own renewal is overdue."""
         mono = self._env.mono()
         tick_ms = min(max(self.trust.charter.lifetime_ms // 16, TICK_MS_MIN), TICK_MS_MAX)
         self._timer = self._env.call_at(mono + tick_ms * MILLISECOND, UpkeepCall(self._tick).until(self._due_in))
@@ -363,7 +388,7 @@ class Admission:
             self._runtime.emit(CertificateExpiring(left_s))
 
     def _due_in(self) -> float:
-        """Return the seconds until a tick renews a certificate, closes a link or warns."""
+        """Return the seconds until a tick has something to do, so that the simulator can skip the ticks before."""
         trust = self.trust
         life_ms = trust.charter.lifetime_ms
         # A tick acts when the certificate of a key has this much time left.
@@ -399,10 +424,12 @@ class Admission:
         return max(0, left_ms // 1000) if left_ms < self.trust.charter.lifetime_ms // 2 else None
 
     def _renew(self, *, is_starting: bool = False) -> None:
-        """An issuer renews each certificate after a quarter of its life. It includes absent members, so that they can
-        return through any node.
+        """On an issuer, renew each certificate that has used a quarter of its lifetime.
 
-        A date that lies too far ahead grows by a millisecond: this clock may be the wrong one, so it is not shortened.
+        Absent members are included, so that they can return through any node.
+
+        A renewal never moves the end of a certificate back, since this node's clock may be the wrong one. An end that
+        is more than a lifetime ahead moves on by one millisecond.
         """
         trust = self.trust
         now_ms = max(0, self._env.now() // MILLISECOND)

@@ -26,9 +26,9 @@ from mesh.transport.system import result_of
 from mesh.transport.system_env import LoopThread
 
 HOLD_S = 0.25  # far longer than a block that only computes, and too short for peers to suspect the node
-WARN_AFTER_S = 10.0  # the wait has no limit, like that for a lock
+WARN_AFTER_S = 10.0  # a write that waits for an edit logs a warning after this time, and keeps waiting
 
-_OPEN: dict[asyncio.AbstractEventLoop, OpenEdit] = {}
+_OPEN: dict[asyncio.AbstractEventLoop, OpenEdit] = {}  # each loop has at most one open edit
 
 
 class EditIsOpen(Exception):
@@ -53,7 +53,7 @@ class EditIsOpen(Exception):
 
 
 class OpenEdit:
-    """The blocks of one thread, which may be nested. That thread sends its calls with ``run``."""
+    """The open ``edit`` blocks of one thread, which may be nested. That thread sends its calls with ``run``."""
 
     def __init__(self, thread: LoopThread) -> None:
         self.owner = threading.current_thread()
@@ -86,7 +86,10 @@ class OpenEdit:
         self._blocks.add(block)
 
     def release(self) -> None:
-        """From its thread, before a call that waits: let all others write. That call may be waiting for one of them."""
+        """From its thread: let other threads write again, although the blocks are still open.
+
+        This precedes a call that waits, which would deadlock if it waited for one of their writes.
+        """
         self.run(partial(self._remove, *self._blocks))
 
     def leave(self, block: object) -> None:
@@ -104,6 +107,7 @@ class OpenEdit:
                 self.ended.set_result(None)
 
     def _serve_queued(self) -> None:
+        """On the loop: run the owner's calls. Until ``_holds_until``, block the loop while waiting for the next one."""
         while True:
             patience_s = self._holds_until - self._thread._loop.time() if self._blocks else 0.0
             try:
@@ -123,7 +127,7 @@ def serve_call(function: Callable[[], Any], result: Future[Any]) -> None:
 
 
 def in_turn(call: Callable[[], Any]) -> Any:
-    """In a thread: the result of ``call``, which is repeated after each edit that keeps it out."""
+    """In a thread: return the result of ``call``. Each time it raises ``EditIsOpen``, wait for that edit and retry."""
     while True:
         try:
             return call()

@@ -45,7 +45,7 @@ from mesh.transport.errors import Misuse
 from mesh.transport.system.program_end import INTERRUPTED, is_abandoned, watching
 from mesh.transport.system_env import LoopThread
 
-_VALUES = (Struct, Enum, BaseException, Event, str, bytes, tuple, list, dict)
+_VALUES = (Struct, Enum, BaseException, Event, str, bytes, tuple, list, dict)  # results of these types need no proxy
 _ASYNC_PROTOCOLS = ("__aiter__", "__aenter__")
 
 log = logging.getLogger("gossamer")
@@ -246,6 +246,7 @@ def _is_awaitable_object(result: Any) -> bool:
 
 
 def _is_pending(result: Any) -> bool:
+    """Whether the proxy has to await ``result`` before it returns to the calling thread."""
     return isinstance(result, Awaitable) and not _is_awaitable_object(result)
 
 
@@ -270,6 +271,7 @@ class _Unawaited:
 
 
 async def _awaited_in_handler(call: Coroutine[Any, Any, Any], _: _Unawaited) -> Any:
+    """Await ``call``. The second argument lives as long as this coroutine, and logs it if it is never awaited."""
     return await call
 
 
@@ -281,7 +283,7 @@ async def _call_and_wait(call: Callable[[], Any]) -> Any:
 def _after_edit(live: Any, call: partial[Any]) -> Any:
     """Make a call to shared state, unless it would write while another thread edits. Raises ``EditIsOpen`` then."""
     if any(isinstance(argument, Iterator) for argument in (*call.args, *call.keywords.values())):
-        require_no_edit()  # a second try would find it used up
+        require_no_edit()  # wait before the call, since a retry would find the iterator partly consumed
     return without_writes(live._doc, call)
 
 
@@ -321,6 +323,7 @@ def _next(self: Blocking) -> Any:
     if self._thread.is_here():
         raise Misuse("a blocking iterator cannot be read inside a call to its node: pass list(…) of it")
     ends_with_node = getattr(self._live, "_ends_with_node", False)
+    # A thread that waits in an endless iterator is marked as watching, so that it does not keep the program running.
     is_endless = getattr(self._live, "_is_endless", ends_with_node)
     try:
         with watching() if is_endless else nullcontext():
@@ -351,12 +354,13 @@ def _enter_atomic(self: Blocking) -> Any:
 
 
 def _enter_reserved(self: Blocking) -> Any:
-    """A synchronous block, such as a transaction, relies on no other code running on the loop until it ends."""
+    """Enter a synchronous block such as a transaction. No other code runs on the loop until it ends."""
     own = own_edit(self._thread)
     with ExitStack() as here:
         here.enter_context(reserve(self._thread))
         if not self._thread.is_here():
             self._do(require_no_edit, own)
+        # ``here`` is unwound in the caller's thread, and ``there`` on the loop while that is still reserved.
         there = ExitStack()
         here.push(partial(self._do, there.__exit__))
         result = self._do(there.enter_context, self._live)

@@ -13,9 +13,10 @@ from mesh.protocol.stack import StackConfig
 from mesh.transport.address import DEFAULT_PORT
 from mesh.transport.config import DialerConfig
 
-PORTS_TRIED = 64
+PORTS_TRIED = 64  # consecutive ports from ``NodeConfig.port`` on; if all are taken, the system chooses one
 
 Profile: TypeAlias = Literal["default", "quiet"]
+# What ``profile="quiet"`` changes so that an idle node sends and writes less often, by path in ``NodeConfig``.
 QUIET_SETTINGS = {
     "stack.swim.prober.interval_min_ms": 15_000,  # below TCP's keepalive, and what NATs and proxies allow an idle link
     "stack.swim.tick_ms": 5000,

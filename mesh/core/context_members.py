@@ -2,6 +2,10 @@
 
 The member table has only those that this node has heard of since it started. After a power cut that is too few to
 conclude that some data does not exist, so the methods here also use the members that the node remembers on its disk.
+
+A *keeper* stores tasks, blobs or partial spaces for the mesh. A member *counts* for ``space.confirm`` until it leaves,
+is retired, or has been down for longer than its lease (``mesh/state/members/quorum.py``). The ``voters`` here are the
+members that count, and have nothing to do with the voters of Raft.
 """
 
 from __future__ import annotations
@@ -147,7 +151,7 @@ class ContextMembers:
         return self._quorum.counted()
 
     def votes(self, member: NodeId) -> bool:
-        """Return False if ``keeper=False`` has taken effect for ``member``."""
+        """Whether ``member`` is counted in majorities. It is, unless its ``keeper=False`` has taken effect."""
         return self._quorum.votes(member)
 
     def is_majority(self, members: Container[NodeId]) -> bool:

@@ -49,7 +49,10 @@ class ContextRights:
         return self.guard is None or self.guard.allows(who, need)
 
     def principal(self, client: NodeId) -> NodeId:
-        """Return the key whose rights a client has: its own, or this node's if the control socket gave it its key."""
+        """Return the key whose rights ``client`` has.
+
+        That is its own key, except for a local client, which got its key from the control socket and acts as this node.
+        """
         is_local = self.admission is not None and client == self.admission.gate.local_client
         return self._id if is_local else client
 

@@ -1,4 +1,7 @@
-"""The base classes of what a command can ask a running node. A request is its fields and its handler."""
+"""The base classes of the requests that commands and clients send to a running node.
+
+One class defines both the fields of a request and the method that answers it on the node.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +86,7 @@ class ControlStream(ControlRequest, frozen=True):
 
 
 class ControlUpload(ControlRequest, frozen=True):
-    """A request of a client that any number of items follow."""
+    """A request after which the client sends any number of items, and then gets one answer."""
 
     async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
         """The answer, as plain values."""

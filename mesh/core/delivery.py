@@ -2,6 +2,9 @@
 
 program ──▶ direct, streams, outbox ──▶ out ──▶ a link, other members (relay), or this node itself (loopback)
 program ◀── handlers, feeds, inbox ◀── runtime ◀──┘
+
+``direct`` sends messages and requests, which ``handlers`` handles on the receiver. ``streams`` reads the streams that
+``feeds`` produces there. ``outbox`` stores and sends durable messages, which ``inbox`` receives.
 """
 
 from __future__ import annotations
@@ -93,6 +96,7 @@ class Delivery:
         self._guard = registry.guard
 
     def _on_note(self, sender: NodeId, note: Note) -> None:
+        """Pass a ``Note`` to the extension that listens to its name, unless the sender lacks the right to send it."""
         if self._guard is not None and self._guard.denial(sender, request_need(note.name)):
             return
         if (listener := self.listeners.get(note.name)) is not None:
@@ -115,7 +119,11 @@ class Delivery:
         self.out.linked(peer)
 
     def lost(self, link: EstablishedLink, *, is_well: bool) -> None:
-        """Handle a closed link. If its peer ``is_well``, open requests continue over relays instead of failing."""
+        """Handle a closed link.
+
+        ``is_well`` means that the overlay has evicted the link, and the peer still runs. Open requests then continue
+        over relays instead of failing.
+        """
         peer = link.peer
         self.out.link_soon.remove(peer)
         for lane in LANES:

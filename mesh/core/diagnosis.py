@@ -1,9 +1,11 @@
-"""Finds out why other nodes are not reached, for ``gossamer doctor`` and errors. Pure, so that each cause has its test.
+"""Turns the reports of a node into findings with remedies, for ``gossamer doctor`` and for the texts of errors.
 
-``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain`` and
-``voters.status``. The rows of ``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older",
-"full", "machine", "clone", "cleanup", "trust", "adapter" or "network-permission"), and what the process has noticed
-(kind "refused", "clock", "clock-unset", "misbehaved").
+It covers unreached members, the disk, clocks, certificates, clean-up, adapters and voters. It does no I/O, so each
+cause can be tested without a network.
+
+``diagnose`` takes the answers of the control socket to ``status``, ``members``, ``explain`` and ``voters.status``. Each
+row of ``explain`` has a "kind". A "source" is a way of discovery, among which "scout" is gossamer's own multicast. A
+"candidate" is a node or an address that is dialled, and "refused" is a failed handshake.
 """
 
 from __future__ import annotations
@@ -92,6 +94,7 @@ OUTCOMES = {
     "closed": ("it closed the connection during the handshake", "check its output; this node tries again"),
 }
 
+# The outcomes in which a node was reached and one side rejected the other, so the network is not at fault.
 REFUSALS = frozenset(
     (
         "wrong-mesh",
@@ -111,6 +114,7 @@ REFUSALS = frozenset(
 )
 _SILENCE = frozenset(("unreachable", "timeout"))
 _NO_LISTENER = _SILENCE | {"refused"}
+# The outcomes whose finding also quotes the transport's own text.
 _WITH_DETAIL = frozenset(("tls", "invalid", "malformed", "declined", "wrong-version", "closed"))
 
 
@@ -280,7 +284,7 @@ def _cause_of_silence(candidate: Row, state: str | None) -> str | None:
 
 
 def _permission(explained: Sequence[Row]) -> Iterator[Finding]:
-    """macOS reports a missing permission as it does a missing route."""
+    """Report that the Local Network permission of macOS may be missing. Its lack looks like a missing route."""
     if not any(row["kind"] == "network-permission" for row in explained):
         return
     cannot_ask = any(row.get("source") == "scout" and row.get("errors") for row in explained)
@@ -394,6 +398,7 @@ def _adapters(adapters: Sequence[Row]) -> Iterator[Finding]:
 
 
 def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
+    """Report problems of the disk, the key and the clocks, and peers that have violated the protocol."""
     for row in explained:
         if row["kind"] == "disk":
             text = f"this node is read-only because writing to disk failed: {row['refused']}"
@@ -469,7 +474,7 @@ def _trust(row: Row) -> Iterator[Finding]:
 
 
 def _replicas(row: Row) -> Finding:
-    """Whether an invitation for replicas keeps its limit, and will admit the next one."""
+    """Report whether more replicas run than their invitation allows, or whether it will soon admit no new one."""
     text = f"{row['running']} of {row['replicas']} replicas of {row['name']} run"
     renew = f"give them a new invitation: gossamer invite {row['name']} --replicas N --key FILE"
     if row["running"] > row["replicas"]:

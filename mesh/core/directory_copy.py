@@ -26,10 +26,11 @@ from mesh.transport.system.private_files import create_private
 ARCHIVE = "archive.db"
 DATABASES = (STATE, ARCHIVE)
 REQUIRED_FILES = (KEY_FILE, STATE)
-FILES = (*DATABASES, KEY_FILE, data_format.FILE)  # a node makes all others anew, except for notes
+# The files in a backup, besides those that match ``NOTE``. A node creates all others again when it starts.
+FILES = (*DATABASES, KEY_FILE, data_format.FILE)
 NOTE = re.compile(r"ignores-GOSSAMER_[\w.%-]+")  # see ``mesh.compat.cli.ignored_variables``
-STEP_BYTES = 4 << 20
-SNAPSHOT_TRIES = 100
+STEP_BYTES = 4 << 20  # copied between two reports of progress
+SNAPSHOT_TRIES = 100  # attempts to begin reading both databases at the same moment
 
 log = escaping_logger("gossamer.backup")
 
@@ -79,7 +80,7 @@ class DirectoryCopy:
         self.size += sum((self._directory / name).stat().st_size for name in self._plain_files)
 
     def _open_snapshots(self) -> None:
-        """A read transaction sees one moment, and does not delay the node's writes."""
+        """Begin a read transaction on each database. It sees one moment, and does not delay the node's writes."""
         for name in DATABASES:
             path = (self._directory / name).absolute()
             if path.exists():
@@ -131,7 +132,7 @@ class DirectoryCopy:
             connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def _check_records(self, connection: sqlite3.Connection) -> None:
-        """One damaged record must not prevent a backup of all the others."""
+        """Count the damaged records. Raise only if none is intact, so that the others can still be backed up."""
         intact = Counter(check_records(connection))
         if not intact[True]:
             raise self._damaged(STATE)
@@ -172,13 +173,14 @@ class DirectoryCopy:
             raise OSError(f"{failed}, while copying {self._directory}") from failed
 
     def _damaged(self, what: str) -> StorageFault:
+        """Return the error for a damaged file, and mark the directory so that the next start checks all pages."""
         with suppress(OSError):
             (self._directory / SUSPECT).touch()  # a start does not check a large file by itself
         return StorageFault(f"{what} in {self._directory} is damaged. Restart its node to repair it, and try again")
 
 
 def _begin_reading(connection: sqlite3.Connection) -> int:
-    """Returns the size of the snapshot."""
+    """Begin a read transaction, and return the size of its snapshot in bytes."""
     connection.execute("BEGIN")
     return pragma(connection, "page_count") * pragma(connection, "page_size")
 

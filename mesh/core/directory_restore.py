@@ -14,7 +14,8 @@ from mesh.state.disk.restore_mark import mark_restored
 from mesh.transport.system.files import replace, sync_folder
 from mesh.transport.system.private_files import make_private_folder
 
-DRAFT = "restore.tmp"
+DRAFT = "restore.tmp"  # the folder inside the data directory that holds the files until they are complete
+# The system creates these on a new volume, which still counts as empty.
 OF_NEW_VOLUMES = ("lost+found", "System Volume Information", "$RECYCLE.BIN")
 
 
@@ -28,10 +29,13 @@ def require_empty(directory: Path, *own: str) -> None:
 
 @contextmanager
 def restoring(directory: Path, *, as_copy: bool) -> Iterator[Path]:
-    """Yields a folder for the files. They become those of ``directory`` unless the block raises.
+    """Yield a folder for the restored files. They are moved into ``directory`` unless the block raises.
 
-    ``directory`` may be a mount point, which no rename can replace. So its format file keeps nodes and other restores
-    out until the last step, also after a crash.
+    ``directory`` may be a mount point, which no rename can replace, so the files are moved one by one. Meanwhile its
+    format file marks the restore as unfinished, which keeps nodes and other restores out, also after a crash. That file
+    is replaced last.
+
+    With ``as_copy``, the restored node runs apart from its original mesh.
     """
     guard = directory / data_format.FILE
     draft = directory / DRAFT

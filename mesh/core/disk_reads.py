@@ -21,7 +21,7 @@ from mesh.protocol.record import MACHINES_VERSION
 from mesh.transport.identity import NodeId
 
 HEADS = "mesh/heads"
-ASK_S = 3.0
+ASK_S = 3.0  # the timeout of one request, after which other members are asked first
 POLL_S = 0.05
 
 Heads: TypeAlias = list[tuple[str, ORIGIN, int]]  # of each log: its stream, its origin, and its last sequence number
@@ -42,7 +42,10 @@ class DiskReads:
         return self._spaces.positions.heads_for(request.sender, request.body)
 
     async def wait(self, name: str, disks: int, check_open: Callable[[], object]) -> None:
-        """Return when this node has what the disks of that many machines had of the space ``name``. Its own counts."""
+        """Wait until this node has all that members with a disk on ``disks`` machines hold of the space ``name``.
+
+        This node counts as one if it has a disk. The wait has no time limit, but ends if ``check_open`` raises.
+        """
         answers: dict[NodeId, Heads] = {}
         failed: set[NodeId] = set()
         while True:
@@ -77,4 +80,5 @@ class DiskReads:
 
 
 def _can_answer(member: Peer) -> bool:
+    """Whether the protocol version of ``member`` has the request ``HEADS``."""
     return member.version >= MACHINES_VERSION

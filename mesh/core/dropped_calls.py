@@ -1,6 +1,7 @@
 """Fails a plain function that has dropped a coroutine of ``agent.node``, since such a call does nothing.
 
-In most plain functions the node blocks, and returns no coroutines. The others get it through a proxy, which records
+A *plain* function is one without ``async``. Most run in a thread in which ``agent.node`` is the blocking form, and
+returns no coroutines. The others, such as those that run on the loop, get the node through a proxy, which records
 each coroutine that the node or one of its objects returns.
 
 A coroutine that has not begun may still be awaited: it may be on its way to the loop, or lie in a queue. So it counts
@@ -54,8 +55,12 @@ class NodeCalls:
             raise CallDropped(self._dropped)
 
     def add(self, method: str, coroutine: Coroutine[Any, Any, Any]) -> None:
-        """Record a call, from any thread. Raises ``Misuse`` for an earlier one, since a function may never return."""
-        self._review(2)  # more than is added, so that the list stays short
+        """Record a call, from any thread.
+
+        Raises ``Misuse`` if an earlier call was dropped. The check at the end of the block is not enough, since a
+        function may never return.
+        """
+        self._review(2)  # two calls are checked for each one that is added, so the list stays short
         if self._dropped:
             coroutine.close()
             raise CallDropped(self._dropped)

@@ -2,6 +2,9 @@
 
 Every signature covers the id of the mesh. A mesh that began with invitations has the id of its charter. One that
 began with a secret keeps the id that it had, so that its nodes can change one by one.
+
+The *charter* is the signed statement that founds a mesh by invitation. A *ticket* is the key of an invitation. It signs
+the statement by which a node accepts that invitation, and each statement begins with the key of its signer.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from mesh.trust.invite import Invite
 from mesh.trust.statements import ROLES, Invitation, ReplicaInvitation
 from mesh.trust.trust import Standing, Trust
 
-STATEMENTS = "statements"  # a table, by id
+STATEMENTS = "statements"  # the table with all signed statements, by their id
 CHARTER = b"charter"  # in META
 SETTLED = b"settled"  # in META: the id of the mesh at the last link to an invited member
 UNCONFIRMED = b"unconfirmed"  # in META: the ticket of a member's new invitation, until another member has accepted it
@@ -34,6 +37,9 @@ def enrol(
 
     This writes nothing. It checks the signature of each stored statement, so run it off the loop. Raises
     ``DataOfAnotherMesh`` and ``NotAdmitted``.
+
+    ``data`` names the data directory in errors. ``learned_id`` is the id of the mesh that a member has reported in an
+    earlier attempt to start, or empty.
     """
     stored = storage.get(META, CHARTER)
     settled = storage.get(META, SETTLED)
@@ -50,6 +56,7 @@ def enrol(
         # No secret was given, so the id has to come from the disk, from a member, or from the charter.
         record = storage.get(META, KEY)
         former = b"" if record is None else MeshRecord.unpack(record).ids[-1]
+        # The last id on disk came from a secret if neither the name alone nor the stored charter explains it.
         had_secret = former != mesh.id and (stored is None or former != Trust(stored, env.suite).id)
         id_of_secret = former if had_secret else b""
         mesh = replace(mesh, id=settled or learned_id or id_of_secret or trust.id)
@@ -89,6 +96,6 @@ def _check_change(trust: Trust, held: Standing, new: Invitation, now_ms: int, da
 
 
 def is_unconfirmed(storage: Storage, ticket: bytes) -> bool:
-    """Whether this node has had links, but none since it uses the invitation with ``ticket``."""
+    """Whether this node was admitted before, and no member has accepted its new invitation with ``ticket`` yet."""
     is_stored = any(raw[:KEY_BYTES] == ticket for _, raw in storage.scan(STATEMENTS, b""))
     return bool(storage.get(META, SETTLED)) and (not is_stored or storage.get(META, UNCONFIRMED) == ticket)

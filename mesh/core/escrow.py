@@ -1,6 +1,8 @@
 """A node without a disk gives its rights in bounded counters to another member when it stops.
 
-Rights belong to a log, and the log of such a node ends with it. No other node could spend them afterwards.
+A bounded counter stays at or above zero because each writer may subtract only its own share, its *rights*. They belong
+to an *actor*, the name of a writer's log. The log of a node without a disk ends with its process, so no node could
+spend its rights afterwards. An *heir* is a present member that may write to the space, and so can take them.
 """
 
 from __future__ import annotations
@@ -18,8 +20,8 @@ from mesh.transport.identity import NodeId
 
 # The request names a stream. The answer is the member's actor there, None if it has none yet, or "" to decline.
 ACTOR = "mesh/actor"
-ASK_S = 2.0  # guess: then the next member is asked
-AGAIN_S = 0.05
+ASK_S = 2.0  # the time that one heir gets to answer before the next is asked; a guess
+AGAIN_S = 0.05  # the pause before an heir that lacks the space is asked again
 
 
 class Escrow:

@@ -125,7 +125,7 @@ class Extension:
 
     @property
     def is_idle(self) -> bool:
-        """Whether a stop can skip ``drain`` and ``hand_over``. It then changes nothing in a simulated run."""
+        """Whether there is nothing to finish or hand over, so that a stop can skip ``drain`` and ``hand_over``."""
         return False
 
     @property
@@ -204,7 +204,8 @@ class Context:
         self.private: dict[str, Context] = {}  # the contexts of the private namespaces that this node is in
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> Timer:
-        # Leaving a span takes as long as starting the task.
+        # The task must not inherit the caller's span. Leaving a span costs as much as starting the task, so that is
+        # done only if there is one.
         if not is_in_span():
             return self._env.spawn(work, name)
         with outside_spans():
@@ -291,7 +292,7 @@ class Context:
 
     @property
     def dangers(self) -> Dangers:
-        """The path of operations that destroy data or override a safeguard."""
+        """Checks and records the operations that destroy data or override a safeguard."""
         return self._runtime.spaces.dangers
 
     def has_space(self, name: str) -> bool:
@@ -303,7 +304,7 @@ class Context:
         return self._runtime.spaces.is_partial(self.title(name))
 
     def title(self, name: str) -> str:
-        """The whole name of a ``space`` or a ``store``."""
+        """Return the full name of a ``space`` or a ``store``. In a private namespace, it begins with the namespace."""
         return name if self.namespace is None else f"{self.namespace}/{name}"
 
     def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
@@ -324,8 +325,11 @@ class Context:
         return name
 
     async def query(self, to: NodeId, name: str, body: Any = None, *, timeout: float) -> Any:
-        """A ``request`` that changes nothing. A loss among relays is not reported, so without a link to the member it
-        is sent once more after a third of ``timeout``."""
+        """Send a ``request`` that changes nothing, and so is safe to repeat.
+
+        A relayed request can be lost without an error. So if there is no link to the member, the request is sent once
+        more after a third of ``timeout``.
+        """
         began = self.clock()
         if not self.is_linked(to):
             with suppress(RequestTimeout):
@@ -337,8 +341,11 @@ class Context:
         self._runtime.delivery.listeners[_own(name, OWN)] = callback
 
     def send(self, to: NodeId, name: str, body: bytes) -> bool:
-        """Queue at most 256 KiB for the ``listen`` of a member, without waiting. It may be lost or overtaken. Without a
-        link, other members relay it, and a link is opened if there is a free slot. False: it was certainly not sent."""
+        """Queue at most 256 KiB for the ``listen`` callback of a member, without waiting.
+
+        The message may be lost, or arrive out of order. Without a link, other members relay it, and a link is opened if
+        there is a free slot. Returns False if it was certainly not sent.
+        """
         out = self._runtime.delivery.out
         out.link_soon(to)
         return out.try_send(to, Note(name, body))

@@ -126,6 +126,7 @@ def is_async(function: Callable[..., Any]) -> bool:
 
 
 def _needs_loop(function: Callable[..., Any]) -> bool:
+    """Whether ``function`` is one of gossamer's own methods, on an object that may be used only on the loop."""
     while isinstance(function, partial):
         function = function.func
     if not isinstance(function, MethodType) or isinstance(function.__self__, Blocking):
@@ -164,7 +165,11 @@ def _result(value: Any, error: BaseException | None) -> Any:
 
 
 def _outcome(context: contextvars.Context, loop: RunningLoop, work: Callable[[], Any]) -> _Outcome:
-    """The error travels as a value: a future refuses some errors, converts others, and logs those that are not read."""
+    """In the thread: run ``work`` with a blocking ``agent.node``, and return its result and its error.
+
+    The error is returned instead of raised, because a future refuses some errors, converts others, and logs those that
+    are not read.
+    """
     try:
         if (node := context.get(HERE)) is not None:
             context.run(HERE.set, cast(CoreNode, Blocking(live_object(node), loop)))

@@ -13,7 +13,9 @@ from typing import NamedTuple, Protocol
 from mesh.base.callbacks import log
 from mesh.core.extension import Context
 
-IDLE_ROUNDS_MIN = 3  # before it gives up, since one lost request can make a round outlast the patience
+# The hand-over gives up only after this many rounds without progress. One lost request can make a single round last
+# longer than ``patience_s``.
+IDLE_ROUNDS_MIN = 3
 
 
 class Round(NamedTuple):
@@ -21,7 +23,7 @@ class Round(NamedTuple):
 
     left: int  # items that need another round; 0 also if no member could take them
     pause_s: float = 0.0  # before that round
-    has_progressed: bool = False  # even if no fewer items are left
+    has_progressed: bool = False  # the round counts as progress even if ``left`` has not fallen
 
 
 class Share(Protocol):

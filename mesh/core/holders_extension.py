@@ -1,6 +1,9 @@
 """Hands over the data of the core when a node stops: partial spaces, direct topics and rights in bounded counters.
 
 It is an extension only so that this runs at the same time as the hand-over of tasks and blobs.
+
+A *partial* space is stored only by some members, its *keepers*, and by the nodes that have it open. A *holding* is this
+node's copy of one. The frames of a *direct* topic go straight to its subscribers, and not through the overlay.
 """
 
 from __future__ import annotations
@@ -69,7 +72,7 @@ class HoldersExtension(Extension):
         await hand_over(self.context, self, deadline)
 
     async def move(self) -> Round:
-        """Count the spaces that are left. Each sends itself to its keepers."""
+        """Count the spaces that their keepers have not confirmed yet. ``begin_hand_over`` has started the transfers."""
         holders = self._runtime.spaces.holders
         left = holders.count_unconfirmed()
         if not left:

@@ -39,7 +39,8 @@ class KnownAddresses:
         self._store_members(runtime)
 
     def _store_seeds(self, runtime: Runtime, given: Sequence[str]) -> None:
-        # A member that has left is not dialled, but a seed is. A hub that returns cannot dial the members behind NAT.
+        # A seed is an address that the user gave. Unlike a member's address, it is still dialled after its node has
+        # left. A member behind NAT depends on that, since the seed's node cannot dial it after a restart.
         proven = {*self._seeds, *runtime.dialer.seeds()}
         seeds = [address for address in given if address in proven]
         if seeds and seeds != self._seeds:

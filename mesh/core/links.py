@@ -60,8 +60,8 @@ class Links:
         self._heard_due: dict[NodeId, int] = {}  # by neighbour: from when its next frame is reported to the stack
 
         self.compared = asyncio.Event()  # a peer has listed its logs, and so also how much it has of this node's log
-        self._uncompared: set[NodeId] = set()  # the neighbours that have not
-        self._compare_until = 0
+        self._uncompared: set[NodeId] = set()  # the neighbours that have not listed their logs yet
+        self._compare_until = 0  # when ``has_compared`` stops waiting for them
 
         self.copies: tuple[str, ...] = ()  # the addresses of other processes with this node's key
         self.refusing: set[NodeId] = set()  # members whose host refused the last dial; bounded by the member table
@@ -148,6 +148,7 @@ class Links:
             self._enter_overlay(link)
 
     def _demote(self, link: EstablishedLink, cause: str) -> None:
+        """Turn an evicted neighbour's link into a link on demand. To the stack, it looks as if the link had closed."""
         parts = self._parts
         peer = link.peer
         if parts.stack.overlay.cause(peer, "closed") == "evicted":
@@ -229,7 +230,7 @@ class Links:
         return peer in self._neighbours and peer not in self._uncompared
 
     def has_compared(self) -> bool:
-        """Whether one neighbour has listed its logs, and the others have done so or have had their time."""
+        """Whether one neighbour has listed its logs, and the others have done so too or ``COMPARE_NS`` has passed."""
         # One list is not enough, since the neighbour that answers first may be new itself.
         awaits_others = self._env.mono() < self._compare_until and (self._uncompared or self._dialer.is_connecting())
         return self.compared.is_set() and not awaits_others

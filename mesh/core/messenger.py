@@ -197,6 +197,7 @@ class Messenger:
             return ""
 
     def _stamped(self, runtime: Runtime, context: Context, ttl: float | None, priority: Priority) -> Context:
+        """Return ``context`` with the sender, the time of sending, the time to live and the priority added."""
         ttl_s = None if ttl is None or ttl == inf else float(ttl)
         now_ms = runtime.env.now() // MILLISECOND
         return context._with_envelope(Envelope(self.id[:SENDER_BYTES], now_ms, ttl_s, priority))
@@ -383,6 +384,7 @@ class Messenger:
     def _blocking_publish_many(
         self, do: Callable[..., Any], /, topic: str, bodies: Iterable[Any], **options: Any
     ) -> None:
+        """Replaces ``publish_many`` on a blocking node (see ``blocking.py``), and runs in the caller's thread."""
         do(self.publish_many, topic, list_of_bodies(bodies), **options)
 
     def group(self, name: str, *, returns: Any = None) -> Group:
@@ -437,6 +439,7 @@ class Messenger:
         return self._resolve(runtime, to)
 
     def _named(self, runtime: Runtime, to: str) -> NodeId:
+        """Return the member with the name or id ``to``. Among namesakes, prefer one that is present or may return."""
         if not isinstance(to, str):
             raise TypeError(f"name the receiver by id or name (member.id, member.name), not by a {type(to).__name__}")
         found: Sequence[NodeId] = runtime.stack.resolve(to) or runtime.spaces.quorum.shown_as(to)

@@ -68,7 +68,10 @@ class Histogram:
 
 
 class Series(Generic[T]):
-    """One record for each combination of label values. Never use text from a peer as a value: it could use up all."""
+    """One record for each combination of label values.
+
+    Never use text from a peer as a label value, since the peer could then use up all ``SERIES_MAX`` combinations.
+    """
 
     def __init__(self, create: Callable[[], T]) -> None:
         self._create = create

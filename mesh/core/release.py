@@ -2,6 +2,10 @@
 
 The node decides this itself and announces it in its record, so all members with that record choose the same keepers.
 Its ``keeping`` goes from "yes" through "ending" to "no".
+
+A *keeper* stores tasks, blobs and partial spaces for the mesh. While it is "ending", it takes no new copies but still
+counts, since it may hold data that no other member has yet. A node that has ``keeper=False`` from its first start holds
+nothing, and begins with "no".
 """
 
 from __future__ import annotations

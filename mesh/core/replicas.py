@@ -1,4 +1,4 @@
-"""Counts the nodes that share an invitation.
+"""Limits the number of *replicas*: nodes that share one invitation, such as the pods of a deployment.
 
 The limit is on those that run at a time, since a replica without a volume has a new key at each start. It is checked
 when a key joins: by the member that admits it, and by the replica itself, since several members may admit at once.
@@ -19,8 +19,10 @@ from mesh.trust.statements import ReplicaInvitation
 from mesh.trust.trust import REPLICA_KEYS_MAX, Trust
 
 VACANCY_S = 45.0  # a new replica waits this long for one that stops, or whose crash is not noticed yet
-RIVALS_S = 1.0  # for the news of replicas that join through other members at the same moment
-CHECKS_MAX = 10  # an admitted replica waits less than ``VACANCY_S``, since members already count on it
+RIVALS_S = 1.0  # the wait before each check, to learn of replicas that join through other members meanwhile
+# The checks after which an admitted replica that is one too many gives up. They take less than ``VACANCY_S``, since the
+# members already count on it.
+CHECKS_MAX = 10
 
 
 class Replicas:
@@ -30,7 +32,8 @@ class Replicas:
         self._runtime = runtime
         self._trust = trust
         self._me = runtime.identity.id
-        # Members may know an earlier date, from a start that was refused. That must not put this node first.
+        # This node's place in the order of joining. It is fixed now, because members may later send an earlier date
+        # from a start that was refused, which must not move this node ahead of others.
         self._rank = trust.joined_ms(self._me), self._me
 
     def objection(self, invitation: ReplicaInvitation) -> type[AdmissionError] | None:
@@ -40,7 +43,7 @@ class Replicas:
         return None
 
     async def check_own_start(self, name: str) -> None:
-        """Raise ``NotAdmitted`` if this new replica is one too many. Of those that join at once, the latest yield."""
+        """Raise ``NotAdmitted`` if the replicas that joined before this one fill the limit, or if ``name`` is taken."""
         trust = self._trust
         invitation = trust.invitation_of(self._me)
         assert isinstance(invitation, ReplicaInvitation)

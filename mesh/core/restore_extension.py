@@ -1,7 +1,8 @@
-"""What a restored node does before it spends its shares of bounded counters and quotas.
+"""Keeps a node that was restored from a backup from spending its shares of bounded counters and quotas twice.
 
-It writes to new logs, which hold no rights. The former ones may have spent theirs after the backup, and a single member
-may be the only one to know. So it asks all members how far they have those logs, and fetches that first.
+A share (its *rights*) belongs to a log. A restored node writes to new logs, which have to inherit the rights of its
+former ones. But it may have spent some after the backup, and a single member may be the only one with those writes. So
+it first asks all members how far they have its former logs, and waits until it has fetched as much.
 """
 
 from __future__ import annotations
@@ -90,6 +91,7 @@ class RestoreExtension(Extension):
                 await asyncio.sleep(backoff.next_s())
 
     def _awaited(self) -> list[NodeId]:
+        """Return the members that may have writes from this node's former logs, and are not compared yet."""
         context = self.context
         members = {*context.members.unheard()}
         for member in context.members.voters():
@@ -102,6 +104,10 @@ class RestoreExtension(Extension):
         return self._spaces.positions.of_node(request.sender)
 
     async def _compare(self, member: NodeId) -> None:
+        """Count ``member`` as compared if this node has all of its own former writes that the member has.
+
+        This fetches nothing. Replication brings the missing writes, and a later round then succeeds.
+        """
         try:
             theirs = msgspec.convert(await self.context.query(member, POSITIONS, timeout=ASK_S), Positions)
         except AccessDenied:
@@ -112,6 +118,7 @@ class RestoreExtension(Extension):
             self._compared.add(member)
 
     def _advance(self, mark: RestoreMark) -> None:
+        """Inherit the rights once the former writes have arrived. Both steps are recorded on disk."""
         context = self.context
         if not mark.has_former_writes:
             joining = context.joining

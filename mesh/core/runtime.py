@@ -84,8 +84,10 @@ from mesh.trust.trust import Trust
 BLOCKED_NS = SECOND  # a longer stall of the event loop is reported, since a probe of this node may have timed out
 RECOUNT_NS = 50 * MILLISECOND  # a large mesh batches changes of members for this time, since a recount visits all
 BULK_BYTES = 8 << 10  # a requested frame of this size suggests that the node has much to fetch
-TUNNELLED = (Want, SnapshotPart, SnapshotPull, BlocksWant, Evidence)  # may come in fragments, besides signed frames
-PERIODIC = (("swim", "watch"), DUTY, SHUFFLE, ROUND)  # timers of the stack that wait for no deadline
+# The tunnel carries data in relayed fragments to members without a link. Besides signed frames, only these messages are
+# accepted from it.
+TUNNELLED = (Want, SnapshotPart, SnapshotPull, BlocksWant, Evidence)
+PERIODIC = (("swim", "watch"), DUTY, SHUFFLE, ROUND)  # the stack's timers that the simulator may skip while idle
 
 log = logging.getLogger("gossamer.node")
 events = logging.getLogger("gossamer.facts")  # its own, so that a program that shows events can turn it off
@@ -545,7 +547,8 @@ class Runtime:
         return self.delivery.out.is_near(peer) or self.stack.swim.table.get(peer) is not None
 
     def _members_changed(self) -> None:
-        # Facts would not be enough: a member that is already down when it is first heard of causes none, yet counts.
+        # This follows the version of the table, and not ``MemberUp`` and ``MemberDown``. A member that is already down
+        # when it is first heard of causes neither, but counts for ``confirm``.
         self._members_version = self.stack.members_version
         self.on_members()
         if self.stack.swim.table.size <= MEMBERS_FEW:
@@ -554,6 +557,7 @@ class Runtime:
             self._recount_timer = self.env.call_at(self.env.mono() + RECOUNT_NS, self._recount)
 
     def _recount(self) -> None:
+        """Pass the current members to the spaces, which derive from them whose confirmations they need."""
         self._recount_timer = None
         if self._is_closed:
             return
@@ -597,6 +601,7 @@ class Runtime:
         self.links.add(link)
 
     def _on_clone(self) -> None:
+        """Log that members have begun or ceased to refuse this node because another process has its key."""
         if self.dialer.is_clone:
             log.warning("this node is read-only because %s: %s", IS_CLONE, KeyCopied.remedy)
         else:
@@ -677,6 +682,7 @@ class Runtime:
     # -- streams that only some members receive --------------------------------------------------------------------
 
     def _on_space_event(self, event: do.Event) -> None:
+        """Pass an event to the stack. If only some members get its stream, pass it to ``holders`` instead."""
         slot = getattr(event, "slot", None)
         if slot is not None and self.spaces.holders.audience.is_limited(slot.stream):
             self.spaces.holders.on_event(slot.stream, event)
@@ -717,6 +723,7 @@ class Runtime:
             self._drop(DropReason.UNKNOWN_KIND)
 
     def _on_tunnel_space(self, peer: NodeId) -> None:
+        """Resume sending to ``peer`` now that the tunnel has free space, or drop its queue if it is absent."""
         if self.stack.is_present(peer):
             self.serving.go(peer)
         else:

@@ -3,6 +3,9 @@
 Usually that is when it meets its first member. But nodes that start together may meet each other first, and must not
 take each other for the mesh. So while an address that one of them was given may still answer, they ask their
 neighbours, until one answers that it is established.
+
+A node is *established* once its own search is over, or a neighbour has answered that it is. It is *new* while it waits
+for a first member, and for ``CATCH_UP_S`` after it has met its mesh.
 """
 
 from __future__ import annotations
@@ -64,7 +67,8 @@ class Search:
     def __init__(self, runtime: Runtime, *, discovers: bool, joins: bool, round_left_s: Callable[[], float]) -> None:
         self._runtime = runtime
         self.round_left_s = round_left_s
-        self._has_found_blocked = False  # a node behind a firewall; the dialer forgets that after a minute
+        # Whether discovery has found a node that a firewall blocks. The dialer forgets that after a minute.
+        self._has_found_blocked = False
         self._table = runtime.stack.swim.table
         self._joining = runtime.joining
         self.joins = joins
@@ -149,7 +153,11 @@ class Search:
         return any(map(self._table.is_present, self._hosts())) if self._is_guest else bool(self._table.others)
 
     def _hosts(self) -> list[NodeId]:
-        """The members that are the mesh for a guest. Two scripts that overlap must not confirm each other's writes."""
+        """Return the members that are not guests.
+
+        A guest takes only these for its mesh. Otherwise two scripts that run at the same time would confirm each
+        other's writes, which no disk has.
+        """
         version = self._runtime.stack.members_version
         if version != self._hosts_version:
             self._hosts_version = version
@@ -240,12 +248,17 @@ class Search:
             self._on_met()
 
     def _takes_part(self, member: Member) -> bool:
-        """A member that cannot ask or answer counts as established."""
+        """Whether ``member`` may send ``NOTE``. If not, it cannot answer, and counts as established."""
         guard = self._runtime.guard
         record = member.record
         return guard is None or guard.allows(record.node, request_need(NOTE))
 
     def _on_note(self, peer: NodeId, body: bytes) -> None:
+        """Handle a neighbour's question or answer.
+
+        A node that met its first member only a moment ago does not answer ``ESTABLISHED``, since that member may be new
+        too. If the sender still ``WAITS`` for an address, this node resumes its search.
+        """
         joining = self._joining
         met_at = joining.met_at
         has_just_met = met_at is not None and joining.is_in_time(met_at) and joining.has_met_within(SETTLE_S)

@@ -1,6 +1,6 @@
 """Refuses a second process with the key of a member, for as long as the first one answers.
 
-A handshake shows the *boot* of a process, which is drawn at its start. A new boot under a known key is a restart or a
+A handshake shows the *boot* of a process, a random id from its start. A new boot under a known key is a restart or a
 copied data directory, and only the first process can show which. So the handshake waits while that one is probed.
 """
 
@@ -29,7 +29,7 @@ class _Check(Struct):
     """One probe, and the handshakes that wait for it. The dialer limits those."""
 
     number: int
-    boot: bytes  # of the first process, or the beginning of that
+    boot: bytes  # of the first process; only a prefix if it comes from the member's record
     link: EstablishedLink | None
     timer: Timer
     waiting: list[Callable[[bool], None]] = field(default_factory=list)
@@ -61,6 +61,7 @@ class SecondProcesses:
         """Call ``done``, now or later, with whether another process runs under the key of ``proven``."""
         peer = proven.peer
         boot = self._boot_of(peer)
+        # It is the same process, or ``boot`` is empty because there is no first process to ask.
         if proven.boot.startswith(boot):
             done(False)
             return

@@ -3,6 +3,9 @@
 A snapshot may be as large as the space, so it is never queued whole. A first window of parts is sent, and the receiver
 pulls the rest, which lets it limit its own memory. Requested frames wait behind the snapshot, since they cannot be
 applied without it.
+
+The large maps of a snapshot are stored in separate *blocks*. The receiver requests those that it lacks after the
+snapshot, and gets them in a second transfer. A ``Whole`` is the content of one transfer, which is read part by part.
 """
 
 from __future__ import annotations
@@ -66,7 +69,7 @@ class Serving:
             if (link := self._links.get(peer)) is None:
                 continue
             if self._verifier.is_handing_on:
-                link.gather()
+                link.gather()  # more frames are about to be relayed, so the link sends them together
             if raw is None or not link.try_send(Lane.BROADCAST, raw):
                 self._feed(PushRefused(peer, held.slot, held.head))
 
@@ -179,7 +182,11 @@ class Serving:
             self.serve(peer, slot, after)
 
     def _begin(self, peer: NodeId, queue: _PeerQueue, slot: Slot, whole: Whole) -> None:
-        """Begin to send the stream's snapshot: one serves all of its logs, unless one of them is asked for again."""
+        """Send the stream's snapshot in answer to a request for ``slot``, unless the peer was just sent it.
+
+        A snapshot covers all logs of its stream, so requests for the other logs do not send it again. A second request
+        for the same log does, since it shows that the peer still lacks the snapshot.
+        """
         known, slots = queue.snapshots.get(slot.stream, (b"", {}))
         if known == whole.mark and slot not in slots:
             slots[slot] = None

@@ -1,4 +1,8 @@
-"""Reads a space from the data directory of a stopped node, without changing a byte of that directory."""
+"""Reads spaces and names from the data directory of a stopped node.
+
+``read_space`` works on a copy, and changes no byte of the directory. The names are read from the database itself. That
+changes no data, but SQLite may create the index of its write-ahead log there.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +50,7 @@ def read_space(directory: Path, name: str) -> StoredSpace | None:
     # Opening a database changes it: SQLite recovers its log, and a broken file is salvaged. So open a copy.
     with tempfile.TemporaryDirectory(prefix="gossamer-") as scratch:
         _copy_database(directory, scratch)
-        Path(scratch, SUSPECT).touch()
+        Path(scratch, SUSPECT).touch()  # makes the storage check all pages when it opens
         try:
             storage = SqliteStorage(scratch)
         except StorageFault as fault:
@@ -69,14 +73,14 @@ def predates_format(directory: Path, number: int) -> bool:
 
 
 def stored_mesh(directory: Path) -> str | None:
-    """The name of the mesh that ``directory`` belongs to, or None if that cannot be read. SQLite may index its log."""
+    """Return the name of the mesh that ``directory`` belongs to, or None if that cannot be read."""
     with suppress(ValueError, IndexError):
         return MeshRecord.unpack(_read_meta(directory, KEY)).name
     return None
 
 
 def stored_name(directory: Path) -> str:
-    """The name of its node, or "" before format 4. SQLite may index its log."""
+    """Return the name of the node, or "" if it cannot be read. Data formats before 4 do not store it."""
     return _read_meta(directory, NODE_NAME).decode(errors="replace")
 
 
@@ -102,6 +106,7 @@ def _copy_database(directory: Path, target: str) -> None:
 
 
 def _replay(storage: Storage, stream: str) -> StoredSpace:
+    """Rebuild a space from its stored snapshot and the frames that follow it."""
     key = records.stream_key(stream)
     base = pieces.load(storage, records.BASE, key)
     snapshot = Snapshot(stream, {}, b"") if base is None else Snapshot.parse(base)

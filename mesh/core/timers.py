@@ -22,7 +22,8 @@ class Timers:
 
     ``on_due`` receives the key. ``on_late`` is called once for all timers that were late together, with the delay and
     the part of it in which this thread was computing, both in nanoseconds. ``upkeep`` has the periodic timers that the
-    simulator may skip, by the first two parts of their keys, each with its ``due_in``.
+    simulator may skip, by the first two parts of their keys. Each has a function that returns the seconds until it
+    has work to do.
     """
 
     __slots__ = (
@@ -57,7 +58,10 @@ class Timers:
 
     @property
     def may_be_stalled(self) -> bool:
-        """Whether a stall may be ending now, of which ``stalled_at`` knows only after the loop's next turn."""
+        """Whether the loop may just have been blocked, judged by the time since a timer last fired.
+
+        ``stalled_at`` shows a stall only after the loop's next turn, in which the late timers fire.
+        """
         return self._env.mono() - self._sampled_at >= STALL_NS
 
     def set(self, key: Hashable, after_ns: int) -> None:
