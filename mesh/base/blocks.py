@@ -1,6 +1,9 @@
 """Tracks the ``with`` blocks of locks that the running code is inside.
 
 An asyncio task inherits those of the code that starts it, and a blocking call those of its thread.
+
+A lock uses this to find which lease a caller releases. A node that stops waits for the open blocks, except those around
+the caller of the stop, which cannot end before it.
 """
 
 from __future__ import annotations

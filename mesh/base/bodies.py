@@ -1,4 +1,6 @@
-"""Typed values as the bodies of messages and as private records, which have the bounds of ``transport.codec``.
+"""Converts typed values, such as dataclasses, to and from the bodies of messages and the records of ``node.store``.
+
+Both have the size and nesting limits of ``transport.codec``.
 
 Every node imports this module, so it imports ``crdt.typed`` only when a value needs that.
 """
@@ -37,7 +39,10 @@ def encode_typed(value: Any, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
 
 
 def encode_stored(value: Any, bytes_max: int) -> bytes:
-    """As ``encode_typed``, for the only copy of a value: its objects must come back whole."""
+    """Like ``encode_typed``, but also refuse objects that would lose data when they are read back.
+
+    A stored value may be the only copy.
+    """
     from crdt.typed.conversion import Mismatch
     from crdt.typed.round_trip import check_objects
 

@@ -58,7 +58,11 @@ class ClockSteps:
         self.was_wrong = is_wrong
 
     def observe(self, wall_ms: int, uptime_ms: int, unseen_ms: int = 0) -> None:
-        """Note a reading. The clock may have run like this for ``unseen_ms`` before."""
+        """Record a reading of both clocks, and begin a new era if the wall clock was set.
+
+        The era is extended to ``unseen_ms`` before the reading. That is for a clock that is shared with other members,
+        which may have used it before this node started.
+        """
         step_ms = wall_ms - uptime_ms - self._offset_ms
         self._offset_ms += step_ms
         if abs(step_ms) > STEP_MS:
@@ -71,7 +75,8 @@ class ClockSteps:
         eras = [*self._former, self._current]
         for era in eras:
             era.shift_ms += step_ms
-        # A clock that jumps back and forth continues its eras, or these would displace all others.
+        # A clock that jumps back to an earlier offset resumes that era. Otherwise one that jumps back and forth would
+        # fill the list, and displace all other eras.
         resumed = [era.first_ms for era in eras if abs(era.shift_ms) <= STEP_MS]
         self._former = [era for era in eras if abs(era.shift_ms) > STEP_MS][-ERAS_MAX:]
         self._current = Era(min(resumed, default=wall_ms), wall_ms)
@@ -79,9 +84,10 @@ class ClockSteps:
         self.is_changed = True
 
     def shift_ms(self, began_ms: int, name: str = "") -> int:
-        """Return by how much the clock was set forward since it showed ``began_ms``, where 0 means unknown.
+        """Return by how much the clock was set forward since it showed ``began_ms``. It is negative if it was set back.
 
-        Give a ``name`` to a duration whose stored times are never corrected.
+        A ``began_ms`` of 0 stands for an unknown start, which is not shifted. Pass a ``name`` if the caller never
+        corrects its stored times. A forward shift is then *pinned*: later runs get the same one.
         """
         if not began_ms or not (self._former or self._earlier_runs.eras):
             return 0
@@ -93,7 +99,8 @@ class ClockSteps:
             return pinned_ms
         eras = (*self._earlier_runs.eras, *self._former)
         shifts = [0, *(era.shift_ms for era in eras if _may_have_shown(era, began_ms))]
-        # A clock may show one time twice. The later one counts, since what has ended early cannot be taken back.
+        # A clock may show the same time in several eras. The largest shift gives the latest deadline, which is the safe
+        # choice: a duration that has ended too early cannot be resumed.
         shift_ms = max((shift for shift in shifts if shift <= shift_max_ms), default=0)
         if name and shift_ms > 0 and pin not in self._pins and len(self._pins) < PINS_MAX:
             self._pins[pin] = shift_ms

@@ -18,9 +18,10 @@ Row: TypeAlias = Mapping[str, Any]
 
 
 class Danger(Struct, frozen=True):
-    """``event`` and ``fields`` are its entry in the audit log. The field "space" names a space that it changes.
+    """Describes one dangerous operation.
 
-    ``losses`` are sentences for the operator. They go into the audit log too, so they have no keys or values.
+    ``event`` and ``fields`` are its entry in the audit log. The field "space" names a space that it changes. ``losses``
+    are sentences for the operator. They are logged too, so they must not quote the program's keys or values.
     """
 
     event: str
@@ -71,7 +72,10 @@ class Removal(Struct, frozen=True):
 
     @property
     def ends_majority(self) -> bool:
-        """Whether one of them votes, and no majority answers without it. A stopped voter could have returned."""
+        """Whether one of these members is a voter, and the healthy voters without them are no majority.
+
+        It also holds if that voter is offline already, since it could otherwise have returned.
+        """
         return any(
             any(voter["id"] in self.ids for voter in voters) and not _has_majority(voters, self.ids)
             for voters in self.groups

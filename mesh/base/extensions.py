@@ -1,4 +1,7 @@
-"""The table of extensions, through which alone the core imports them. Any of their folders may be absent."""
+"""Finds the installed extensions, and loads their code by name.
+
+The core imports extensions only through this module, so it still works if some of their folders are absent.
+"""
 
 from __future__ import annotations
 
@@ -79,7 +82,7 @@ def require_module(module: str, what: str) -> None:
 
 
 def load(name: str, target: str) -> Any:
-    """Import what is at ``target`` in the extension ``name``."""
+    """Import and return ``target``, which is "module:name" relative to the folder of the extension ``name``."""
     module, _, attribute = target.partition(":")
     return getattr(import_module(f"{PACKAGE}.{name}.{module}"), attribute)
 
@@ -100,6 +103,7 @@ else:
     _OWNERS = {"ScoreWeights": "agents", "ArchiveConfig": "archive", "AuditConfig": "audit"}
 
     def __getattr__(group):
+        """Return the class of a group of settings, or an empty dataclass if its extension is not installed."""
         if group not in _OWNERS:
             raise AttributeError(f"module {__name__!r} has no attribute {group!r}")
         if _OWNERS[group] in INSTALLED:

@@ -7,9 +7,11 @@ from contextlib import suppress
 
 from mesh.base.escaping import escape_lines
 
-FIELDS = "gossamer_fields"  # the attribute of a record with further fields for a line of JSON
+FIELDS = "gossamer_fields"  # the attribute of a log record that holds extra fields for logs in JSON
 
-_witness = logging.getLogger("gossamer.witness")  # logs nothing, so it is disabled only together with all others
+# Nothing is logged here, so a program has no reason to disable this logger by name. If it is disabled, then
+# ``disable_existing_loggers`` has disabled all of them.
+_witness = logging.getLogger("gossamer.witness")
 
 
 def enable_loggers() -> None:

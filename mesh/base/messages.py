@@ -17,8 +17,8 @@ from msgspec import Meta
 
 from mesh.transport.base import Lane
 
-KEY = Annotated[bytes, Meta(min_length=32, max_length=32)]
-ORIGIN = Annotated[bytes, Meta(min_length=40, max_length=40)]
+KEY = Annotated[bytes, Meta(min_length=32, max_length=32)]  # a node's public key, which is its id
+ORIGIN = Annotated[bytes, Meta(min_length=40, max_length=40)]  # the writer of a log: a key and a log id
 HASH = Annotated[bytes, Meta(min_length=16, max_length=16)]
 SEQ = Annotated[int, Meta(ge=0, lt=1 << 42)]
 STREAM = Annotated[str, Meta(min_length=1, max_length=128)]
@@ -51,7 +51,7 @@ class LinkMessage(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid
     """Root of all messages. Trailing fields of a newer version are ignored."""
 
     lane: ClassVar[Lane] = Lane.CONTROL  # the lane of a link that it takes, unless its sender chooses another
-    relayed: ClassVar[bool] = False  # whether it may travel encrypted over other members; else between neighbours only
+    relayed: ClassVar[bool] = False  # whether other members may relay it, encrypted; if not, it needs a direct link
     purpose: ClassVar[Purpose] = "upkeep"  # how the simulator's reports show it
 
 
@@ -214,7 +214,7 @@ class Digest(LinkMessage, frozen=True, tag=24):
     """A hash of the heads of the sender's logs. A receiver whose hash differs answers with ``Vector``."""
 
     hash: HASH
-    ask: bool  # whether an answer is wanted when they are equal too
+    ask: bool  # whether an answer is wanted for an equal hash too; this version never sets it
 
 
 class Vector(LinkMessage, frozen=True, tag=25):
@@ -476,6 +476,9 @@ class Post(ApplicationMessage, frozen=True, tag=49):
     """A durable message, identified by (sender, ``life``, ``number``). A ``Receipt`` follows once it is handled.
 
     ``run`` counts the sender's attempts. After refusing one message, the receiver ignores the rest of that attempt.
+
+    ``life`` is a random id that the sender draws at each start. Numbers begin anew then, and those of a restarted
+    sender are not taken for repeats.
     """
 
     life: Annotated[bytes, Meta(min_length=8, max_length=8)]
@@ -488,7 +491,8 @@ class Post(ApplicationMessage, frozen=True, tag=49):
 class Receipt(ApplicationMessage, frozen=True, tag=50):
     """The durable messages of ``life`` up to ``number`` are handled, and that is recorded on disk.
 
-    With an ``error``, the message ``number`` was not handled.
+    With an ``error``, the message ``number`` was not handled in the attempt ``run``. ``error`` is then the kind of the
+    failure, and ``words`` is its text.
     """
 
     life: Annotated[bytes, Meta(min_length=8, max_length=8)]
@@ -600,7 +604,12 @@ class Position(MessageItem, frozen=True, tag=82):
 
 
 class Holds(LinkMessage, frozen=True, tag=83):
-    """The answer to ``Compare``. Unless ``is_same``, it has some of the sender's ``total`` positions."""
+    """The answer to ``Compare``: how far the sender holds each log of a partial space.
+
+    With ``is_same``, the digests are equal and no positions are sent. Otherwise ``total`` positions are sent, in
+    several of these messages if necessary. ``is_complete`` means that the sender has fetched the space, or was present
+    when it was created.
+    """
 
     relayed = True
 
@@ -640,9 +649,11 @@ class TopicFetch(LinkMessage, frozen=True, tag=85):
 
 
 class TopicResume(LinkMessage, frozen=True, tag=86):
-    """No message between ``after`` and ``skip`` is for the subscriber. Those from there to ``lost`` are discarded.
+    """The answer to the ``TopicFetch`` for the messages after ``after``: where the subscriber continues.
 
-    If ``more_after`` is not 0, the subscriber fetches again when it has the log up to there.
+    It skips the messages up to ``skip``, since none of them is for it. The sender no longer has those from there to
+    ``lost``, so the subscriber counts them as missed. If ``more_after`` is not 0, it fetches again when it has the log
+    up to there.
     """
 
     relayed = True

@@ -6,9 +6,9 @@ through its context. These are the names that it can meet before that.
 
 from mesh.base.extensions import MANIFESTS
 
-CORE_SPACES = frozenset(("groups", "gossamer.decisions"))
+CORE_SPACES = frozenset(("groups", "gossamer.decisions"))  # the members of groups; retirements and dropped spaces
 SPACES = frozenset({"mesh.audiences"}).union(*(manifest.spaces for manifest in MANIFESTS))
 REQUESTS = frozenset(name for manifest in MANIFESTS for name in manifest.requests)
 
-# None of them can be private: the requests and topics of the mesh begin with the last two.
+# These namespaces cannot be made private. The mesh's own requests and topics begin with "mesh" and "groups".
 RESERVED_NAMESPACES = ("default", "mesh", "groups")

@@ -1,4 +1,7 @@
-"""Certificates and keys as Windows writes them: `openssl … > FILE` gives UTF-16 in PowerShell 5."""
+"""Converts certificates and keys from UTF-16, which OpenSSL cannot read.
+
+PowerShell 5 writes that encoding for `openssl … > FILE`.
+"""
 
 from __future__ import annotations
 

@@ -75,17 +75,18 @@ def spread(order: Iterable[N], machines: Mapping[NodeId, str]) -> list[N]:
 def choose(
     id: str, count: int, has_disk: Mapping[NodeId, bool], keepers: Collection[NodeId], machines: Mapping[NodeId, str]
 ) -> list[NodeId]:
-    """Return ``count`` of the nodes in ``has_disk`` for data that is costly to move.
+    """Return ``count`` of the nodes in ``has_disk`` as the keepers of data that is costly to move.
 
-    Those with a disk come first, and of each kind the present ``keepers``: so a member that joins displaces one
-    only if it adds a disk or a machine. All members must choose alike, whatever their version.
+    Nodes with a disk come first, and are spread over machines. Where that leaves a choice, the current ``keepers``
+    stay. So a member that joins displaces one only if it adds a disk or a machine. All members must get the same
+    result, whatever their version.
     """
     order = sorted(rank(id, has_disk), key=lambda node: (not has_disk[node], node not in keepers))
     return sorted(spread(order, machines), key=lambda node: not has_disk[node])[:count]
 
 
 def tier(member: PlacementMember) -> tuple[bool, bool]:
-    """Return how good a place ``member`` is for data: a disk counts most, and then that it lacks ``keeper=False``."""
+    """Return a sort key that is greater for better keepers: first by a disk, then by not having ``keeper=False``."""
     return member.has_disk, member.keeping == "yes"
 
 
@@ -107,8 +108,9 @@ def staying(members: Iterable[C]) -> list[C]:
 def successors(me: PlacementMember, members: Iterable[C], *, keeps_original: bool = False) -> list[C]:
     """Return the members to which ``me`` may hand over when it stops. The one most likely to stay comes first.
 
-    Nothing moves from a disk to memory: a script that outlives the last server would take it along. So would a laptop
-    with ``keeper=False``. That cannot happen if this node ``keeps_original``, and uses it again when it returns.
+    Data on a disk never moves to a lower ``tier``. A script without a disk, or a laptop with ``keeper=False``, could
+    outlive the last server and then leave with the only copy. With ``keeps_original`` any tier will do, because this
+    node keeps its own copy, and uses it again when it returns.
     """
     able = [member for member in staying(members) if member.id != me.id and member.status != "full"]
     if me.has_disk and not keeps_original:
@@ -125,5 +127,5 @@ def away(members: Collection[C]) -> list[C]:
     silent = [member for member in members if member.state in ("suspect", "down")]
     if any(member.is_keeper and member.is_present for member in members):
         return [member for member in silent if member.keeping != "no"]
-    # The last disks had no successor.
+    # No keeper with a disk is present. So the last ones to leave could not hand over, and still have their data.
     return silent + [member for member in members if member.has_disk and member.state == "left"]

@@ -20,7 +20,7 @@ T = TypeVar("T")
 class Reader(AsyncIterator[T]):
     """An iterator that registers with ``readers``. A subclass implements ``_next``, and sets ``_filled`` to wake it."""
 
-    _ends_with_node = True  # also in the blocking form
+    _ends_with_node = True  # a blocking iterator then ends when the node stops, instead of raising ``Closed``
 
     def __init__(self, readers: Readers[Any]) -> None:
         self._readers = readers

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from mesh.transport.mesh_keys import SECRET_BYTES_MAX, spelled
 
-FILE_BYTES_MAX = 2 * SECRET_BYTES_MAX + 2  # in UTF-16
+FILE_BYTES_MAX = 2 * SECRET_BYTES_MAX + 2  # the longest secret in UTF-16, with a byte order mark
 
 
 def given_secret(secret: str | bytes | None, path: str | PathLike[str] | None) -> str | bytes | None:

@@ -26,6 +26,6 @@ SIMULATED: ContextVar[SimulatedProcess | None] = ContextVar("gossamer.simulated_
 
 
 def suite_of(env: Env | None) -> Suite:
-    """The signatures that a node or client with this ``env=`` will use."""
+    """Return the signature scheme for a node or client with this ``env=``. The simulator may replace Ed25519."""
     source = env or SIMULATED.get()
     return ED25519 if source is None else source.suite

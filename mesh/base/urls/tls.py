@@ -23,7 +23,11 @@ def check_readable(files: Mapping[str, Path | None]) -> None:
 
 
 def load_context(cacert: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
-    """Without ``cacert`` it trusts the authorities of this machine. Raises ``AdapterError``."""
+    """Return the TLS context for a client. Raises ``AdapterError``.
+
+    Without ``cacert``, it trusts the certificate authorities of this machine. Without ``key``, the private key is read
+    from ``cert``.
+    """
 
     def refuse_passphrase() -> NoReturn:  # OpenSSL would ask on the terminal
         raise AdapterError(

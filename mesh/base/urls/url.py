@@ -290,6 +290,7 @@ def _shown(host: str, port: int | None) -> str:
 
 
 def _spellings(passwords: Iterable[str]) -> Iterable[str]:
+    """Yield each password in the forms in which an error may quote it: plain, percent-encoded, and as in ``repr``."""
     for password in passwords:
         raw = password.encode(errors="surrogateescape")
         yield from (password, quote(raw), quote(raw, safe=""), repr(password)[1:-1], repr(raw)[2:-1])
