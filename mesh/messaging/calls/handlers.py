@@ -3,6 +3,10 @@
 The handler of a request is cancelled when the caller's timeout is over, or the caller no longer waits. With an
 idempotency key it runs to its end (``idempotency.py``). The handler of a message may take ``handler_s``, unless it was
 registered with another timeout. An exception ends only the handler that raised it.
+
+In this module, ``about`` is the encoded metadata of a message (``content/metadata.py``), and ``letter`` is the id of a
+durable message. A *slot* is an idempotency key together with its sender and handler. A request without a name is a
+message whose sender waits for an acknowledgement.
 """
 
 from __future__ import annotations
@@ -53,16 +57,21 @@ from mesh.transport.identity import NodeId
 
 HANDLERS_MAX = 1024  # running at once; beyond that, a request is answered "busy" and a message is dropped
 OF_ONE_PEER_MAX = 512  # so that one peer cannot occupy all handlers
+# The names of the requests of extensions whose handlers wait for an event, and so may stay idle for a long time.
 LONG_POLLS = frozenset(name for manifest in MANIFESTS for name in manifest.long_polls)
 POLLS_MAX = 32_768  # long polls have this limit instead, since each idle watch waits in one
 BYTES_MAX = 128 << 20  # of the bodies that are being handled; one peer may use half of it
 BYTES_LEAST = 1 << 20  # each peer may use this much, whatever the others use
 STREAMED = 512 << 10  # the bytes counted for a streamed body: its window and one more item
 CANCELLED_MAX = 4096  # cancellations of requests that have not arrived or have ended; the oldest are forgotten
-TIMED_OUT_S = 1.0  # a caller that gives up this close to its deadline, and in its last tenth, has timed out
+# A caller that times out also cancels its request. So the handler's span records a cancellation as a timeout if both
+# less than this time and less than a tenth of the timeout are left.
+TIMED_OUT_S = 1.0
 PARTLY_MAX = 1024  # senders with a durable message on which only some handlers succeeded; the oldest are forgotten
 NONE = b"\xc0"  # None as MessagePack
-DECLINED = "declined"  # marks a reply under a key that is not stored; it is sent without this mark
+# Stands in ``Reply.error`` if a request has an idempotency key and its handler has returned ``Declined``. That reply is
+# not stored, so a repeat runs the handler again. The mark is removed before the reply is sent.
+DECLINED = "declined"
 
 
 class Handlers:
@@ -107,11 +116,11 @@ class Handlers:
         return (peer, number) in self._running or (peer, number) in self._keyed
 
     def disown(self, peer: NodeId, number: int) -> None:
-        """Report that no reply will follow. On a link, this stays behind a reply that is under way."""
+        """Notify ``peer`` that no reply will follow. On a link, this cannot overtake a reply that is queued."""
         self._out.send_soon(peer, Reply(number, LOST, NONE))
 
     def give_up(self, peer: NodeId, number: int) -> None:
-        """The caller no longer waits for that request."""
+        """Cancel a request whose caller no longer waits. A handler with an idempotency key continues."""
         task = peer, number
         if slot := self._keyed.pop(task, None):
             self.once.leave(slot, task)
@@ -452,7 +461,7 @@ class Handlers:
 
 
 def cancel_if_stopping(error: Exception, out: Outgoing) -> None:
-    """A handler that finds its node closed while the queues drain has not failed: the stop has ended it."""
+    """Turn ``Closed`` into a cancellation while the node stops, so that it is not reported as the handler's failure."""
     if out.is_draining and isinstance(error, Closed):
         raise asyncio.CancelledError from error
 

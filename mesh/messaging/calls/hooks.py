@@ -1,4 +1,4 @@
-"""CallHooks around each call and each handler, for traces and metrics: ``node.instrument``."""
+"""Runs hooks around each call and each handler, for traces and metrics: ``node.instrument``."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class CallHooks(Callbacks[Hook]):
     own = own_names.REQUESTS  # the requests of extensions, which hooks do not see
 
     def hide(self, name: str) -> None:
-        """Count the requests of this name as those of an extension."""
+        """Hide the requests of this name from hooks and spans, because they belong to an extension."""
         if name not in self.own:
             self.own |= {name}
 
@@ -96,7 +96,7 @@ _NOTHING: AbstractContextManager[None] = nullcontext()
 
 class HookScope:
     """Runs all hooks around one call, the first one outermost. A hook sees the call's exception, but cannot change the
-    outcome by received it raises or returns.
+    outcome by what it raises or returns.
 
     ``variables`` is a context in which to run the hooks. A stream needs one, since other code runs between its reads.
     """

@@ -21,6 +21,7 @@ from mesh.transport.deadlines import Timeout
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
+# The *budget* of a request is its timeout as it is sent to the handler. A request without a timeout gets this one.
 BUDGET_MS_MAX = 7 * 24 * 3600 * 1000
 PRIORITIES = ("high", "normal", "low")
 Priority = Literal["high", "normal", "low"]
@@ -55,10 +56,11 @@ class Direct:
     async def send(
         self, peer: NodeId, body: bytes, about: bytes, ttl_s: float | None = None, priority: Priority = "normal"
     ) -> None:
-        """Queue ``body`` for ``peer``, waiting only for space. ``NotReached`` and ``Expired`` mean nothing was sent.
+        """Queue ``body`` for ``peer``, with the encoded metadata ``about``.
 
-        This node and the relays drop a message that is still queued after ``ttl_s``. A message of low priority uses the
-        lane of anti-entropy, behind topics.
+        This may wait for a link and for space, but not for delivery. After ``NotReached`` or ``Expired``, nothing was
+        sent. This node and the relays drop a message that is still queued after ``ttl_s``. A message of low priority
+        uses the lane of anti-entropy, behind topics.
         """
         self.messages_sent += 1
         message = Send(body, about)

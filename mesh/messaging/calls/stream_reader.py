@@ -174,7 +174,10 @@ class Items(AsyncGenerator[Any, None]):
 
 
 class StreamReaders:
-    """The streams that this node reads. ``first`` is the first number, as in ``Direct``."""
+    """The streams that this node reads.
+
+    Their numbers follow ``first``, which differs after each start, since items of an earlier stream may still arrive.
+    """
 
     def __init__(
         self, env: Env, out: Outgoing, *, on_fault: Callable[[NodeId, str], None], first: int
@@ -192,6 +195,7 @@ class StreamReaders:
         """Open the streamed body of a request, with items of the type of ``handler``. Raises ``BodyRefused``."""
         take = handler.wanted.item_converter()
         items = request.items
+        # A ``StreamOpen`` without a name asks for the streamed body with the number ``items``. Its own body is None.
         return self.read(peer, "", b"\xc0", lambda scope: (b"", items), take, f"the items of {request.name}")
 
     def read(
@@ -241,6 +245,7 @@ class StreamReaders:
             self._out.send_soon(reader.peer, StreamStop(number))
 
     def _taken(self, number: int, reader: _IncomingStream, size: int) -> None:
+        """Count ``size`` bytes as read. Grant new credit once a quarter of the window was read since the last grant."""
         reader.taken += size
         if reader.taken + WINDOW_BYTES - reader.granted >= WINDOW_BYTES // 4:
             reader.granted = reader.taken + WINDOW_BYTES

@@ -1,4 +1,9 @@
-"""Sends a stream: runs the async generator, and pauses it while the reader is slow."""
+"""Sends a stream: runs the async generator, and pauses it while the reader is slow.
+
+``stream_reader.py`` describes the protocol. A *feed* is the sending end of one stream. An *offer* is the streamed body
+of one of this node's own requests, which the handler's node opens like any other stream. The body ``0xc0`` is None in
+MessagePack.
+"""
 
 from __future__ import annotations
 
@@ -97,8 +102,12 @@ class UploadStream(Handler):
 
 
 class StreamSenders:
-    """The streams that this node sends. ``items_of``, ``held`` and ``begun`` are as in ``Handlers``, ``first`` as in
-    ``Direct``."""
+    """The streams that this node sends.
+
+    ``items_of`` opens the streamed body of a request. ``held`` limits the memory of each peer, for streams and handlers
+    together. Generators wait for ``begun``, since links can open while the node still starts. The numbers of offers
+    follow ``first``.
+    """
 
     def __init__(
         self, env: Env, registry: Registry, out: Outgoing, *, on_fault: Callable[[NodeId, str], None],

@@ -1,6 +1,10 @@
-"""Checks rights in a mesh by invitation, and reports what it denies. ``mesh/trust/policy.py`` has what needs which.
+"""Checks rights in a mesh by invitation, and reports what it denies.
 
 The receiver's check is the one that protects. A node also checks its own calls, so that they fail at once.
+
+``mesh/trust/policy.py`` defines the right, or ``Need``, that each action requires. A caller's ``Standing`` is the name
+and role of its invitation. A node is *shut out* if members refuse it as revoked, whether or not it has received the
+revocation itself.
 """
 
 from __future__ import annotations
@@ -28,7 +32,8 @@ CACHED_MAX = 4096  # decisions; the least recently used one is made again
 REPORT_NS = 10 * SECOND  # repeats of a denial within this time become one event
 REPORTED_MAX = 32  # different denials in that time; further ones are counted for their caller, and then together
 
-# It counts only in the task that has set it: links and background work inherit the variables of whatever started them.
+# The asyncio task that is inside ``Guard.acting_for``, and the caller for which it acts. The task is recorded because
+# links and background work inherit the variables of whatever started them, and must not act for that caller.
 _acting: ContextVar[tuple[object, Who] | None] = ContextVar("gossamer.acting", default=None)
 
 
@@ -41,7 +46,8 @@ class Guard:
         self._trust = trust
         self._emit = emit
         self.on_change = trust.on_change
-        self._decided = lru_cache(CACHED_MAX)(self._decide)  # these three take the version of ``trust`` as a key
+        # These three caches have the version of ``trust`` in their keys, so a new statement invalidates all entries.
+        self._decided = lru_cache(CACHED_MAX)(self._decide)
         self._principals = lru_cache(CACHED_MAX)(self._principal)
         self._topics = lru_cache(CACHED_MAX)(lambda topic, version: topic_need(topic, trust.private))
         self._repeats: dict[tuple[str, str], int] = {}  # the repeats of recent denials, by caller and action
@@ -87,6 +93,7 @@ class Guard:
             return self._trust.permits(found, need.kind, need.name, need.access, need.namespace)
         if found is not None and found.is_revoked:
             return False
+        # While the mesh still accepts its former secret, every key that is not revoked is a writer.
         if self._trust.is_mixed and need.role != "admin":
             return True
         return found is not None and ROLES.index(found.role) >= ROLES.index(need.role)

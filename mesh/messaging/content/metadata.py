@@ -1,6 +1,6 @@
 """The metadata of a message: trace context, path of nodes, idempotency key.
 
-    trace   25 bytes: trace id (16), the sender's span (8), flags (1; with ``RECORDED``, which is ours)
+    trace   25 bytes: trace id (16), the sender's span (8), flags (1: ``SAMPLED`` and ``RECORDED``)
     state   W3C tracestate, as it came
     by      keys of the nodes on whose behalf the sender acts, the first one first
     key     idempotency key
@@ -51,8 +51,9 @@ class Trace:
 
     id: str
     span: str
-    flags: int = 0  # 1: it may be recorded. A trace that begins here has that, so that OpenTelemetry records it
-    state: str = ""  # W3C tracestate: vendors' own, handed on as it is
+    # The W3C trace flags, in which 1 means "sampled". A new trace has that flag, so that OpenTelemetry records it.
+    flags: int = 0
+    state: str = ""  # W3C tracestate: data of tracing vendors, which is passed on
 
     def __str__(self) -> str:
         return f"00-{self.id}-{self.span}-{self.flags:02x}"
@@ -88,8 +89,11 @@ class Trace:
 
 
 class Envelope(NamedTuple):
-    """When and how a message was sent. A node that does not know this entry copies it into the messages that its
-    handler sends, so ``sender`` has the first bytes of the id of the node to which it applies."""
+    """When and how a message was sent.
+
+    A node that does not know this entry copies it into the messages that its handler sends. So ``sender`` has the first
+    bytes of the original sender's id, and a receiver ignores the envelope if they do not match the actual sender.
+    """
 
     sender: bytes
     at_ms: Annotated[int, Meta(ge=-(1 << 45), le=1 << 47)]  # a ``datetime`` can hold it

@@ -28,8 +28,9 @@ from mesh.transport.base import SECOND
 
 NAME_CHARS_MAX = 200  # of a subject
 TEXT_CHARS_MAX = 300  # of an error
-CALLS_PER_S = 100  # recorded by a node beyond those below: about 1 % of a core
-CALLS_PER_SPAN = 100  # the first calls in a handler, task or step that has a span
+# The most calls that a node records in a second, beside those of ``CALLS_PER_SPAN``. They take about 1 % of a core.
+CALLS_PER_S = 100
+CALLS_PER_SPAN = 100  # a handler, task or step that has a span always records this many of its calls
 LEFT_OUT = "gossamer.calls_left_out"  # an attribute of a span with more calls than were recorded
 CANCELLED = (asyncio.CancelledError, GeneratorExit)
 
@@ -88,7 +89,7 @@ class Span(msgspec.Struct, eq=False):
     end_ns: int = 0
     error: str = ""
     attributes: dict[str, str | int | bool] | None = None
-    calls: int = 0
+    calls: int = 0  # made inside this span, for the limit ``CALLS_PER_SPAN``
     between_id: str = ""  # a span of the application between the parent and this one, which only an export knows
     _begun: Any = None
     _token: Token[Span | None] | None = None
@@ -189,7 +190,7 @@ class Spans:
             if active.calls <= CALLS_PER_SPAN:
                 return True
         elif handling.get() is not None:
-            return False  # the caller of this handler has decided
+            return False  # this handler has no span, so its calls get none either
         if (now_ns := self.mono()) >= self._until_ns:
             self._calls_left = CALLS_PER_S
             self._until_ns = now_ns + SECOND
@@ -235,7 +236,7 @@ class Spans:
 
 
 def error_text(text: str) -> str:
-    """What a span keeps of an error. A value that was refused is an argument or a result, and may be a secret."""
+    """Cut the text of an error before it quotes a refused value, since an argument or a result may be a secret."""
     found = _BEFORE_QUOTE.search(text, 0, TEXT_CHARS_MAX)
     return text[: found.end() if found else TEXT_CHARS_MAX]
 

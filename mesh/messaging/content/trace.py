@@ -57,9 +57,10 @@ class TraceContexts:
 def sender_span(
     spans: Spans, kind: str, name: str, peer: NodeId | None, context: Context, cause: Cause
 ) -> Sending | None:
-    """The span of a call that has this ``context``: below its ``cause``, or else below the current span.
+    """Return the span of an outgoing call, as a child of its ``cause`` or else of the current span.
 
-    None if it is not recorded. One for which the program has named a trace always is.
+    Returns None if the call is not sampled. A call whose ``cause`` is a ``Trace`` or a ``traceparent`` is always
+    sampled.
     """
     is_named = cause is not None and isinstance(cause, str | Trace)
     if (trace := context.trace) is None or not (is_named or spans.wants_call()):

@@ -4,7 +4,9 @@ A handler's writes to this node's spaces since its last await (up to 255 changes
 record that the message was handled. So these writes take effect exactly once. Other effects may be repeated: if the
 node crashes in the few milliseconds before that commit, the message is delivered again with the same ``id``.
 
-``message`` explains the terms *letter* and *life*, and ``outbox`` the *runs* of a sender.
+A *letter* is a durable message. A sender draws a random *life* at each start, and numbers its letters within it
+(``message.py``). Letters are handled in order, so the last number of each life is enough to recognise duplicates.
+A *run* is one pass of the sender through its unacknowledged letters. A refusal starts a new one (``outbox.py``).
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ The inbox writes its two rows alternately, so that a torn write leaves the previ
 
 A *life* is 8 random bytes that the sender draws at each start, and numbers rise within a life. So (sender, life,
 number) never identifies two letters, even if the sender is restored from an old backup.
+
+A *cut* is a range of keys that a commit deletes from a table.
 """
 
 from __future__ import annotations

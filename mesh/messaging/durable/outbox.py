@@ -1,5 +1,7 @@
 """Sends durable messages: stores them on disk, and repeats them until they are handled or expire.
 
+A *letter* is a durable message, and a *life* is the random id of one start of its sender (``message.py``).
+
 The letters to one receiver are handled strictly in order, so a letter whose handler fails blocks the later ones until
 it succeeds or becomes a dead letter. The protocol is go-back-N: a window of letters is in flight, and receipts are
 cumulative. After a refusal or a lost link, a new *run* starts from the first unacknowledged letter.
@@ -101,7 +103,7 @@ class Outbox:
         self._config = config
         self._is_present = is_present
         self._why_gone = why_gone
-        self._members_named = called  # returns the present members that have a name
+        self._members_named = called  # returns the online members that have the given name
         self.dead = dead
         self._drop = drop
         self._rng = env.rng("outbox")
@@ -339,6 +341,7 @@ class Outbox:
         self._pump(peer)
 
     def _refused(self, peer: NodeId, box: Mailbox, letter: Letter, receipt: Receipt) -> None:
+        """Restart the mailbox after a back-off. Its first ``letter`` becomes a dead letter if it has no tries left."""
         box.restart()
         is_meant = (letter.life, letter.number) == (receipt.life, receipt.number)
         # A receiver that is busy or has no handler yet shows no fault of the letter, so that does not count as a try.

@@ -123,7 +123,7 @@ class LinkOnDemand:
         self._wake_senders(peer)
 
     def add(self, peer: NodeId, *, is_spare: bool = False) -> None:
-        """Let the cache manage the link to ``peer``."""
+        """Let the cache manage a link. One that ``is_spare`` was evicted by the overlay, and closes soon if unused."""
         self.cache.add(peer, self._dialer.links[peer].rtt_ns, is_spare=is_spare)
         self._tick_later()
 
@@ -148,6 +148,7 @@ class LinkOnDemand:
             self._dialer.links[peer].end("timeout")
 
     def _on_release(self, peer: NodeId, message: Release) -> None:
+        """Answer a peer that proposes to close its link: close it, or send ``Retain`` if this node still needs it."""
         if peer in self.cache.links:
             is_needed = peer in _peers_of(self.users + self.holders) or self._is_sending(peer)
             self._perform(self.cache.on_release(peer, is_needed=is_needed))

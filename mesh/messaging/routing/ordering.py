@@ -44,7 +44,11 @@ class Numbering:
         is_relayed: bool,
         ahead_ms: int,
     ) -> bool:
-        """Pass ``message`` to ``queue``, with a number if it needs one. A refused message uses none."""
+        """Pass ``message`` to ``queue``, with a number if it needs one. A refused message uses up no number.
+
+        ``way`` is the receiver, the lane and the urgency. ``ahead_ms`` estimates how long the earlier messages may take
+        to arrive. The receiver waits that much longer at a gap.
+        """
         now = self._env.mono()
         series, seq, until = self.series.pop(way, (0, 0, now))
         if until <= now:
@@ -127,6 +131,7 @@ class Resequencer:
     def _take(self, series: _Series) -> None:
         seq, _, body, about = heappop(series.waiting)
         self._bytes -= len(body) + len(about) + MESSAGE_EXTRA
+        # Its gap was given up and a later message was delivered, so delivering it now would break the order.
         if seq < series.next:
             self._drop(DropReason.OVERTAKEN)
         else:

@@ -80,15 +80,16 @@ class Outgoing:
     def try_send(
         self, peer: NodeId, message: LinkMessage, lane: Lane | None = None, urgent: bool = False, ttl_ns: int = 0
     ) -> bool:  # fmt: skip
-        """Queue ``message`` now, in the lane of its class unless another is given. False: there is no space, or no way.
+        """Queue ``message`` without waiting. Returns False if there is no space, or no route to ``peer``.
 
-        ``urgent`` messages go before the others in their lane. ``ttl_ns``: if the message has not left by then, it
-        never does; 0: no limit.
+        ``lane`` defaults to that of the message's class. An ``urgent`` message overtakes the others in its lane. A
+        message that is still queued after ``ttl_ns`` is dropped, unless that is 0.
         """
         lane = message.lane if lane is None else lane
         if message.__class__ is Send:
             way = (peer, lane, urgent)
             is_relayed = not self.is_near(peer)
+            # Numbering continues for a while on a new link, whose messages could overtake the relayed ones.
             if is_relayed or way in self._numbering.series:
                 queue = partial(self._queue, peer, lane, urgent, ttl_ns)
                 ahead_ms = self.retransmission.ahead_ms(*way)
@@ -105,11 +106,12 @@ class Outgoing:
         return self.relay.send(peer, message, lane, urgent, ttl_ns)
 
     def try_send_frame(self, peer: NodeId, lane: Lane, raw: bytes) -> bool:
-        """Queue a frame on the link to ``peer``, which must be there. False: there is no space."""
+        """Queue a frame on the existing link to ``peer``. Returns False if the link is full or is being released."""
         is_open = peer not in self._cache.links or self._cache.try_use(peer, is_answer=False)
         return is_open and self._links[peer].try_send(lane, raw)
 
     def _on_opened(self, sender: NodeId, message: LinkMessage) -> None:
+        """Deliver a relayed message that was decrypted for this node."""
         if not isinstance(message, ArrivalsAsk | Arrivals):  # these are relayed even where there is a link
             self.link_soon.bypassed(sender)
         self._deliver(sender, message)
@@ -126,8 +128,10 @@ class Outgoing:
         return max(map(len, self._soon.values()), default=0), SOON_MAX
 
     def send_soon(self, peer: NodeId, message: LinkMessage) -> bool:
-        """Queue a small message without waiting, such as an acknowledgement or the end of a stream. If there is no
-        space, it goes as soon as there is. False: there is no way to ``peer``, or it does not read."""
+        """Send a small message, such as an acknowledgement, now or as soon as there is space. The caller does not wait.
+
+        Returns False if there is no route to ``peer``, or if ``SOON_MAX`` messages already wait for it.
+        """
         waiting = self._soon.get(peer)
         if waiting is None:
             if self.try_send(peer, message, Lane.DIRECT):
@@ -184,7 +188,7 @@ class Outgoing:
     # -- links -------------------------------------------------------------------------------------------------------
 
     def linked(self, peer: NodeId) -> None:
-        """There is a link to ``peer``."""
+        """Wake the senders that wait for ``peer``, because it has a new link."""
         self.link_soon.linked(peer)
         self._wake(peer)
 
@@ -213,9 +217,13 @@ class Outgoing:
                 space.set_result(None)
 
     def take_over(self, peer: NodeId, lane: Lane, frames: Sequence[bytes], *, is_well: bool) -> None:
-        """These frames waited in ``lane`` of a link that has ended. If ``peer`` ``is_well`` (the link was released),
-        requests, replies and plain messages are relayed, in order. Durable messages and streams notice the loss
-        themselves. Plain messages that cannot be sent are counted."""
+        """Relay or drop the ``frames`` that were still queued in ``lane`` when the link to ``peer`` closed.
+
+        ``is_well`` means that the overlay has evicted the link, so ``peer`` still runs. Requests, replies,
+        cancellations and plain messages are then relayed, in order. They were never sent, so this causes no duplicates.
+        Durable messages and streams notice the loss themselves. Plain messages that cannot be sent are counted as
+        dropped.
+        """
         for at, raw in enumerate(frames):
             if is_signed_frame(raw):
                 continue  # a member that lacks it fetches it
@@ -226,7 +234,7 @@ class Outgoing:
                 self._drop(DropReason.LINK_ENDED)
 
     def gone(self, peer: NodeId) -> None:
-        """``peer`` is down or has left. Its next run knows nothing of what was relayed to it."""
+        """Forget what was relayed to ``peer``, which is down or has left. After a restart it would know none of it."""
         if not self.is_near(peer):
             self.retransmission.forget(peer)
             self._wake(peer)

@@ -5,11 +5,13 @@ member through that neighbour. Paths are learned at different times, so together
 path, or it loops or is too long, the message is flooded to all neighbours, for a limited number of hops.
 
 A message is encrypted with XChaCha20-Poly1305, under a key that only its two ends can compute (X25519 of their node
-keys). That also authenticates the sender, the header and the mesh. There is no forward secrecy: an attacker who later
-gets a node's key can read recorded messages.
+keys). That also authenticates both ends, the message's number and the mesh. There is no forward secrecy: an attacker
+who later gets a node's key can read recorded messages.
 
 Delivery is at most once. A relay with a full lane or no route drops the message and counts it. Relays never wait, so
 they cannot deadlock. ``retransmission`` repairs the losses.
+
+A *run* is the time from a node's start to its stop. It is identified by the incarnation with which the node started.
 """
 
 from __future__ import annotations
@@ -238,7 +240,11 @@ class Relay:
         self._seen[bytes(sender), number] = False
 
     def _header(self, to: bytes, sender: bytes, number: int) -> bytes:
-        """Return the associated data that the encryption authenticates. It omits the hops, which relays change."""
+        """Return the associated data that the encryption authenticates.
+
+        It omits ``hops`` and ``flood``, which relays change. The priority, ``ttl_ms`` and ``run`` are not covered
+        either.
+        """
         return signed_bytes(PURPOSE, self._mesh.id, to + sender + number.to_bytes(8, "big"))
 
     def _key(self, other: NodeId) -> bytes | None:

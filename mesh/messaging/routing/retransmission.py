@@ -1,10 +1,13 @@
-"""Gives a relayed pair what a link has: flow control, repair of losses, and notice when the other end has lost a call.
+"""Adds flow control, retransmission and the detection of lost requests to the messages that travel over relays.
 
 The sender keeps a copy of each message, and asks the receiver which have arrived: first along the known path, then by a
 flood, which renews the path in both directions. It repeats a message that stays missing, and the receiver handles the
 attempt that arrives first. A receiver that has restarted does not know what it has handled, so the message is given up.
 
 While a request is open, each end lists it in its questions. If the other end no longer knows it, the request is ended.
+
+A *question* is an ``ArrivalsAsk``. A *plain* message is a ``Send``, which gets no reply. The *window* limits the
+unconfirmed bytes for each receiver and priority. A priority, or ``way``, is a lane together with the flag ``urgent``.
 """
 
 from __future__ import annotations
@@ -65,7 +68,9 @@ class _Unconfirmed(Struct):
     sent_ns: int  # when it was last sent
     progress_ns: int  # when it was last sent, or a message ahead of it arrived
     repeats: int = 0
-    has_arrived: bool = False  # a plain message that waits behind a gap there, and so stays in the window
+    # The receiver has it. A plain message still stays in the window while an earlier one is missing, since the receiver
+    # buffers it until then (``ordering.py``).
+    has_arrived: bool = False
 
 
 class _Route(Struct):
@@ -85,6 +90,8 @@ class _Route(Struct):
 class Retransmission:
     """Tracks the relayed messages and requests for each member, and answers the members' questions about theirs."""
 
+    # The requests that this node waits for, and those that it handles. Their owners send through this object, so
+    # ``mesh/core/delivery.py`` sets these two after it has created them.
     awaited: OpenRequests
     served: OpenRequests
 
@@ -213,6 +220,7 @@ class Retransmission:
         return self._env.call_at(self._env.mono() + TICK_NS, partial(self._tick, peer))
 
     def _tick(self, peer: NodeId) -> None:
+        """Ask ``peer`` what has arrived, if that is due. Drop the route if it is unused or silent for too long."""
         route = self._routes[peer]
         route.awaited = [number for number in route.awaited if self.awaited.is_open(peer, number)]
         route.served = [number for number in dict.fromkeys(route.served) if self.served.is_open(peer, number)]

@@ -1,7 +1,8 @@
-"""Keeps the direct frames of other publishers, and supplies them when their publisher has ended.
+"""Keeps the direct frames of other publishers, and supplies them when their publisher is offline or has restarted.
 
-Subscribers have such frames, and so has one neighbour of the publisher. Each of them then takes the publisher's part in
-the exchange of ``direct_sender.py``, until every subscriber has answered that it lacks none of its copies.
+A *direct* frame is sent only to its subscribers and to one neighbour of its publisher, so the overlay cannot repair its
+loss. Each member with copies therefore takes the publisher's part in the exchange of ``direct_sender.py``. It repeats
+its offer until every online subscriber has answered that it needs none of them.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ class _Copy:
         return topics_in(parse(self.raw))
 
     def matches(self, wants: list[tuple[Pattern, int]]) -> bool:
+        """Whether it matches a subscription that was open when it arrived. ``wants`` has each pattern and its start."""
         return any(since <= self.received_at and any(map(pattern.matches, self.topics)) for pattern, since in wants)
 
 
@@ -107,6 +109,7 @@ class DirectCopies:
                     self.wake()
 
     def on_fetch(self, peer: NodeId, fetch: TopicFetch) -> None:
+        """Send ``peer`` a batch of copies from the first one that it wants, and report how far it may skip."""
         if (log := self._logs.get(Origin(fetch.origin))) is None:
             return
         wants = []
@@ -123,6 +126,7 @@ class DirectCopies:
             if copy.first == skip + 1 or (copy.received_at < opened and copy.shared <= skip):
                 skip = copy.last
         if newer:
+            # Unless this is 0, it announces frames, and the subscriber then accepts this node as their supplier.
             upto = newer[-1].last if begin < len(newer) else 0
             self._tunnel.post(peer, TopicResume(fetch.origin, fetch.after, skip, skip, upto))
         for copy in newer[begin:]:

@@ -1,4 +1,12 @@
-"""The subscriber's side of ``direct_sender.py``: answers offers, and skips or counts what it will not get."""
+"""The subscriber's side of ``direct_sender.py``: answers offers, and skips or counts what it will not get.
+
+A *direct* frame goes from its publisher to the subscribers, and bypasses the overlay. Two other members may send one
+too. A *supplier* has kept copies for a publisher that has stopped (``copies.py``). A *witness* is another subscriber,
+which sends its last frame so that the two notice if the publisher has signed different versions of its log (a *fork*).
+
+A publisher that cannot reach a subscriber notes the *outstanding* sequences in the directory, which all members
+replicate. So the subscriber can count these messages as missed even if it never reaches the publisher again.
+"""
 
 from __future__ import annotations
 
@@ -75,6 +83,7 @@ class DirectReceiver:
         return [(text, max(0, min(at + clock_offset, CLOCK_MAX))) for text, at in self._readers.patterns().items()]
 
     def fetch(self, log: TopicLog) -> None:
+        """Ask the publisher for the messages after the head of ``log``. This also acknowledges those up to the head."""
         patterns = self._patterns(log.clock_offset)
         log.more_after = 0
         self._reach.tunnel.post(log.slot.origin.node, TopicFetch(log.slot.origin, log.head.seq, log.offered, patterns))
@@ -116,7 +125,7 @@ class DirectReceiver:
     # -- publishers that do not return -------------------------------------------------------------------------------
 
     def is_only_copy(self, log: TopicLog, frame: SignedFrame) -> bool:
-        """Whether this node got a direct frame only to keep it, and so does not miss those before it."""
+        """Whether this node got a direct frame only to keep a copy. The gap before such a frame is no loss."""
         is_behind = log.offered > log.head.seq or bool(log.buffered)
         return not is_behind and not (self._readers.is_any and self._readers.wants(topics_in(frame)))
 
@@ -137,7 +146,11 @@ class DirectReceiver:
         self._reach.tunnel.post(peer, TopicFetch(origin, after, offer.seq, patterns))
 
     def _skip_to_copy(self, resume: TopicResume) -> None:
-        """Another member cannot move a log beyond a frame that its publisher has signed."""
+        """Skip as far as a supplier allows, but only up to the first buffered frame.
+
+        The publisher has signed that frame. So a faulty supplier cannot move the head past messages that are yet to be
+        published.
+        """
         log = self._logs.get(Slot(TOPICS, Origin(resume.origin)))
         if log is not None and log.buffered and resume.after <= log.head.seq:
             self._pass_over(log, min(resume.skip, min(log.buffered) - 1), 0)
@@ -153,6 +166,7 @@ class DirectReceiver:
             self._env.call_at(self._env.mono() + RETURN_NS, partial(self._give_up, log, log.head.seq))
 
     def _give_up(self, log: TopicLog, seq: int) -> None:
+        """Count the missing messages as lost if the head is still at ``seq``. If it has advanced, wait again."""
         origin = log.slot.origin
         self._awaited.discard(origin)
         after, upto = self._reach.directory.outstanding.get(str(self._me), {}).get(origin, (0, 0))

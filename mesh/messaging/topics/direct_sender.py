@@ -6,8 +6,15 @@
     TopicResume  ───────────▶     skip this much, count that much as lost; frames follow, and new ones as they come
 
 The offer is repeated until it is acknowledged. So a subscription counts from when it was opened, however late the
-publisher learns of it. In any other case a frame goes to the overlay, where a subscriber's neighbours keep it.
-One neighbour gets a copy of each direct frame, so that the frame outlasts its publisher (``copies.py``).
+publisher learns of it. One neighbour gets a copy of each such *direct* frame, so that the frame outlasts its
+publisher (``copies.py``).
+
+If the mesh is small, or the subscribers are many, or one of them is silent or has recently gone offline, a frame goes
+to all members over the overlay instead. A subscriber can then fetch it from its own neighbours.
+
+A *run* is a series of consecutive direct frames, and is *open* until a frame goes to the overlay (``runs.py``). A
+*follower* is a subscriber for which this node has recently had a message. All topics share one log, so a follower gets
+every direct frame, whatever its topic.
 """
 
 from __future__ import annotations
@@ -31,13 +38,17 @@ from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
 from mesh.transport.frame import SignedFrame, parse, span_of
 from mesh.transport.identity import NodeId
 
-DIRECT_ABOVE = 20  # members online; in a smaller mesh the overlay costs little more
-FOLLOWERS_MAX = 32  # and at most half of the members: the publisher sends each frame to each
+DIRECT_ABOVE = 20  # other members that must be online; in a smaller mesh the overlay costs little more
+# The publisher sends each frame once for each follower. With more followers than this, or than half of the other
+# members, it uses the overlay.
+FOLLOWERS_MAX = 32
 OFFER_NS = 500 * MILLISECOND  # between offers to a subscriber that has not acknowledged everything
 SILENT_NS = 2 * SECOND  # if a subscriber does not answer for this time, frames go to the overlay
 ABSENT_NS = 600 * SECOND  # frames also go there while a subscriber has been offline for less than this
 BATCH_BYTES = 256 << 10  # in answer to one fetch
-AWAY_MAX = 4096  # subscribers that were passed over; an earlier one that returns catches up at the next message
+# The most offline subscribers that are remembered, to get an offer when they return. One that was forgotten catches up
+# at the next message for it.
+AWAY_MAX = 4096
 STOP_POLL_S = 0.02
 
 
@@ -61,8 +72,8 @@ class _Follower:
     links: Mapping[NodeId, Outlet]
     acknowledged: int  # the last sequence that it has confirmed
     matched_at: int  # when a message last matched its patterns
-    sent: int = -1  # not known before its first fetch
-    unsent_bytes: int = 0
+    sent: int = -1  # the last sequence that was sent to it, or -1 before its first fetch
+    unsent_bytes: int = 0  # of the direct frames that it has to fetch, because they could not be pushed
     offered_at: int | None = None  # of the first offer without an answer
 
     def queued(self, lane: Lane) -> int:
@@ -109,6 +120,7 @@ class DirectSender:
         ]
 
     def members_changed(self) -> None:
+        """Offer the open run to the subscribers that have returned although they were not expected to."""
         self._has_unlisted = None
         back = [*filter(self._table.is_present, self._away)]
         for node in back:
@@ -117,7 +129,7 @@ class DirectSender:
             self._catch_up(back)
 
     def renew(self) -> None:
-        """The publisher has begun a new log."""
+        """Forget the runs and followers, because the publisher has begun a new log."""
         self._runs = DirectRuns()
         self._followers = {}
         self._last = 0
@@ -125,7 +137,11 @@ class DirectSender:
     # -- routing -----------------------------------------------------------------------------------------------------
 
     def route(self, items: list[bytes], first: int) -> int:
-        """Choose the way of the next frame, and return the bits for its stamp. This may add a summary to ``items``."""
+        """Decide whether the next frame is direct, and return the flags for its ``hlc``.
+
+        ``first`` is the sequence of its first item. If the frame ends a run, that item is replaced by one with the
+        summary of the run. A frame with a broadcast, whose topic is empty, is never direct.
+        """
         if self._may_go_direct() and "" not in (topics := topics_of(items)):
             nodes = dict.fromkeys(node for topic in topics for node in self._subscribers.of(topic))
             if self._are_few_and_responsive(nodes):
@@ -171,6 +187,7 @@ class DirectSender:
         return 0 if follower.offered_at is None else self._env.mono() - follower.offered_at
 
     def _follow(self, nodes: Iterable[NodeId], after: int) -> None:
+        """Make followers of ``nodes``, and schedule the next offers. A new follower needs nothing up to ``after``."""
         now = self._env.mono()
         for node in nodes:
             if not self._is_expected(node):
@@ -194,7 +211,7 @@ class DirectSender:
             self._offer(self._followers[node])
 
     def _on_directory(self, text: str) -> None:
-        """A new subscription may be older than some messages of the open run."""
+        """Offer the open run to new subscribers of the pattern ``text``. They may predate some of its messages."""
         listed = self._reach.directory.readers.get(text, ()) if self._runs.is_open else ()
         if new := [node for node in listed if node not in self._followers and node != self._table.me]:
             with suppress(ValueError):  # any member can write anything there
@@ -204,6 +221,11 @@ class DirectSender:
     # -- sending -----------------------------------------------------------------------------------------------------
 
     def on_sealed(self, frame: SignedFrame) -> None:
+        """Push a newly signed direct frame to the followers that are up to date, and to one neighbour as a copy.
+
+        The other followers get an offer, and fetch it. A frame for the overlay counts as sent, since the overlay
+        delivers it.
+        """
         is_direct = frame.hlc & DIRECT
         for follower in self._followers.values():
             if follower.sent == frame.first - 1 and (not is_direct or self._send(follower, frame.raw)):
@@ -245,8 +267,9 @@ class DirectSender:
             follower.unsent_bytes = 0
 
     def _serve(self, follower: _Follower, fetch: TopicFetch, wants: list[tuple[Pattern, int]]) -> None:
+        """Send the next batch of frames, and report which earlier messages to skip and which have left the window."""
         own = self._logs.own
-        # Not beyond the offer: the subscriber may have opened another subscription since.
+        # Skip nothing beyond the offer. A later message may match a subscription that this fetch does not list yet.
         skip = max(fetch.after, min(fetch.offered, self._runs.skip(fetch.after, wants)))
         lost, frames, _ = self._window.after(own.slot, skip, BATCH_BYTES)
         if not frames:
@@ -263,6 +286,7 @@ class DirectSender:
             self._tunnel.post(follower.peer, TopicResume(fetch.origin, fetch.after, skip, lost, more_after))
 
     def _on_time(self) -> None:
+        """Repeat the unacknowledged offers, note the silent followers in the directory, and drop the idle ones."""
         self._timer = None
         for node, follower in [*self._followers.items()]:
             is_behind = follower.acknowledged < self._last and self._is_expected(node)
@@ -280,7 +304,10 @@ class DirectSender:
         self._follow((), 0)
 
     def _note(self, follower: _Follower, *, is_outstanding: bool) -> None:
-        """With this note the subscriber counts what it missed, even if it never reaches this node again."""
+        """Write to the directory which sequences ``follower`` has not acknowledged, or remove that entry.
+
+        The subscriber can then count what it has missed, even if it never reaches this node again.
+        """
         outstanding = (follower.acknowledged, self._last) if is_outstanding else None
         self._reach.directory.set_outstanding(self._logs.own.slot.origin, follower.peer, outstanding)
 

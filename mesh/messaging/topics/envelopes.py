@@ -1,8 +1,12 @@
 """Encrypts messages on the topics of private namespaces, which any member may relay.
 
-A publisher has a random key for each namespace, and makes another when the members inside change. Each envelope has
-that key once for each of them, under the key of the pair. So no member has to fetch or store a key. Both layers are
-XChaCha20-Poly1305. As with relays, an attacker who learns a node's key later can read what was recorded.
+A message is encrypted together with its topic. The resulting *envelope* is published on the topic ``NAMESPACE.sealed``,
+which is called its *cover*.
+
+A publisher encrypts with a random key for each namespace, and draws a new one when the members that may read the
+namespace change. Each envelope carries that key once for each of them, encrypted with the Diffie-Hellman key of the
+publisher and that member. So no member has to fetch or store a key. Both layers are XChaCha20-Poly1305.
+As with relays, an attacker who learns a node's key later can read what was recorded.
 """
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ class Groups:
         self._is_present = is_present
         self._readers: Counter[str] = Counter()
         self._joined: set[str] = set()
-        self._left: set[str] = set()  # in this run; each is a key of the space too
+        self._left: set[str] = set()  # the groups that this node has left since its start
         self._following: Timer | None = None
         self._began = env.mono()
 
@@ -98,8 +98,11 @@ class Groups:
             self._following = self._env.spawn(self._stay(self._spaces.opened.space(SPACE).watch()), "groups")
 
     async def _stay(self, changes: Watch) -> None:
-        """Stay in the groups that this node belongs to, and out of those that it has left. A failed commit undoes a
-        write, and a backup may lack the one that joined."""
+        """Repair this node's entries whenever the space changes.
+
+        Another member may have removed this node, a failed commit may have undone a write, or a restored backup may
+        lack one.
+        """
         try:
             async for _ in changes:
                 while not self._repair() and not self._spaces.journal.is_closed:

@@ -1,7 +1,8 @@
 """Direct runs: the parts of a publisher's log that went to its subscribers only, and not to the overlay.
 
-A publisher has one log, so its messages keep their order whichever way they travel. Two bits of a frame's stamp say how
-it does. The first frame after a direct run has a ``RunSummary`` of it, with which the other members skip the run.
+A publisher has one log, so its messages keep their order whichever way they travel. The members that did not get a run
+see it as a gap in that log. So the first frame after a run carries a ``RunSummary``, with which a member that
+subscribes to none of its topics skips it. ``DIRECT`` and ``SUMMARISES`` are flags in the low bits of ``frame.hlc``.
 """
 
 from __future__ import annotations
@@ -20,12 +21,17 @@ from mesh.transport.frame import SignedFrame
 
 DIRECT = 1 << 15  # the frame goes to subscribers only
 SUMMARISES = 1 << 14  # the frame follows a direct run, and has its summary
-SUMMARY_TOPICS_MAX = 64  # of a run with more, each member with a subscription has to ask the publisher
-TOPICS_MAX = 4096  # that a publisher remembers for subscribers of which it learns late; the most recent ones
-RUNS_MAX = 1024  # for an earlier run a subscriber is sent all messages, or counts them as lost
+# If a run has more topics, its summary lists none, and each member with a subscription has to ask the publisher.
+SUMMARY_TOPICS_MAX = 64
+# The most recently used topics that a publisher remembers, for subscriptions of which it learns late.
+TOPICS_MAX = 4096
+# The runs that a publisher remembers. A subscriber cannot skip an older one: it gets all its messages, or counts them
+# as lost.
+RUNS_MAX = 1024
 MARK_NS = 5 * MILLISECOND  # the precision with which the times of messages are remembered
 MARKS_MAX = 4096  # enough for at least 20 s
-PAUSE_NS = 10 * SECOND  # after this long without a message for it, a subscriber no longer gets the publisher's others
+# A subscriber stops getting a publisher's direct frames when none has matched its patterns for this time.
+PAUSE_NS = 10 * SECOND
 
 
 class RunSummary(NamedTuple):
@@ -74,7 +80,11 @@ def first_item(frame: SignedFrame) -> tuple[str, RunSummary | None]:
 
 
 class _Use(NamedTuple):
-    """A topic has no message between ``paused`` and ``resumed``, and none after ``last``."""
+    """Where a topic occurs in the log: not between the sequences ``paused`` and ``resumed``, and not after ``last``.
+
+    The first two enclose its latest pause of at least ``PAUSE_NS``, or else the log before its first message. ``at_ns``
+    is the time of its last message.
+    """
 
     paused: int
     resumed: int
@@ -86,9 +96,10 @@ class DirectRuns:
     """What a publisher remembers of its direct runs, to say which messages a subscriber can skip."""
 
     def __init__(self) -> None:
-        self._runs: deque[tuple[int, int]] = deque(maxlen=RUNS_MAX)  # after, up to
+        self._runs: deque[tuple[int, int]] = deque(maxlen=RUNS_MAX)  # the sequence before each, and its last one
         self._topics: dict[str, _Use] = {}  # least recently used first
-        self._marks: deque[tuple[int, int]] = deque(maxlen=MARKS_MAX)  # all up to a sequence is older than a time
+        # Pairs of a time and a sequence. All messages up to that sequence were published before that time.
+        self._marks: deque[tuple[int, int]] = deque(maxlen=MARKS_MAX)
         self.is_open = False  # the last frame was direct
 
     def add(self, topics: Iterable[str], after: int, last: int, now: int) -> None:
@@ -127,9 +138,11 @@ class DirectRuns:
 
         ``wants`` has its patterns, each with the time at which it subscribed.
         """
+        # Start with the whole rest of the run, and shorten that to before the first message that may be wanted.
         upto = next((last for begin, last in reversed(self._runs) if begin <= after < last), after)
         newer = [(topic, use) for topic, use in self._topics.items() if use.last > after] if upto > after else []
         for pattern, since in wants if newer else ():
+            # The messages up to this sequence were received already, or are older than the subscription.
             older = max(after, next((seq for at, seq in reversed(self._marks) if at <= since), 0))
             for topic, use in newer:
                 begin = max(older, use.resumed) if older >= use.paused else older

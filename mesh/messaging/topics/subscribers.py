@@ -1,4 +1,8 @@
-"""Which members subscribe to a topic: lists this node's patterns in the directory, and looks up those of the others."""
+"""Which members subscribe to a topic: lists this node's patterns in the directory, and looks up those of the others.
+
+The directory is replicated on all members. A publisher needs these lists to send its frames to the subscribers alone
+(``direct_sender.py``).
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,9 @@ from mesh.state.holders.directory import Directory
 from mesh.transport.base import SECOND, Env, Timer
 from mesh.transport.identity import NodeId
 
-LISTED_ABOVE = 16  # members online; fewer than publishers need to go direct, since members count differently
+# A node lists its patterns once this many other members are online. That is below ``DIRECT_ABOVE``, because a publisher
+# may count more members than its subscriber does.
+LISTED_ABOVE = 16
 LINGER_NS = 30 * SECOND  # a pattern stays listed after its last subscription: each change goes to all members
 AGAIN_NS = SECOND  # before a failed write to the directory is retried
 

@@ -1,6 +1,8 @@
 """Orders the logs of one publisher: a new log waits while an earlier one is known to be incomplete.
 
-A log id begins with the number of its publisher's run. An id without such a number is random, and has no order.
+A publisher begins a new log at each start. Without this wait, its new messages could overtake those from before the
+restart. A log id begins with the number of that start, or *run*. An id without such a number is random, and counts as
+run 0.
 """
 
 from __future__ import annotations

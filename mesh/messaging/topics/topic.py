@@ -1,7 +1,8 @@
 """Topics and broadcasts: receives, relays and delivers published messages.
 
     item       [topic, body] or [topic, body, about]: a text, the encoded body, and the encoded metadata.
-               An empty topic marks a broadcast.
+               An empty topic marks a broadcast. Two more fields may follow: the summary of a direct run
+               (``runs.py``), and an encrypted item of a private topic (``envelopes.py``).
 
 In a large mesh a frame with few subscribers goes to these alone (``direct_sender.py``). Every node relays all other
 frames along one tree for each origin (``mesh.protocol.plumtree``), and delivers what its subscriptions match.
@@ -10,6 +11,10 @@ The flag ``DIRECT`` in ``frame.hlc`` marks the frames that go to subscribers alo
 A node keeps the last few megabytes of frames for neighbours that have missed them. Older messages are lost, and are
 counted in ``dropped``. The sequence numbers of a publisher's log show duplicates, gaps and order, so no ids of messages
 have to be remembered.
+
+A ``Slot`` identifies a log. Its ``head`` is the position up to which this node has delivered or skipped its messages.
+Its ``shared`` head is the one that neighbours see, and does not advance for direct frames. After a skip, the hash of a
+head is unknown, and ``GENESIS`` stands for it. A log has *forked* if its publisher has signed two versions of it.
 """
 
 from __future__ import annotations
@@ -154,7 +159,8 @@ class Topics:
             guard.on_change.add(lambda added: self._checked.clear())
         self._began = env.mono()
         self._joined: int | None = None  # monotonic ns of the first link
-        self._unheard = 0  # the last message that the first neighbour has to fetch, until it is served
+        # If this node has published before its first link: the last sequence that a neighbour has yet to fetch. Else 0.
+        self._unheard = 0
         self._is_closed = False
         self.publish_fill = self._publisher.fill
         self.subscription_fill = self._readers.fill
@@ -174,7 +180,11 @@ class Topics:
 
     @property
     def is_unheard(self) -> bool:
-        """Whether messages from before the first link may yet be fetched. A younger neighbour never asks."""
+        """Whether messages that were published before the first link still wait to be fetched.
+
+        A stopping node waits for that. The wait ends ``JOINING_NS`` after the first link, because a neighbour that
+        started after these messages never asks for them.
+        """
         return self._unheard > 0 and self._age < JOINING_NS
 
     @property
@@ -273,6 +283,7 @@ class Topics:
         elif (log is None and frame.last <= self._logs.end_of(slot)) or (
             self._is_witness(peer, slot, frame) and (log is None or frame.first > log.head.seq)
         ):
+            # The frame is a duplicate from an evicted log, or was sent for a comparison that this node cannot make yet.
             self._env.call_at(self._env.mono(), done)
         else:
             pending = Pending(frame, peer, done)
@@ -508,7 +519,9 @@ class Topics:
                     self._send(outlet.peer, Past([], news))
         if age >= JOINING_NS:
             return
-        waited = min(self._env.mono() - self._began, age + JOINING_NS)  # the neighbour may be the one that is new
+        # What ``peer`` has published itself is wanted from further back, since it may be the new node and have
+        # published before it had a link. That reaches back at most to the start of this node.
+        waited = min(self._env.mono() - self._began, age + JOINING_NS)
         for entry in message.entries:
             slot = Slot(TOPICS, Origin(entry.origin))
             if entry.seq <= self._logs.end_of(slot):
@@ -579,7 +592,11 @@ class Topics:
             self._lose(log, min(log.spent.values()))
 
     def _lose(self, log: TopicLog, seq: int, *, is_shared: bool = True) -> None:
-        """Advance ``log`` to ``seq``: deliver its buffered frames, and count the messages between them as missed."""
+        """Advance ``log`` to ``seq``: deliver its buffered frames, and count the messages between them as missed.
+
+        With ``is_shared``, neighbours have reported the loss. The shared head then advances too, and this stops before
+        a direct run that may still be supplied.
+        """
         while log.head.seq < seq:
             upto = min(seq, min(log.buffered, default=seq + 1) - 1)
             if (run := self._run_before(log)) is not None and run.after > log.head.seq:

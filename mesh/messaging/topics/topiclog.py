@@ -19,10 +19,13 @@ from mesh.transport.frame import GENESIS
 from mesh.transport.identity import NodeId
 
 TOPICS = TRANSIENT + "topics"
-JOINING_NS = 2 * SECOND  # after its first link a node is new: logs that it meets may be older than itself
-RUN_BYTES = 4  # of a log id; the rest is random, since a restored backup repeats numbers
+# A node counts as new for this time after its first link. It skips older messages without counting them as missed.
+JOINING_NS = 2 * SECOND
+# A log id begins with the number of its publisher's start, or *run*. The rest is random, since a node that is restored
+# from a backup repeats numbers.
+RUN_BYTES = 4
 RUNS_MAX = 1 << 24  # a higher number is taken for a random id
-RECENT = 8  # heads of a log
+RECENT = 8  # heads of a log that are kept, to detect a fork by comparing them with those of neighbours
 LIVES_MAX = 16  # logs of one node; each start creates one, and a node that restarts often must not evict the others
 ENDS_MAX = 16_384  # of evicted logs, the latest; about 300 bytes each
 ENDS_SENT_MAX = 256  # of these to a new neighbour; about 50 bytes each
@@ -77,7 +80,7 @@ class TopicLog:
         self.proof: Evidence | None = None
         self.recent: deque[Head] = deque(maxlen=RECENT)  # the last heads, to compare with those of neighbours
         self.asked: dict[NodeId, None] = {}  # neighbours that were asked for their version, once for each link
-        self.spent: dict[NodeId, int] = {}  # neighbours that no longer have what follows, and where theirs begins
+        self.spent: dict[NodeId, int] = {}  # neighbours that lack the next frames, and the last sequence they lack
         self.since = since  # when the head last moved, in monotonic ns
         self._marks: deque[tuple[int, int]] = deque(maxlen=JOINING_NS // _MARK_NS + 2)  # earlier (since, seq)
 

@@ -48,6 +48,7 @@ class Window:
         """Find the first consecutive frames of a log after ``seq``, up to about ``bytes_max``.
 
         Returns the sequence before them, the frames, and their last sequence. Without frames, both numbers are ``seq``.
+        With ``shared_only``, the frames that were sent directly to subscribers count as missing.
         """
         frames = self._logs.get(slot, {})
 
