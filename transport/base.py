@@ -52,7 +52,8 @@ class Conduit(Protocol):
 
     remote: str  # the address of the other end
     is_far: bool  # it leaves the local network, where sending a byte takes longer than compressing it
-    is_client: bool  # set by its link: an authenticated client counts neither as a stranger nor as a member
+    # Its link sets this if one end is a client. Such a conduit does not count towards the listener's limit.
+    is_client: bool
     binding: bytes  # channel binding: the 32-byte hash of the TLS certificate, which exposes a man in the middle
     on_message: Callable[[bytes], None]
     on_drained: Callable[[], None]  # the backlog has drained, or part of a message has arrived: the peer is alive

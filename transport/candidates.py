@@ -1,6 +1,9 @@
 """The dialer's address book: the nodes that it could connect to, and the last result at each of their addresses.
 
 Addresses come from unauthenticated sources such as multicast, so both the table and each of its entries are bounded.
+
+A *round* is one pass through the addresses of a candidate. A *hint* is an address that discovery or a peer has
+reported. A dial is *crossed* if another connection between the same two nodes has won (``dialer.py``).
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ class AddressRecord(Struct):
     """One address of a candidate, and the result of the last attempt to connect to it."""
 
     address: str
-    outcome: str = ""  # "", "linked", a ``DialFault`` or a refusal's reason
+    outcome: str = ""  # "" before the first attempt, "linked", "crossed", a ``DialFault`` or a refusal's reason
     detail: str = ""
     at_ns: int = 0  # the time of ``outcome``
     linked_ns: int = -1  # when a link to or from this host last came up, or -1
@@ -45,7 +48,8 @@ class Candidate(Struct, eq=False):
     is_demanded: bool = False  # a message waits for a link, so it is tried once
     is_lasting: bool = False  # it is from the bootstrap list or the last-known peers, and retried without limit
     is_proven: bool = False  # it has had a link, and is retried without limit
-    insist: bool = False  # it answered "crossed", but its own connection has not arrived
+    # It has refused a dial as "crossed". If its own connection does not arrive, the next dial overrides that refusal.
+    insist: bool = False
     resolved: NodeId | None = None  # the node that last answered a dial
     was_deferred: bool = False  # its dial was already postponed once in a burst of hints
     failures: int = 0  # consecutive failed rounds

@@ -41,7 +41,8 @@ class Deadlines:
 
     def timeout(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
         """Like ``asyncio.timeout``, but the deadline cannot be moved."""
-        # The first two need no timer. The replay of a task's function counts the timers that it starts.
+        # A block without a limit, or without time left, needs no timer. An observed function needs a timer of its
+        # own, because the replay of a task counts the timers that its function starts.
         if seconds is None or seconds <= 0 or OBSERVER.get() is not None:
             return asyncio.timeout(seconds)
         return _Block(self, self._loop.time() + seconds)

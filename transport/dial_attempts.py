@@ -3,6 +3,9 @@
 A *round* goes through a candidate's addresses until one gives a link or all have failed. As in Happy Eyeballs
 (RFC 8305), the attempts start a short time apart. A dead address thus delays the others by that time, and not by its
 whole timeout.
+
+A candidate is *wanted* if the overlay asks for a link to it. The attempts for all other candidates count as *hinted*. A
+*mere hint* is a known node to which no message needs a link either, so its round may be postponed.
 """
 
 from __future__ import annotations

@@ -63,7 +63,8 @@ class Dialer:
     - ``is_served(member)`` returns whether the overlay knows the member, and will ask for a link if it needs one. Hints
       of such a member are not dialed. Otherwise every node of a large mesh would dial each new one, and be dropped.
 
-    If it ``is_isolated``, it dials no node and accepts only clients.
+    A backup that is opened as a copy ``is_isolated``: it ignores all hints, and accepts only clients. ``boot`` is a
+    random id for this start of the node, by which peers recognise a restart.
     """
 
     def __init__(

@@ -176,7 +176,14 @@ class HandshakeTimeout(HandshakeError):
 
 
 class Declined(HandshakeError):
-    """The peer does not accept this link now: ``detail`` is "crossed", "busy", "closing", "joining" or "copy"."""
+    """One side does not accept this link now. ``detail`` is the reason:
+
+    - "crossed": another connection between the two nodes has won.
+    - "busy": it is at its limit of links, or serves no clients.
+    - "closing": it is stopping.
+    - "joining": a newly invited node has learned the id of the mesh, and starts again with it.
+    - "copy": it runs on a backup that was opened as a copy, and accepts only clients.
+    """
 
     reason = "declined"
 
@@ -236,7 +243,7 @@ class InvitationFull(AdmissionError):
 
 
 class NeedsUpgrade(AdmissionError):
-    """An outdated node would accept neither a replica nor its writes. That node refuses, or a member that knows it."""
+    """A member is too old to accept replicas and their writes. The refusal comes from it, or from one that knows it."""
 
     reason = "needs-upgrade"
     remedy = UPGRADE_FOR_REPLICAS

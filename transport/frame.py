@@ -36,7 +36,8 @@ GENESIS = bytes(HASH_BYTES)  # the ``previous`` of the first frame of a log
 PURPOSE = b"frame"
 MARK = b"\0"  # no version is 0, so the first byte shows whether a frame is marked
 MARK_BYTES = 1 + MESH_ID_BYTES
-NO_LONGER_KNOWN = bytes(MESH_ID_BYTES)  # in the mark: the data is of format 1, which did not keep the id
+# Stands for the mesh id in the mark of a frame from a data directory of format 1, which did not keep former ids.
+NO_LONGER_KNOWN = bytes(MESH_ID_BYTES)
 
 _HEADER = struct.Struct(">BB8s40sQHIQ16sB")
 _VERSION_BYTE = bytes((VERSION,))
@@ -90,7 +91,7 @@ class SignedFrame:
     items: int
     count: int
     last: int  # sequence of the last operation in it
-    hlc: int
+    hlc: int  # its time by the origin's hybrid logical clock; a topic frame has flags in the low bits
     previous: bytes
     digest: bytes  # hash of its stub without a mark: the next frame's ``previous``, and the chain head
     former: bytes  # the mesh id in its mark, or empty if it has no mark

@@ -1,6 +1,6 @@
 """The handshake: both nodes prove their identity and the secret of the mesh.
 
-    dialler   Hello    versions, mesh tag, mode, key, nonce, boot, insist
+    dialler   Hello    versions, mesh tag, whether it has a secret, key, nonce, boot, insist
     acceptor  Answer   core (version, versions, key, nonce, boot), signature, mac
     dialler   Proof    signature, mac
     acceptor  Welcome
@@ -20,6 +20,9 @@ of the MAC. The signature covers the credential, and a ``Gate`` checks it.
 The acceptor sends its MAC first, so an attacker who connects can test weak secrets offline. `gossamer secret` generates
 strong ones. A dialler sends its proof only when it has chosen this conduit (``commit``), so only one of several dials
 to a peer is completed.
+
+``boot`` is a random id for each start of a node. It distinguishes a connection to oneself from one to another process
+with the same key. ``insist`` asks the acceptor to prefer this connection to its own (``dialer.py``, rule 3).
 """
 
 from __future__ import annotations
@@ -372,6 +375,7 @@ class Handshake:
         self._state = _State.COMMIT
 
     def _choose_mode(self, *, is_peer_invited: bool) -> None:
+        """Use credentials if both nodes are invited. An uninvited peer passes only while the former secret is valid."""
         if self._gate is not None:
             self._is_invited = is_peer_invited
             if not is_peer_invited and not (self._mesh.proof_key and self._gate.admits_secret):

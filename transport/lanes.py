@@ -26,8 +26,10 @@ COALESCED_BYTES_MAX = 64 << 10  # of a message with several frames: a constant o
 _CREDIT = 0x10
 _PACKED = 0x20
 _UNLIMITED = 1 << 62  # the credit of CONTROL
+# No frame has this size, so this threshold turns compression off.
 _NEVER_PACKED = FRAME_BYTES_MAX + 1
-_QUEUED_EXTRA = 64  # bytes of memory a queued frame costs beside its own: so a bound also bounds tiny frames
+# The bytes of memory that a queued frame costs beside its own. Counting them limits the number of tiny frames too.
+_QUEUED_EXTRA = 64
 _VARINT_BYTES_MAX = 9
 
 
@@ -109,7 +111,8 @@ class Lanes:
         """With ``packs``, frames are compressed if that makes them smaller. The peer must support that."""
         self._peer = peer
         self._config = config
-        self._alone_from = PACKED_FROM if packs else _NEVER_PACKED  # bytes of a frame that shares no message
+        # A frame of at least this size gets a message of its own, so that it can be compressed.
+        self._alone_from = PACKED_FROM if packs else _NEVER_PACKED
         self._flows = tuple(map(_Flow, Lane))
         self.control_extra = 0  # bytes that the control lane may hold beyond its limit
         self._waiting = 0  # frames in all queues
@@ -154,11 +157,11 @@ class Lanes:
         return _frame_header(lane, size) + frame if size < self._alone_from else self._only(lane, frame)
 
     def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
-        """Whether ``offer`` would take a frame of ``size`` bytes now. False counts as refused: ``writable`` follows."""
+        """Whether ``offer`` would accept ``size`` bytes now. If not, ``writable`` returns the lane later."""
         bound = self._config.outbound_bytes_max if lane else self._config.control_bytes_max + self.control_extra
         if urgent:
             bound += FRAME_BYTES_MAX
-        # An empty lane takes any frame, so that the extra can never shut out a largest one.
+        # An empty lane takes any frame, or ``_QUEUED_EXTRA`` could keep out one of the largest size for ever.
         if (queued := self._flows[lane].queued) and queued + size + _QUEUED_EXTRA > bound:
             self._refused[lane] = None
             return False
@@ -348,6 +351,7 @@ class Lanes:
             self._due += (flow,)
 
     def _next(self) -> _Flow | None:
+        """Return the lane that sends next: one that was passed over for too long, or else the highest that is ready."""
         first: _Flow | None = None
         for flow in self._flows:
             if flow.queued and flow.may_send:

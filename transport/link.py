@@ -173,7 +173,7 @@ class EstablishedLink:
             self._env.call_at(self._env.mono(), lambda: self.end(cause))
 
     def end(self, cause: str) -> None:
-        """Like ``close``, but ``on_close`` is called before this returns: for the dialer, between two callbacks."""
+        """Close the link, and call ``on_close`` before returning. The dialer needs that order to replace a link."""
         if not self._is_open:
             return
         self._flush()

@@ -28,7 +28,8 @@ from .interfaces import Interface, Interfaces, reachable_hosts
 from .sockets import clamp_window
 
 PATH = "/gossamer/1"
-# Accepted connections: 16 links, 64 handshakes, and some that are closing. The node limits those of clients itself.
+# The most accepted connections that are open at once, including authenticated links. It is sized for 16 links, 64
+# handshakes, and some that are closing. Those of clients do not count, since the node limits them itself.
 CONDUITS_MAX = 96
 OPENING_BYTES = 64 << 10  # read from a peer before it is authenticated; the rest waits in its own kernel
 WINDOW_BYTES = 4 << 20  # the receive window after that: 1 Gbit/s over 30 ms

@@ -9,8 +9,8 @@
     member   Refused   a reason word, instead of any of these
 
 SPAKE2 (Abdalla and Pointcheval 2005, as the library ``spake2`` has it) gives both sides the same key only if they have
-the same code. A recording allows no guess at the code, and taking part allows one. So each side counts a try before it
-sends its message of SPAKE2, however the exchange ends.
+the same code. An eavesdropper cannot test any guess at the code, and an attacker who takes part can test one in each
+exchange. So each side counts a try before it sends its message of SPAKE2, however the exchange ends.
 
 SPAKE2's identities are the keys of the two nodes. The transcript is Offer, Start and Reply as they were sent. The MAC
 is the joiner's key confirmation, and the encryption is the member's. Nothing depends on TLS.

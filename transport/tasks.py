@@ -1,4 +1,4 @@
-"""Starts asyncio tasks that begin after the call that creates them, also with eager tasks."""
+"""Creates asyncio tasks that never start inside the creating call, even if the loop has an eager task factory."""
 
 from __future__ import annotations
 

@@ -52,10 +52,13 @@ class WebSocketTransport:
         self._abandoned = False
 
     async def listen(self, address: str, on_conduit: Callable[[Conduit], None]) -> WebSocketListener:
-        """Accept at ``HOST:PORT``; host ``*``, or none, is every interface, IPv4 and (where there is) IPv6 on one port.
+        """Accept connections at ``HOST:PORT``. With port 0, the system chooses a free one.
 
-        Port 0: any. ``0.0.0.0`` is IPv4 only, ``[::]`` IPv6 only, a name all it resolves to. Raises ``OSError`` when
-        the port is taken or the address not this host's, ``ValueError`` when it is no address.
+        The host ``*``, or an empty one, means every interface, with IPv4 and IPv6 on one port. ``0.0.0.0`` means IPv4
+        only, and ``[::]`` IPv6 only. A name stands for all addresses to which it resolves.
+
+        Raises ``OSError`` if the port is in use or the address is not this host's, and ``ValueError`` if it is
+        malformed.
         """
         host, port = split_address(f"*{address}" if address.startswith(":") else address)
         hosts = ["0.0.0.0", "::"] if host == ALL_INTERFACES else [host]
@@ -294,7 +297,7 @@ async def _refuse_redirect(*_: object) -> NoReturn:
 
 
 def _transport_of(socket_: aiohttp.ClientWebSocketResponse) -> asyncio.Transport:
-    """The TLS transport under a client's WebSocket; private in aiohttp too."""
+    """Return the TLS transport under a client's WebSocket, from a private attribute of aiohttp."""
     writer: Any = socket_._writer
     transport: asyncio.Transport = writer.transport
     return transport

@@ -43,7 +43,8 @@ RESTART_NS = SECOND  # the least time between restarts of that schedule
 ANSWER_AGAIN_NS = 20 * MILLISECOND  # copies of a question that arrive on several interfaces get one answer
 ANSWER_LINKED_NS = 600 * SECOND  # between answers to a node that is already linked, and asks from the same host
 HINT_AGAIN_NS = SECOND  # the least time between equal hints
-CROSSED_NS = 100 * MILLISECOND  # guess: 10 times what a dial and a handshake take on a LAN
+# How long the node with the larger key delays its dial (guess: 10 times what a dial and a handshake take on a LAN).
+CROSSED_NS = 100 * MILLISECOND
 VERIFIES_PER_S = 500  # at 40 us each, strangers can use at most 2 % of a core
 ANSWERS_PER_S = 200
 VOICES = 16  # nodes of a large mesh that answer on average; the chance that none does is 1 in 9 million (guess)
@@ -208,7 +209,7 @@ class ScoutCore:
         return body
 
     def _is_sampled(self, now: int) -> bool:
-        """Decide at random whether to handle a question. In a small mesh, the answer is always yes."""
+        """Decide at random whether to handle a question. A small mesh handles all, unless many arrive at once."""
         size = self._announcement.size()
         if size <= VOICES:
             # While a large mesh starts, its size is not known yet. Estimate it from the recent verifications. They

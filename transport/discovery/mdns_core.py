@@ -130,5 +130,5 @@ class MdnsCore:
         return True
 
     def _is_voice(self) -> bool:
-        """A large mesh leaves mDNS to a few nodes. One that has announced itself continues."""
+        """Whether this node is among the few that use mDNS in a large mesh. One that has announced itself stays so."""
         return self.is_announced or is_voice(self._announcement.node, self._announcement.size())

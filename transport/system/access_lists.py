@@ -132,6 +132,8 @@ def _owner_only(path: Path, inheritance: str = "") -> Iterator[win32.SecurityAtt
     A file server may know this user by another SID. So the file system chooses the owner, who has access too (OW).
     """
     descriptor = LPVOID()
+    # In SDDL, "D:P" is a list that inherits nothing, and each entry allows (A) full access (FA). The flags "OICI" pass
+    # an entry on to the files and folders inside.
     text = "D:P" + "".join(f"(A;{inheritance};FA;;;{user})" for user in (current_user(), "OW", "SY"))
     win32.ConvertStringToDescriptor(text, 1, byref(descriptor), None)
     try:

@@ -1,7 +1,7 @@
 """Runs a command, and ends it and all its descendants by a deadline that its parent keeps moving.
 
 It is a process of its own, so the deadline also holds if the parent is killed or frozen. It imports only the standard
-library, and is started as ``python guard.py FD KILL_AT NOTICE_S COMMAND…``. FD is a socket, with a line a message:
+library, and is started as ``python guard.py FD KILL_AT NOTICE_S COMMAND…``. FD is a socket; each line is a message:
 
     to it    until TIME       the new deadline, by ``time.monotonic``, which all processes of a machine share
              signal NUMBER    for the command
@@ -102,7 +102,11 @@ def kill_descendants() -> list[int]:
 
 
 class CommandGuard:
-    """The descendants get SIGTERM ``notice_s`` before ``kill_at``, or when the command or the parent has ended."""
+    """Supervises one command and its descendants.
+
+    They get SIGTERM ``notice_s`` before ``kill_at``, or as soon as the command or the parent has ended. SIGKILL follows
+    ``notice_s`` later, and at ``kill_at`` at the latest.
+    """
 
     def __init__(self, parent: socket.socket, kill_at: float, notice_s: float) -> None:
         self._parent = parent
@@ -198,7 +202,10 @@ class CommandGuard:
 
 
 def _prepare() -> None:
-    """Runs in the command's process. The guard has inherited blocked signals, and keeps them so."""
+    """Prepare the command's process before ``exec``.
+
+    On Linux, it is killed if the guard dies. It also unblocks the signals that the guard has inherited as blocked.
+    """
     _prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
 

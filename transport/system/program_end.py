@@ -1,8 +1,11 @@
 """Detects when a program is ending, so that its nodes can save their last writes and stop.
 
-When its main thread has ended, the program ends once each other thread has ended or only watches a node. A thread in
-any other wait still works, since its result may come. After Ctrl-C that wait has a limit: some threads have last writes
-to make, and others run until their node stops.
+Other threads may still use a node after the main thread has ended. So the nodes run until each non-daemon thread has
+ended too, or is *watching*: it waits in an iterator that ends only with its node, and so would wait for ever. A thread
+in any other wait counts as working, since its result may still come.
+
+After Ctrl-C, the threads get only ``GRACE_S``. That lets them make their last writes, but a thread that runs until its
+node stops cannot keep the program alive.
 """
 
 from __future__ import annotations
@@ -49,9 +52,10 @@ def is_abandoned() -> bool:
 
 
 def _was_interrupted() -> bool:
-    """Whether Ctrl-C has ended the main thread. Python keeps the exception that it has printed for it.
+    """Whether Ctrl-C has ended the main thread.
 
-    A prompt does so too, and continues. So does Tk, but its traceback does not begin at the outermost frame.
+    Python keeps an uncaught exception in ``sys.last_value``. An interactive prompt and Tk set that too, although they
+    continue. A prompt is recognised by ``sys.ps1``, and Tk by a traceback that does not begin at the outermost frame.
     """
     if not isinstance(getattr(sys, "last_value", None), KeyboardInterrupt) or hasattr(sys, "ps1"):
         return False

@@ -54,7 +54,11 @@ def pickled(value: Any, classes: list[type]) -> bytes:
 
 
 def pickled_error(error: BaseException, classes: list[type]) -> bytes:
-    """Pickle the parts of an error that allow it. The error itself would need an ``__init__`` that takes its args."""
+    """Pickle the class, arguments and attributes of ``error`` separately, as far as each can be pickled.
+
+    Unpickling a whole exception calls its ``__init__`` with its ``args``, which many classes do not accept. So the
+    whole is included only if its class has its own ``__reduce__``.
+    """
 
     def can_pickle(value: Any) -> bool:
         with suppress(Exception):
@@ -71,6 +75,7 @@ def pickled_error(error: BaseException, classes: list[type]) -> bytes:
 
 
 def outcome_of(request: bytes, on_loaded: Callable[[], object]) -> bytes:
+    """Run the pickled call. Return its outcome: "returned", "raised", or "unfit" if the result cannot be pickled."""
     classes: list[type] = []
     try:
         try:
@@ -106,7 +111,11 @@ def on_end_of_input(action: Callable[[], object]) -> None:
 if sys.platform != "win32":
 
     def fork_worker() -> None:
-        """Return in a new process. This one stays to kill it, since a step may hold the interpreter lock for ever."""
+        """Fork, and return only in the child, which runs the step.
+
+        The parent kills the child at SIGTERM, or when the node has ended. A thread in the child could not do that,
+        since a step may hold the interpreter lock for ever.
+        """
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
         worker = os.fork()
         # Both set the group, since either may run first.

@@ -41,7 +41,9 @@ __all__ = ["LoopThread", "SystemEnv"]
 T = TypeVar("T")
 
 OFFLOADS_MAX = 4096  # queued or running; each caller keeps only a few in flight, so more than this is a bug
-HELPED_BYTES = 2 << 20  # starting a process takes 0.2 s of processor time, as does a snapshot of this size
+# From this size on, ``compute`` uses a separate process. Starting one takes 0.2 s of processor time, as does a snapshot
+# of this size.
+HELPED_BYTES = 2 << 20
 THREAD_END_S = 0.1  # a thread with nothing left to do ends within microseconds
 CLOSE_S = 5.0  # how long ``close`` waits for offloaded work; callers that need a result have already awaited it
 
