@@ -2,7 +2,7 @@
 
 Nothing is evaluated again, since that could have side effects. Names and attributes are read from the failed frame.
 The other parts of an ``assert`` are known only if ``AssertionLoader`` has loaded its file: that rewrites each of them
-to store its value in a variable, whose name is the text of the expression.
+to store its value in a variable, whose name is the text of the expression in parentheses.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from typing import Any, NamedTuple
 from sim.base.errors import SimError
 from sim.base.place import nearest_call
 
-VALUES_MAX = 12
-LINES_MAX = 8
+VALUES_MAX = 12  # values that are shown with one statement
+LINES_MAX = 8  # lines that are shown of one statement
 _COMPUTED = (ast.Call, ast.Await, ast.Subscript, ast.Attribute, ast.BinOp)
 _SCOPES = (ast.Lambda, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _UNKNOWN = object()

@@ -12,6 +12,7 @@ import ctypes
 from collections.abc import Iterable
 from types import FrameType
 
+# The packages whose suspended calls may be unwound at any time.
 _UNWOUND = ("mesh", "sim", "crdt", "asyncio", "concurrent", "queue", "threading")
 
 

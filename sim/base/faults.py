@@ -43,7 +43,7 @@ class Fault:
     kind = "fault"
 
     def __init__(self, text: str) -> None:
-        self.key = self.kind  # made unique by the world
+        self.key = self.kind  # its name in the trace and in a replay file; the world sets it
         self.text = text
         self.source_line = ""  # the line of the app at which the fault struck
         self.active = True
@@ -51,7 +51,7 @@ class Fault:
         self.began = 0  # ns of the world's time
         self.ended: int | None = None
         self.asked = True  # whether the run fails if the fault never fires
-        self.gauge: Callable[[], int] = lambda: self._fired  # replaced if the effects are counted elsewhere
+        self.gauge: Callable[[], int] = lambda: self._fired  # returns ``fired``; some faults count elsewhere
         self._fired = 0
         self._undo: Callable[[], None] = lambda: None
         self.on_end: Callable[[], None] = lambda: None  # lets the world set ``ended``

@@ -17,7 +17,7 @@ from typing import Any
 from sim.base.seed import Seed
 
 FORMAT = "gossamer replay 1"
-AIMED = "at an await"
+AIMED = "at an await"  # the second parameter of a fault that waits for a place in the app's code (see ``Planned``)
 FILE_BYTES_MAX = 16 << 20
 
 
@@ -84,10 +84,10 @@ class Plan:
 
     scenario: str = ""
     seed: int = 0
-    nodes: tuple[str, ...] | None = None
+    nodes: tuple[str, ...] | None = None  # the names of the nodes to spawn; None means the scenario's own number
     faults: tuple[Planned, ...] | None = None  # replace those drawn from the seed; times count from the load's start
     left_out: frozenset[str] = frozenset()  # the keys of the scenario's own faults that are muted
-    operations: frozenset[str] | None = None
+    operations: frozenset[str] | None = None  # the names of the clients' operations to carry out; None means all
     waits: Mapping[int, int] = field(default_factory=lambda: MappingProxyType({}))  # ns, by the number of the wait
     broke: Broke | None = None
     is_shrunk: bool = False  # if so, the failure needs each of the remaining faults

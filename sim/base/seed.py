@@ -65,9 +65,10 @@ class Seed:
 
 
 class Source:
-    """Orders simultaneous events by their cause and a sequence number.
+    """A small random generator for one cause of events, such as a process or a network path.
 
-    The numbers of one cause do not depend on other causes, or on how often asyncio steps a task.
+    Events that are due at the same time run in the order of their *ties*, which they draw from their source. The
+    numbers of one source do not depend on other sources, or on how often asyncio steps a task.
     """
 
     __slots__ = ("_last",)
