@@ -15,7 +15,8 @@ from sim.base.occurrence import OWNER, Occurrence
 from sim.loop.calendar import CalendarEntry, is_live
 from sim.loop.loop import FOR_EVER, SimLoop
 
-SHORT_NS = 5 * SECOND  # covers Raft's timers, a dial and a long poll
+# An upkeep timer that is due within this time is *short*. That includes Raft's timers, a dial and a long poll.
+SHORT_NS = 5 * SECOND
 
 Mark = Upkeep | UpkeepCall
 
@@ -44,6 +45,7 @@ def read_agenda(loop: SimLoop, free_until: int) -> Agenda | None:
     # The timeout of a handler that is itself upkeep is postponed with it. Other timeouts are deadlines.
     handlers = {mark.handler for mark in marks if isinstance(mark, Upkeep)}
     deadline = min([deadline, *(when for when, task in time_limits if task not in handlers)])
+    # A poll may be postponed only while it would find nothing to do. ``due_in`` returns the seconds until it would.
     for mark in marks:
         if deadline < free_until:
             break
@@ -54,8 +56,9 @@ def read_agenda(loop: SimLoop, free_until: int) -> Agenda | None:
 def jump(loop: SimLoop, landing: int) -> None:
     """Set the time to ``landing``, which is at least ``SHORT_NS`` before the agenda's deadline.
 
-    Short timers keep their distances, so a heartbeat still comes before its timeout. Longer ones that were passed over
-    follow them. So each kind of upkeep runs once soon after a jump, and none starves.
+    Short timers move by the length of the jump, so a heartbeat still comes before its timeout. Any longer timer that
+    would now come before them moves to ``SHORT_NS`` after ``landing``. So each timer that the jump has passed runs soon
+    after it. Later timers, and thus all deadlines, keep their time.
     """
     entries = sorted(filter(is_live, loop.calendar))
     loop.calendar.clear()

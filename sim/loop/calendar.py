@@ -21,7 +21,10 @@ CalendarEntry: TypeAlias = tuple[int, int, int, Occurrence | asyncio.TimerHandle
 
 
 class Calendar:
-    """The caller pops the heap ``near``, and calls ``turn`` when that is empty. The order is that of a single heap."""
+    """A priority queue that yields its entries in the same order as a single heap would.
+
+    The caller pops entries from the heap ``near``, and calls ``turn`` to refill it when it is empty.
+    """
 
     __slots__ = ("_open", "_order", "_pages", "added", "near")
 

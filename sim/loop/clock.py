@@ -49,10 +49,15 @@ class Readings:
         self._previous: dict[str, int] = {}  # by clock
 
     def take(self, clock: str, now: int) -> int:
+        """Read ``clock`` at the world's time ``now``. The result is at least a tick after its previous reading."""
         reading = max(now, self._latest, self._previous.get(clock, -TICK_NS) + TICK_NS)
         self._latest = self._previous[clock] = reading
         return reading
 
     def peek(self, now: int) -> int:
-        """The time from which a sleep counts, so that two readings never show it as shorter than it was asked for."""
+        """Return the host's time without advancing it.
+
+        A sleep counts from here and not from the world's time, which may be behind. Otherwise a program could measure a
+        shorter sleep than it has asked for.
+        """
         return max(now, self._latest)

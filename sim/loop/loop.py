@@ -49,7 +49,9 @@ STEPS_PER_GC_CHECK = 50_000  # between two checks whether a collection is due
 FOR_EVER = 1 << 100  # ns
 NEVER_S = 1e22  # later than ``FOR_EVER``, so a timer for this time never fires
 THREAD_S = 0.001  # the delay of ``run_in_executor``
-COMPACT_MIN = 256  # a sweep of the calendar needs this many cancellations, and as many as the last one left entries
+# Cancelled timers stay in the calendar until a sweep. A sweep follows after as many cancellations as the previous one
+# left entries, and at least this number. So its cost per cancellation is constant.
+COMPACT_MIN = 256
 
 
 class SimLoop(IsolatedLoop):
@@ -87,14 +89,15 @@ class SimLoop(IsolatedLoop):
         self._numbers = 0  # the last number given to a task or future
         self._instant_began = 0  # ``steps`` when time last moved on
         self.tasks = TaskList()
-        self.machines = 0
+        self.machines = 0  # the number of machines, which sets the interval of garbage collection
         self._collected = 0  # ``steps`` at the last garbage collection
         self._next_gc_check = STEPS_PER_GC_CHECK
         self.graveyard: list[object] = []  # objects of dead processes; freeing them would run ``finally`` blocks
         self._handlers: dict[Owner | None, Callable[[Any, dict[str, Any]], object] | None] = {}  # for exceptions
         self.thread = threading.get_ident()  # the one thread that is simulated now; others see the real world
         self._drives = 0  # calls of ``drive`` so far
-        # Called with True before a handle runs and with False after it; without a handle where a thread waits.
+        # The three hooks below let ``sim/chaos/awaits.py`` inject a fault at a chosen line of the app.
+        # Called before a handle runs (True: a wait is over) and after it (False). A thread that wakes has no handle.
         self.on_wait: Callable[[Owner | None, asyncio.Handle | None, bool], None] | None = None
         self.on_send: Callable[[Any], None] | None = None  # called with the flow before a program writes to a socket
         # Called before (False) and after (True) a call that changes a file, with its name and whether it may pause.
@@ -189,6 +192,7 @@ class SimLoop(IsolatedLoop):
         return self.call_soon(callback, *args, context=context)
 
     def _enqueue(self, handle: asyncio.Handle) -> None:
+        """Make ``handle`` ready. Steps of tasks go to ``_steppable``, from which the seed picks one at a time."""
         task = getattr(handle._callback, "__self__", None)  # type: ignore[attr-defined]
         if self._picks is None or not isinstance(task, asyncio.Task):
             self._ready.append(handle)
@@ -251,6 +255,7 @@ class SimLoop(IsolatedLoop):
         steppable, ready = self._steppable, self._ready
         if steppable:
             assert self._picks is not None
+            # Each task is one choice. The ordered queue counts as one more, since only its first handle may run.
             choices = len(steppable) + (1 if ready else 0)
             index = int(self._picks.random() * choices) if choices > 1 else 0
             if index < len(steppable):

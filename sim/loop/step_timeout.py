@@ -21,7 +21,10 @@ class StepTimeout:
         self.end: Callable[[], None] = lambda: None  # stops the timer
 
     def begin(self, *, repeats_failure: bool) -> None:
-        """Start the checks, if this is the main thread. They continue until ``end``."""
+        """Start the checks, if this is the main thread. They continue until ``end``.
+
+        ``repeats_failure`` is true if the world replays a run that has failed.
+        """
         every = STEP_CPU_S / REPLAY_SPEEDUP if self._has_fired and repeats_failure else STEP_CPU_S
         self.end = start_cpu_timer(every, self._check)
 

@@ -45,7 +45,11 @@ class TaskList:
         return [task for task in self._tasks if task.owner is owner and not task.done()]
 
     def keep_errors(self, owner: Owner, due: Sequence[object]) -> None:
-        """``owner`` ends before the callbacks ``due`` have run. Keep the errors of its tasks that it has ignored."""
+        """Record the unretrieved errors of the tasks of ``owner``, which ends now, so that they still fail the run.
+
+        ``due`` are the callbacks that were ready but have not run. An error is not recorded if the process might have
+        handled it, had it continued.
+        """
         for task in self._tasks:
             if task.owner is owner and task._log_traceback:
                 error = task.exception()
@@ -105,4 +109,5 @@ def _may_close(awaitable: Any) -> bool:
         if awaitable.cr_running or (awaitable.cr_frame is not None and not may_unwind([awaitable.cr_frame])):
             return False
         awaitable = awaitable.cr_await
+    # The chain must end in a plain future. Any other awaitable may contain code of an app that cannot be seen here.
     return awaitable is None or type(awaitable).__name__ == "FutureIter"

@@ -52,9 +52,10 @@ def parts_of(error: BaseException | None) -> list[BaseException]:
 
 
 def is_unwanted_result(context: dict[str, Any]) -> bool:
-    """Whether asyncio reports a plain future that has an error of the network, and that no task awaits any more.
+    """Whether this report of asyncio is about an unretrieved ``OSError`` in a future that is not a task.
 
-    Libraries put the loss of a connection into each waiter, also into those that the app has given up.
+    When a connection is lost, libraries set the error on all its futures, including those that the app has stopped
+    waiting for. That is no bug of the app, so it must not fail the run.
     """
     future = context.get("future")
     return future is not None and not isinstance(future, asyncio.Task) and isinstance(context["exception"], OSError)
@@ -67,6 +68,7 @@ def could_be_handled(
 
     ``due`` are the callbacks that have not run, and ``waiting`` are its unfinished tasks.
     """
+    # A done callback receives the task as its argument. So some code was just about to see the result.
     if any(argument is task for handle in due for argument in getattr(handle, "_args", None) or ()):
         return True
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
