@@ -99,6 +99,7 @@ class Ambient:
         return self._reading(owner, clock) - owner.booted if isinstance(owner, Process) else self._loop.now
 
     def _reading(self, owner: Process, clock: str) -> int:
+        """Return the world's time as ``owner`` sees it. A host's read of a named clock ticks (see ``Readings``)."""
         readings = owner.machine.readings
         if clock and owner.is_hosted and not self.is_logging:
             return readings.take(clock, self._loop.now)
@@ -110,6 +111,7 @@ class Ambient:
         return self._loop.thread
 
     def read(self, clock: int) -> int:
+        """Answer ``time.clock_gettime_ns``. Every clock but ``CLOCK_REALTIME`` shows the monotonic time."""
         return self.wall("time") if clock == time.CLOCK_REALTIME else self.mono("monotonic")
 
     def generator(self) -> Random:
@@ -497,7 +499,7 @@ def _caching_frames(parse: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
                 if len(frames) >= FRAMES_MAX:
                     frames.clear()
                 frames[raw[-16:]] = parsed
-                parsed.is_shared = True
+                parsed.is_shared = True  # lets replicas cache its decoded changes, even if it is not small
         return parsed
 
     return parse_cached

@@ -14,7 +14,7 @@ from sim.machine.machine import ListeningPort, Machine, Process
 from sim.machine.network import HELD, Network
 from sim.machine.stream import SimConduit
 
-SYN_AT_NS: Final = tuple(seconds * SECOND for seconds in (0, 1, 3, 7, 15, 31, 63))  # a dial is tried at these times
+SYN_AT_NS: Final = tuple(seconds * SECOND for seconds in (0, 1, 3, 7, 15, 31, 63))  # when a dial sends a SYN
 SYN_BYTES: Final = 60
 LOOPBACK_HOSTS: Final = ("127.0.0.1", "localhost", "::1")
 ANY_HOSTS: Final = ("", "*", "0.0.0.0", "::")
@@ -101,6 +101,10 @@ class Dial:
             network.loop.at(network.loop.now + delay, self._on_syn, self._outbound.source)
 
     def _on_syn(self) -> None:
+        """Handle a SYN at the target: refuse it, or create both ends of the connection.
+
+        The handshake has no third packet. The listener gets its end now, and the dialer when the answer arrives.
+        """
         if self._on_done is None or self._is_accepted or self._outbound.severed():
             return
         network = self._network
@@ -118,6 +122,7 @@ class Dial:
         self._is_accepted = True
         self._outbound.dials += 1
         label = f"{self._outbound.name}#{self._outbound.dials}"
+        # Both ends get the same channel binding. On a real connection, that is a hash of the TLS certificate.
         binding = network.seed.digest(f"binding/{label}")
         near = SimConduit(self._process, self._address, binding, self._outbound, label)
         origin = self._origin or f"{self._process.machine.address}:{self._process.machine.free_port()}"

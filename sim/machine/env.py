@@ -27,7 +27,7 @@ from sim.machine.storage import Fate, SimStorage
 T = TypeVar("T")
 
 OFFLOAD_LEAST_NS = 100_000  # a thread's hand-over and a small commit on an SSD
-OFFLOAD_MEAN_NS = MILLISECOND
+OFFLOAD_MEAN_NS = MILLISECOND  # the mean of the random delay that is added to that
 CLOSE_POLL_S = 0.001
 
 

@@ -33,16 +33,21 @@ class FileSystem:
         return Path(real)
 
     def note_use(self, now_ns: int, *reals: str) -> None:
-        """Note files for ``restamp``. They and their folders may change now, and would then show the real time."""
+        """Record that the host uses these files at its time ``now_ns``.
+
+        If it changes them, the real file system stamps them and their folders with the real time, which differs in each
+        run. ``restamp`` corrects that.
+        """
         if now_ns != self._used_ns:
             self.restamp()
         self._used_ns = now_ns
         self._used.update(reals, (str(Path(real).parent) for real in reals))
 
     def restamp(self) -> None:
-        """Give the noted files that have a time of the real clock the time of their use instead.
+        """Replace the real modification times of the recorded files with the host's time of their use.
 
-        Such a file has equal ``mtime`` and ``ctime``. After ``utime`` they differ, since that cannot set ``ctime``.
+        A file that the real file system has stamped has equal ``mtime`` and ``ctime``. After ``utime`` they differ,
+        since that cannot set ``ctime``. So a time that the program or the simulator has set is left alone.
         """
         with self._loop.outside():
             for real in filter(self.folder.owns, self._used):
@@ -53,7 +58,7 @@ class FileSystem:
         self._used.clear()
 
     def cut_power(self, fate: Fate | None) -> list[str]:
-        """Apply ``fate`` to all unsynced changes, or else draws from the seed. Returns a line for each loss."""
+        """Apply ``fate`` to all unsynced changes. With None, the seed decides. Returns a line for each loss."""
         fates: Sequence[Fate] = FATES if fate is None else (fate,)
         with self._loop.outside():
             return self.cache.cut_power(fates)

@@ -24,16 +24,20 @@ COPIED_BYTES_MAX = 1 << 20  # a larger file of the project is read in place unti
 
 
 class Folder:
-    """Translates the paths of one host. Call its methods in the real world."""
+    """Translates the paths that one host uses into *real* paths, which lead into its copy.
+
+    Call its methods inside ``SimLoop.outside``, or their own file operations would be translated too.
+    """
 
     def __init__(self, project: str, began_ns: int) -> None:
         self.project = project
-        self._began_ns = began_ns  # by the host's clock; no file of the project seems to be newer
+        self._began_ns = began_ns  # by the host's clock; later modification times are lowered to this
         self._temporary: TemporaryDirectory[str] | None = None
         self._sources: dict[int, str] = {}  # paths in the project, by the inode of a placeholder or unvisited folder
 
     @property
     def _base(self) -> str:
+        """The temporary folder, which is created on first use. The copy of the project is its subfolder "work"."""
         if self._temporary is None:
             self._temporary = TemporaryDirectory(prefix="gossamer-host-", ignore_cleanup_errors=True)
             base = Path(self._temporary.name).resolve()
@@ -59,7 +63,11 @@ class Folder:
         return "/".join(names) or "."
 
     def locate(self, path: str, *, follow: bool = True) -> str:
-        """Return the real path for an absolute path of the host. ``follow``: also through a link at its end."""
+        """Return the real path for an absolute path of the host.
+
+        Symbolic links are resolved here, one name at a time, because the real file system would follow an absolute link
+        out of the copy and into the project. A link at the end of the path is followed only with ``follow``.
+        """
         if is_of_library(path) and not is_of_library(self.project + os.sep):
             return path  # a virtual environment in the project is shared, like any other
         current, *names = PurePath(path).parts

@@ -133,7 +133,11 @@ class HeldCallbacks(list[Any]):
 class Process:
     """One run of a program on a machine. After it ends, none of its code runs again, not even finalizers.
 
-    Each event loop that the program creates is a ``sibling`` of its ``leader``, so that events find their loop.
+    Its callbacks are held back in three cases. A fault has *paused* it. It is *blocked*, because one callback waits in
+    a call such as ``time.sleep``. Or it is *busy*, which means that each step takes time.
+
+    Each event loop that the program creates gets a further ``Process`` object, a *sibling*, which owns the events of
+    that loop. The ``leader`` of a sibling is the process itself.
 
     Internal: ``held``, ``missed``, ``stops``, ``source``, ``ambient``, ``context``, ``conduits``, ``offloaded``,
     ``leader``, ``siblings``, ``sibling``, ``event_loop``, ``adopt_context``, ``booted``, ``globals``, ``locals``,
@@ -170,12 +174,15 @@ class Process:
         self.booted = 0  # the world's time at which its monotonic clock was zero
         self.globals: AbstractContextManager[object] = nullcontext()  # entered for each turn of its threads
         self.locals: dict[object, Any] = {}  # what libraries would keep in globals, which all machines share
-        self.on_end: dict[Callable[[Process], object], None] = {}
+        self.on_end: dict[Callable[[Process], object], None] = {}  # an ordered set of the callbacks for ``end``
         self._is_blocked = False
-        self._paused_threads: list[Callable[[], None]] = []
+        self._paused_threads: list[Callable[[], None]] = []  # the turns of threads that wait for ``resume``
 
     def sibling(self, on_due: Callable[[], None]) -> Process:
-        """Return another owner of events in this process. They are put in its ``held``, and ``on_due`` is called."""
+        """Create the owner for an event loop of this process.
+
+        The world's loop does not run its events. It appends each due event to ``held``, and calls ``on_due``.
+        """
         sibling = Process(self.machine)
         sibling.leader = self
         sibling.booted = self.booted
@@ -264,6 +271,7 @@ class Process:
             self.running = False
 
     def _release_held(self) -> None:
+        """Let the held callbacks run, unless the process is still paused or blocked."""
         if self.held is None or self.stops or self._is_blocked:
             return
         self.missed += len(self.held)

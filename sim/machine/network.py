@@ -76,7 +76,7 @@ class Path:
         self.dials = 0  # connections opened so far, which numbers them in the trace
         self.frames = 0  # sent on connections
         self.bytes = 0  # of those frames
-        self._version = -1  # of the network's rules, when the following were last selected from them
+        self._version = -1  # ``network.version`` at the last call of ``_select_rules``
         self._rules: list[Rule] = []  # the rules that cover this path
         self._cuts: list[Rule] = []  # those among them that may sever it
         self.limit: Bandwidth | None = None  # the lowest bandwidth among them
@@ -98,7 +98,10 @@ class Path:
         return found
 
     def severed(self) -> bool:
-        """Whether nothing can arrive now: a cut, or a receiver without power."""
+        """Whether nothing can arrive now: a cut, or a receiver without power.
+
+        A cut that causes the answer is counted as having fired.
+        """
         if not self.receiver.powered:
             return True
         if self.sender is self.receiver:
@@ -170,7 +173,7 @@ class Network:
         self.version = 0  # rises with each change of ``rules``
         self.frames: Tally = dict.fromkeys(("sent", "delivered", "delayed", "lost", "cut", "held", "bytes"), 0)
         self.datagrams: Tally = dict.fromkeys(("sent", "delivered", "delayed", "lost", "cut", "held"), 0)
-        self.holding: dict[HeldFlow, None] = {}
+        self.holding: dict[HeldFlow, None] = {}  # the flows that a clog holds back
         self.segment: dict[GroupMember, None] = {}  # the scout's multicast group
         self.responders: dict[GroupMember, None] = {}  # the multicast group of mDNS
         self.blocked: dict[str, Fault] = {}  # by the name of the discovery method that is filtered

@@ -22,9 +22,9 @@ from random import Random
 from sim.machine.folder import Folder, is_below, status_of
 from sim.machine.storage import Fate
 
-CHANGES_MAX = 256  # of names, that wait for a sync; older ones count as stored
+CHANGES_MAX = 256  # unsynced creations, renames and removals that can be undone; older ones count as stored
 FATES = (*[Fate.LOST] * 2, *[Fate.TORN] * 3, Fate.KEPT)  # ``KEPT`` is rare, since a kill already tests it
-EMPTY_CHANCE = 0.3  # that a torn file has none of its new bytes, which is the usual result on ext4
+EMPTY_CHANCE = 0.3  # the chance that a torn file has none of its new bytes, which is the usual result on ext4
 
 
 @dataclass(eq=False, slots=True)
@@ -32,7 +32,7 @@ class _Inode:
     """A file or folder. Inode numbers are used again, so changes refer to these objects."""
 
     real: str  # where it was last seen
-    synced: bytes | None = None  # ``None``: a folder, or a file that a power cut leaves alone
+    synced: bytes | None = None  # its content on the disk; None for a folder, or a file that a power cut leaves alone
     untruncated: int = 0  # its smallest size since the sync
 
 
@@ -42,12 +42,15 @@ class _NameChange:
 
     text: str
     paths: Sequence[str]
-    stored_by: Sequence[_Inode]  # the sync of any of these
+    stored_by: Sequence[_Inode]  # a sync of any of these makes the change durable
     undo: Callable[[Sequence[Fate]], object]
 
 
 class PageCache:
-    """The unsynced changes of one host. All paths are real ones in ``folder``. Call its methods in the real world."""
+    """The unsynced changes of one host.
+
+    All paths are real ones, as ``Folder.locate`` returns them. Call its methods inside ``SimLoop.outside``.
+    """
 
     def __init__(self, folder: Folder, rng: Random) -> None:
         self._folder = folder
@@ -136,7 +139,7 @@ class PageCache:
         self._store(lambda change: _overlap(change.paths, paths))
 
     def leave_to_database(self, real: str) -> None:
-        """SQLite keeps this file, and syncs it at each commit."""
+        """Exempt a database from power cuts, since SQLite syncs it at each commit."""
         self.is_used = True
         self._databases.add(real)
         self.store_name(real, f"{real}-journal", f"{real}-wal", f"{real}-shm")
@@ -146,7 +149,10 @@ class PageCache:
     # -- the power cut -----------------------------------------------------------------------------------------------
 
     def cut_power(self, fates: Sequence[Fate]) -> list[str]:
-        """Give the files what the disk has, by one of ``fates`` for each. Returns a line for each loss."""
+        """Revert the files to what has reached the disk. Returns a line for each loss.
+
+        One of ``fates`` is drawn for the content of each file, and one for all changes of names together.
+        """
         losses = []
         paths = {os.lstat(real).st_ino: real for real in self._folder.files()}
         for number, inode in self._inodes.items():
@@ -184,6 +190,7 @@ class PageCache:
         fate = self._rng.choice(fates)
         if fate is not Fate.TORN:
             return inode.synced if fate is Fate.LOST else written
+        # A truncation has reached the disk. The new bytes have overwritten what it left, up to a random position.
         old = inode.synced[: inode.untruncated]
         same = len(old) if written.startswith(old) else len(os.path.commonprefix([old, written]))  # noqa: RUF071
         share = 0.0 if self._rng.random() < EMPTY_CHANCE else self._rng.random()
@@ -221,6 +228,7 @@ class PageCache:
         return False
 
     def _remember(self, inode: _Inode) -> None:
+        """Record the file's current content as synced."""
         if inode.real not in self._databases:
             inode.synced = Path(inode.real).read_bytes()
             inode.untruncated = len(inode.synced)

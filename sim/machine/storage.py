@@ -64,6 +64,7 @@ class Table:
             # No key was removed since the last call, so the new ones are the last in the dict.
             keys = self._keys
             new = islice(reversed(self.records), added)
+            # One sort is faster for many new keys, and single insertions for a few.
             if added * 16 > len(keys):
                 keys += new
                 keys.sort()

@@ -66,7 +66,7 @@ class Flow:
         self._tie = path.source.tie()  # one for all its packets: no two of them arrive at the same time
         self.queue: deque[Packet] = deque()  # waiting to be sent or retransmitted
         self.flying: deque[Packet] = deque()  # on the wire, in the order of arrival
-        self.unarrived = 0  # bytes taken and not yet acknowledged
+        self.unarrived = 0  # bytes that were passed to ``send`` and are not acknowledged yet
         self.unread = 0  # bytes that a socket has sent and its peer has not read; a node reads at once
         self.halted = False  # whether it has stopped sending for good
         self.stall: Fault | None = None  # a fault that holds back only this flow
@@ -76,7 +76,7 @@ class Flow:
         self._last_arrival = 0  # the time at which the newest packet arrives
         self._busy_until = 0  # under a bandwidth limit, when all packets so far will have left
         self._unacked = 0  # bytes that have arrived, but whose acknowledgement cannot return
-        self._unacked_since: int | None = None
+        self._unacked_since: int | None = None  # when the first of those bytes arrived
 
     def send(self, message: bytes) -> None:
         """Add a message to the counters and the trace, and send or queue it."""
@@ -212,6 +212,7 @@ class Flow:
         self.path.network.holding.pop(self, None)
 
     def _arrive(self) -> None:
+        """Handle the arrival of the oldest packet in flight. If the path is cut by now, all in flight are lost."""
         is_cut = self.path.severed() if self._network.rules else not self.path.receiver.powered
         if is_cut:
             packets = self.recall()
@@ -324,7 +325,7 @@ class SimConduit:
         self.is_client = False
         self.process = process
         self.remote = remote
-        self.binding = binding
+        self.binding = binding  # the channel binding, which is equal at both ends
         self.on_message: Callable[[bytes], None] = _ignore
         self.on_drained: Callable[[], None] = _ignore
         self.on_close: Callable[[str], None] = _ignore
@@ -358,7 +359,7 @@ class SimConduit:
 
     @property
     def is_established(self) -> bool:
-        """Whether both programs or kernels have taken their ends."""
+        """Whether both ends have been handed to their users, which then set ``on_close``."""
         return self.on_close is not _ignore and self.flow.far.on_close is not _ignore
 
     def reset(self) -> None:
