@@ -80,6 +80,7 @@ class ProcessLoop(SocketLoop, IsolatedLoop):
     # -- running ---------------------------------------------------------------------------------------------------
 
     def _run_once(self) -> None:
+        """Run one iteration for asyncio's ``run_forever``. Where asyncio would call its selector, the thread blocks."""
         ready = self._ready
         owner = self.owner
         world = self._world
@@ -101,7 +102,8 @@ class ProcessLoop(SocketLoop, IsolatedLoop):
             if world.on_wait is not None:
                 world.on_wait(process, ready[0], True)
             if not process.running or world.failures or thread.scheduler.is_closed:
-                thread.wake(0)  # the scheduler knows whether and when it may continue
+                # Give up the turn. A paused process gets it back when it resumes, and a dead one never does.
+                thread.wake(0)
                 thread.block()
             handle: Any = ready.popleft()
             if handle._cancelled:
@@ -119,6 +121,7 @@ class ProcessLoop(SocketLoop, IsolatedLoop):
             self._idle.wake(0)
 
     def _take_occurrence(self) -> None:
+        """Turn the event that the world's loop has just put into ``owner.held`` into a callback of this loop."""
         assert self.owner.held
         occurrence: Occurrence = self.owner.held.pop()
         if not self.is_closed():
@@ -293,13 +296,17 @@ def _keep_policy(_: Scheduler, __: Function, policy: object) -> None:
 
 @stand_in(asyncio.Runner, "_lazy_init")
 def _without_factory(_: Scheduler, original: Function, runner: Any) -> None:
+    """Ignore the ``loop_factory`` of ``asyncio.run``, which could create a loop that is not simulated."""
     runner._loop_factory = None
     original(runner)
 
 
 @stand_in(mixins._LoopBoundMixin, "_get_loop")
 def _any_loop(_: Scheduler, __: Function, primitive: object) -> asyncio.AbstractEventLoop | None:
-    """A test may share an ``asyncio.Queue`` or ``Event`` with its hosts, and a host with its next start."""
+    """Skip asyncio's check that a queue, lock or event is used on one loop only.
+
+    A test may share such an object with its hosts, and a host with its next start.
+    """
     loop = asyncio._get_running_loop()
     if isinstance(loop, ProcessLoop):
         loop.primitives.add(primitive)
@@ -308,6 +315,7 @@ def _any_loop(_: Scheduler, __: Function, primitive: object) -> asyncio.Abstract
 
 @stand_in(asyncio, "run_coroutine_threadsafe")
 def _hand_over(scheduler: Scheduler, original: Function, coro: Any, loop: asyncio.AbstractEventLoop) -> Any:
+    """Remember the coroutine, so that ``Scheduler.close`` can close it if a crash has kept it from starting."""
     if asyncio.iscoroutine(coro):
         scheduler.handed_over.add(coro)
     return original(coro, loop)

@@ -1,4 +1,9 @@
-"""Opening, writing, syncing and locking files. A process waits for a lock or a slow disk in virtual time."""
+"""Opening, writing, syncing and locking files. A process waits for a lock or a slow disk in virtual time.
+
+Each function with ``@stand_in`` replaces one of Python's (``stand_ins.py``). The I/O itself is real. In
+``World(disks=True)`` it goes to the host's own folder, and is recorded in its ``PageCache``, so that a power cut can
+lose what was not synced.
+"""
 
 from __future__ import annotations
 
@@ -44,6 +49,7 @@ def _host(scheduler: Scheduler) -> Process | None:
 
 @stand_in(io, "open")  # which is also the built-in ``open``
 def _open(scheduler: Scheduler, original: Function, file: Any, *args: Any, **options: Any) -> Any:
+    """Make ``open`` go through the replaced ``os.open``, and track the file so that a crash can drop its buffer."""
     if (process := scheduler.process) is None:
         return original(file, *args, **options)
     if options.get("opener") is None and len(args) < 7:  # ``opener`` may also be given as the eighth argument
@@ -247,6 +253,7 @@ def _sync_mapping(scheduler: Scheduler, original: Function, *args: Any, **option
 
 
 def _note_lock(scheduler: Scheduler, descriptor: int, unlock: Callable[[], object], *, is_held: bool) -> None:
+    """Record that a host has taken or released a file lock. ``unlock`` is called if its process ends with it."""
     process = _host(scheduler)
     if process is not None and process.alive:
         locked = OpenFiles.of(process).locked
@@ -258,6 +265,7 @@ def _note_lock(scheduler: Scheduler, descriptor: int, unlock: Callable[[], objec
 
 @stand_in(_LOCKS, "flock")
 def _lock(scheduler: Scheduler, original: Function, file: Any, operation: int) -> None:
+    """Poll for the lock in virtual time. During a real wait, its holder would never get a turn."""
     while True:
         try:
             original(file, operation | _LOCKS.LOCK_NB)

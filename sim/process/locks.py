@@ -19,7 +19,9 @@ from sim.machine.machine import Process
 from sim.process.scheduler import Scheduler, SimThread
 from sim.process.stand_ins import STAND_INS, Function, stand_in
 
-OUTSIDE_S = 5.0  # real seconds that a world without threads waits for a lock, which a real thread must then hold
+# In a world without simulated threads, a lock that is taken may be held by a real thread. So the caller first waits for
+# this number of real seconds.
+OUTSIDE_S = 5.0
 
 _LOCK: Any = _thread.LockType
 _RLOCK: Any = type(threading.RLock())
@@ -27,11 +29,12 @@ _ACQUIRE = {_LOCK: _LOCK.acquire, _RLOCK: _RLOCK.acquire}
 _IS_OWNED = _RLOCK._is_owned
 
 _waiting: dict[object, dict[SimThread, None]] = {}  # by lock or queue
-_holders: dict[object, tuple[Process, SimThread | None]] = {}  # of the app's locks, and of libraries' mutexes
+_holders: dict[object, tuple[Process, SimThread | None]] = {}  # by lock: the process and thread that hold it
 _wanted: dict[SimThread | None, object] = {}  # what threads wait for without a timeout
 
 
 def _wait(scheduler: Scheduler, resource: object, take: Callable[[], object], seconds: float | None) -> bool:
+    """Block the calling thread until ``take()`` succeeds. Returns false after ``seconds``."""
     thread = scheduler.caller()
     waiters = _waiting.setdefault(resource, {})
     waiters[thread] = None
@@ -48,7 +51,11 @@ def _wait(scheduler: Scheduler, resource: object, take: Callable[[], object], se
 
 
 def _check_for_deadlock(first: SimThread) -> None:
-    """Fail the run if threads wait for each other's locks. One alone may wait for its own, as for a signal."""
+    """Fail the run if ``first`` closes a cycle of threads that wait for each other's locks.
+
+    A thread that waits for a lock which it holds itself is no deadlock, since another thread may release a plain lock
+    to wake it.
+    """
     chain: list[SimThread | None] = [first]
     while (awaited := _wanted.get(chain[-1])) in _holders:
         _, holder = _holders[awaited]
@@ -109,7 +116,8 @@ def _acquire(scheduler: Scheduler, original: Function, lock: Any, blocking: bool
         if timeout < 0 and not scheduler.threads:
             is_taken = acquire(True, OUTSIDE_S)
         is_taken = is_taken or _wait(scheduler, lock, partial(acquire, False), None if timeout < 0 else timeout)
-    # A library also takes a plain lock to wait for a signal, but never by ``with``.
+    # A library's lock has a holder only if it is a mutex. ``Condition`` also uses plain locks to wait for a
+    # notification, but never takes those by ``with``.
     is_mutex = scheduler.current is not None and (type(lock) is _RLOCK or original.__name__ == "__enter__")
     if is_taken and (is_of_app or is_mutex):
         process = scheduler.process

@@ -52,7 +52,7 @@ class AppModules:
                 self.names.add(name)
 
     def is_named(self, name: str) -> bool:
-        """Whether the module is in one of the packages ``reloaded``."""
+        """Whether the module is in a package that the test has named, as the program or in ``reload``."""
         return f"{name}.".startswith(self._named)
 
     def is_reloaded(self, name: str) -> bool:
@@ -82,7 +82,10 @@ class AppModules:
 
 
 class Globals:
-    """A context manager that swaps the globals of one process with those of the test, for one turn of a thread."""
+    """A context manager that swaps the globals of one process with those of the test, for one turn of a thread.
+
+    Entering and leaving do the same swap. So during a turn, the attributes of this object hold the test's values.
+    """
 
     def __init__(self, app: AppModules | None, argv: Sequence[str], variables: Mapping[str, str]) -> None:
         self.app = app

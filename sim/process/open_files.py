@@ -34,7 +34,7 @@ class OpenFiles:
         self.directory = "" if self.disk is None else self.disk.folder.project
         self.objects: WeakKeyDictionary[Any, None] = WeakKeyDictionary()  # results of ``open``
         self.descriptors: dict[int, Descriptor] = {}
-        self.bare: set[int] = set()  # descriptors on the host's disk that no object owns
+        self.bare: set[int] = set()  # descriptors on the host's disk from ``os.open``, which no file object closes
         self.mappable: dict[int, None] = {}  # inode numbers of the files that it has opened to read and write
         self.locked: dict[int, tuple[os.stat_result, Callable[[], object]]] = {}  # by descriptor, with its release
         self.is_abandoned = False  # whether the process has ended
@@ -60,6 +60,7 @@ class OpenFiles:
                 file.flush()
 
     def _abandon(self, process: Process) -> None:
+        """Do what the kernel does when a process ends: release its locks, and close its files without a flush."""
         self.is_abandoned = True
         with process.loop.outside():
             for descriptor, (status, unlock) in self.locked.items():

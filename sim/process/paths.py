@@ -28,6 +28,7 @@ from sim.process.open_files import OpenFiles
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
 
+# These functions act on a symbolic link itself, and not on its target.
 _NEVER_FOLLOW = ("lstat", "readlink", "lchown", "lchmod", "mkfifo", "_path_islink", "_path_lexists")
 
 
@@ -79,7 +80,7 @@ def locate(scheduler: Scheduler, path: Any, dir_fd: int | None = None, *, follow
 
 @contextmanager
 def in_real_world(scheduler: Scheduler, *targets: Target) -> Iterator[None]:
-    """Run the block in the real world. Its errors name the paths that the program gave."""
+    """Run the block with the original functions of ``os``. Its errors name the paths that the program gave."""
     try:
         with scheduler.loop.outside():
             yield

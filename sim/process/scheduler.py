@@ -35,10 +35,10 @@ from sim.machine.machine import Process
 from sim.process.unwinding import WAITS_MAX, WorldEnded, restoring_tracer, unwind_task, watch
 from sim.sockets.loop import KernelLoop
 
-WAKE_LEAST_NS = 10_000  # until a thread that can continue does: about what a context switch takes
-WAKE_MEAN_NS = 50_000
+WAKE_LEAST_NS = 10_000  # the minimum delay until a woken thread runs: about what a context switch takes
+WAKE_MEAN_NS = 50_000  # the mean of the random delay that is added to it
 SIGNAL_POLL_S = 0.25  # real seconds after which the test's thread handles its signals, while another one has the turn
-STUCK_S = 60  # real seconds of one turn; a busy loop is ended much sooner (``step_timeout``)
+STUCK_S = 60  # the real seconds that one turn may take; a busy loop is ended much sooner (``step_timeout``)
 THREADS_MAX = 10_000  # in one world, with those of crashed processes
 
 # The real methods, taken before ``locks.py`` replaces them.
@@ -92,13 +92,14 @@ class Scheduler:
                 driver = greenlet(self.loop.drive)
                 driver.gr_context = contextvars.copy_context()
                 reached: bool | None = driver.switch(until, done)
+                # None comes from ``_Greenlet._switch_out``: a callback has blocked, so ``drive`` has not returned.
                 if reached is not None:
                     return reached
         finally:
             Scheduler.running = None
 
     def caller(self) -> SimThread:
-        """The calling thread, which is about to block."""
+        """Return the calling thread, which is about to block. A callback of the world's loop becomes one here."""
         if self.current is None:
             self.current = BlockedCallback(self, self.process)
         return self.current
@@ -119,6 +120,7 @@ class Scheduler:
         self._on_call(name, is_over=False, may_pause=True)
 
     def after_call(self, name: str, *, may_pause: bool = True) -> None:
+        """Let a fault strike after such a call. ``may_pause`` is false if the caller may hold a real lock."""
         self._on_call(name, is_over=True, may_pause=may_pause)
 
     def _on_call(self, name: str, *, is_over: bool, may_pause: bool) -> None:
@@ -289,9 +291,11 @@ class SimThread:
         return contextvars.Context() if self.process is None else self.process.context.copy()
 
     def _switch_in(self) -> None:
+        """Pass control to this thread, and return when it blocks or ends."""
         raise NotImplementedError
 
     def _switch_out(self) -> None:
+        """Pass control from this thread back to the scheduler, and return at its next turn."""
         raise NotImplementedError
 
     def _abandon(self) -> None:
@@ -303,7 +307,8 @@ class _Greenlet(SimThread):
     """A thread that is a greenlet on the test's thread. Each switch saves and restores asyncio's thread state."""
 
     _greenlet: greenlet
-    _blocked: greenlet | None = None  # another one if a library has greenlets of its own, as SQLAlchemy does
+    # The greenlet that has blocked. It differs from ``_greenlet`` if a library has its own, as SQLAlchemy does.
+    _blocked: greenlet | None = None
 
     @property
     def blocked_at(self) -> FrameType | None:
@@ -404,7 +409,7 @@ class OsThread(SimThread):
                 greenlet(self._context.run).switch(self._target)
         except (SystemExit, WorldEnded):
             pass
-        except BaseException as error:  # noqa: BLE001 - part of the verdict
+        except BaseException as error:  # noqa: BLE001 - recorded as a failure of the run
             if not self.scheduler.is_closed:
                 self.scheduler.loop.failures.append((self.process, "in a thread", error))
         finally:
@@ -481,6 +486,7 @@ def _calls(innermost: FrameType) -> Iterator[FrameType]:
 
 
 def _closed_gate() -> _thread.LockType:
+    """Return a real lock that is taken. One thread waits by acquiring it, and another wakes that by releasing it."""
     gate = _thread.allocate_lock()
     _acquire(gate)
     return gate

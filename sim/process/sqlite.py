@@ -38,12 +38,14 @@ _OTHER_FILE = re.compile(  # the statement, and the text or parameter that names
 
 
 class _Connection(sqlite3.Connection):
-    _timeout_s = 0.0
+    """What ``sqlite3.connect`` returns in a simulated process. ``_connect`` sets its attributes."""
+
+    _timeout_s = 0.0  # the app's busy timeout; that of SQLite itself is zero
     _thread: int | None = None  # checked here instead of in C, so that a crash can roll back from any thread
-    _has_writes = False  # that are not committed yet
-    _is_on_disk = False  # of a host
+    _has_writes = False  # whether it has uncommitted writes
+    _is_on_disk = False  # whether the main database is on a host's simulated disk
     _is_in_memory = False
-    _has_disk = False  # its machine has one
+    _has_disk = False  # whether its machine has such a disk, wherever this database is
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -74,6 +76,7 @@ class _Connection(sqlite3.Connection):
         return result
 
     def _retry(self, method: Function, *args: Any) -> Any:
+        """Call ``method``, and repeat it in virtual time while the database is locked, up to the app's timeout."""
         changes = self.total_changes
         waited_s = 0.0
         pause_s = FIRST_PAUSE_S
@@ -142,6 +145,7 @@ class _Cursor(sqlite3.Cursor):
     def _run(self, method: Function, sql: str, *args: Any) -> Any:
         connection: Any = self.connection
         if connection._has_disk:
+            # ATTACH and VACUUM INTO open files in C. The SQL function ``host_path`` translates their paths.
             sql = _OTHER_FILE.sub(r"\1host_path(\2)", sql)
         connection._call(method, sql, *args)
         connection._take_timeout(sql)

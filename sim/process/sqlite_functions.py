@@ -10,6 +10,7 @@ from typing import Any
 
 from sim.loop.redirect import copy_of
 
+# For each function, the position of the argument that may be "now".
 _TIME_ARGUMENT = {"date": 0, "time": 0, "datetime": 0, "julianday": 0, "unixepoch": 0, "strftime": 1}
 _KEYWORDS = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
 _connect = copy_of(sqlite3.connect)
@@ -34,6 +35,7 @@ def _calculator() -> sqlite3.Connection:
 
 
 def _with_simulated_time(name: str, *given: Any) -> Any:
+    """Evaluate SQLite's own function ``name``, with the machine's time in place of "now"."""
     arguments = [*given]
     position = _TIME_ARGUMENT[name]
     value = str(arguments[position]).lower() if position < len(arguments) else "now"

@@ -1,4 +1,9 @@
-"""The list of Python's functions that behave differently in a simulated process."""
+"""The list of Python's functions that behave differently in a simulated process.
+
+The modules of this package add to it when they are imported. ``sim/machine/ambient.py`` installs the replacements while
+a world is open. Those of ``stand_in`` call their original unless the caller is simulated code, so the test's own lines
+and real threads are not affected.
+"""
 
 from __future__ import annotations
 

@@ -49,6 +49,7 @@ def _name(scheduler: Scheduler, _: Function, template: str) -> str:
 
 
 def _count(scheduler: Scheduler, what: type) -> int:
+    """Return the calling process's next number for ``what``. A global counter would depend on earlier runs."""
     number: int = scheduler.locals.get(what, 0) + 1
     scheduler.locals[what] = number
     return number
