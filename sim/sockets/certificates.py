@@ -20,6 +20,7 @@ _do_handshake = ssl.SSLObject.do_handshake
 
 
 def wrap_bio(_: object, context: ssl.SSLContext, *args: Any, **options: Any) -> ssl.SSLObject:
+    """Create a TLS connection on which OpenSSL does not check dates. ``do_handshake`` checks them instead."""
     flags = context.verify_flags
     context.verify_flags |= NO_CHECK_TIME
     try:
@@ -29,6 +30,7 @@ def wrap_bio(_: object, context: ssl.SSLContext, *args: Any, **options: Any) -> 
 
 
 def do_handshake(loop: SimLoop, connection: ssl.SSLObject) -> None:
+    """Complete the handshake, and check the dates of the peer's certificate. Those of its issuers are not checked."""
     _do_handshake(connection)
     certificate = connection.getpeercert()
     if not certificate:

@@ -19,7 +19,7 @@ from sim.sockets.segments import Placeholder, Segmenter
 
 GIVE_UP_NS: Final = 924 * SECOND  # Linux with tcp_retries2 = 15
 MERGE_NS: Final = 300_000  # how late a reader may wake up, so that it reads several packets at once
-FIN: Final = b""
+FIN: Final = b""  # an empty packet stands for the FIN of a half-close
 
 
 class Probing(NamedTuple):
@@ -30,7 +30,7 @@ class Probing(NamedTuple):
     misses_max: int
 
 
-WINDOW_PROBING: Final = Probing(5, 60, 15)
+WINDOW_PROBING: Final = Probing(5, 60, 15)  # while a full window blocks the sender, even without keepalive
 ERROR_TEXTS: Final = {  # those of Linux; ``os.strerror`` knows no error of a socket on Windows
     errno.EADDRINUSE: "Address already in use",
     errno.EADDRNOTAVAIL: "Cannot assign requested address",
@@ -54,8 +54,8 @@ class Connection:
     def __init__(self, conduit: SimConduit) -> None:
         self.conduit = conduit
         self.on_change: Callable[[], None] = lambda: None  # set later, since it has no socket until it is accepted
-        self.error = 0  # the next call raises it, once
-        self.is_broken = False
+        self.error = 0  # the pending ``errno``; the next call raises it, once
+        self.is_broken = False  # whether a reset or a timeout has ended the connection
         self._kernel = conduit.process
         self._flow = flow = conduit.flow
         self._far = flow.far
@@ -120,7 +120,9 @@ class Connection:
             data, size = inbox.popleft()
             if len(data) > limit:
                 if pieces and self.segmenter.is_encrypted:
-                    inbox.appendleft((data, size))  # where it would be cut depends on the length of a ticket
+                    # Leave the whole TLS record for the next read. The lengths of earlier records differ between runs,
+                    # so a cut at ``limit`` would fall at a different byte each time.
+                    inbox.appendleft((data, size))
                 else:
                     inbox.appendleft((data[limit:], size))
                     pieces.append(data[:limit])
@@ -128,6 +130,7 @@ class Connection:
             pieces.append(data)
             limit -= len(data)
             flow.unread -= size
+        # This is TCP's window update, which lets the blocked sender continue.
         if was_full and flow.unread < WINDOW_BYTES:
             delay = self._source.pick(self._flow.path.delays)
             self._far.process.at(self._kernel.loop.now + delay, self._far.drained)
@@ -202,6 +205,7 @@ class Connection:
         self._probe_timer = self._kernel.loop.at(when, lambda: self._probe(probing, misses), self._source)
 
     def _probe(self, probing: Probing, misses: int) -> None:
+        """Decide the outcome of one probe from the state of the paths and of the peer. No packet is sent."""
         back = self._far.flow
         if misses >= probing.misses_max:
             self.conduit.lose(TIMED_OUT)

@@ -53,7 +53,9 @@ class Kernel:
         self.kernels = kernels
         self.network = kernels.network
         self.machine = machine
-        self.process = Process(machine)  # its own: a kernel accepts and acknowledges while the program is paused
+        # Connections belong to a process of the kernel's own, so that they are accepted and acknowledged while the
+        # program is paused.
+        self.process = Process(machine)
         self.sockets: dict[SimSocket, None] = {}
         self.datagram_numbers = kernels.datagram_numbers[machine]
         self._bound: dict[tuple[int, int], list[SimSocket]] = {}  # by type and port
@@ -170,7 +172,10 @@ class Kernels:
         return owner.machine if isinstance(owner, Process) else self._outsider
 
     def wait(self, places: Sequence[Waitable], is_ready: Callable[[], object], seconds: float | None) -> bool:
-        """Block the calling thread until ``is_ready()``, which ``places`` may change. False after ``seconds``."""
+        """Block the calling thread until ``is_ready()``. Returns false after ``seconds``.
+
+        The condition is checked again whenever one of ``places`` changes.
+        """
         if not self.network.loop.is_running():
             raise RuntimeError(
                 "a simulated socket blocks only while time passes: "

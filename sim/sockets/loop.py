@@ -122,7 +122,8 @@ class SocketLoop(BaseSelectorEventLoop):
         sock.writer = None
         return True
 
-    # asyncio refuses these once a transport has the socket. Here a task can make one before ``sock_connect`` cleans up.
+    # asyncio's own versions raise once a transport owns the socket. Here tasks run in a random order, so one may create
+    # its transport before the callback of ``sock_connect`` has removed its writer.
     remove_reader = _remove_reader
     remove_writer = _remove_writer
 

@@ -16,8 +16,8 @@ from sim.sockets.loop import KernelLoop, descriptor_of
 
 IN: Final = 1  # the values of Linux, for ``poll`` and ``epoll`` alike
 OUT: Final = 4
-ERROR: Final = 8 | 16  # with the hang-up
-INVALID: Final = 32
+ERROR: Final = 8 | 16  # POLLERR and POLLHUP
+INVALID: Final = 32  # POLLNVAL: the descriptor is closed
 EDGE_TRIGGERED: Final = 1 << 31 | 1 << 30  # EPOLLET and EPOLLONESHOT
 REAL_POLL_S: Final = 0.01  # between two polls of a real descriptor that is watched together with sockets
 

@@ -12,13 +12,16 @@ from typing import Final
 from sim.base.seed import Source
 
 SEGMENT_BYTES_MAX: Final = 32 << 10  # kernels join packets up to about this size
+# Now and then a packet is *split* at a random byte, which exposes a program that expects one read for each write.
 SPLIT_GAP: Final = 4  # the mean number of packets up to the first split; guess: a short test meets one
 SPLIT_GAP_MAX: Final = 32  # it grows to this, since a long connection meets many splits anyway
 TLS_HELLO: Final = re.compile(rb"\x16\x03[\x00-\x04]..[\x01\x02]", re.DOTALL)
 TLS_HEADER: Final = re.compile(rb"[\x14-\x17]\x03[\x00-\x04](..)", re.DOTALL)
-HANDSHAKE_RECORDS: Final = 12  # a server sends 10 with a retry, a request for a certificate and two tickets
+# This number of records at the start of a stream may vary in length between runs. A server's handshake has 10, with a
+# retry, a request for a certificate and two tickets.
+HANDSHAKE_RECORDS: Final = 12
 HANDSHAKE_RECORD_BYTES: Final = 256  # the size that the network sees of each
-FULL_RECORD_BYTES: Final = 16 << 10
+FULL_RECORD_BYTES: Final = 16 << 10  # the most plaintext that one TLS record holds
 
 
 class Placeholder(bytes):

@@ -25,7 +25,7 @@ BACKLOG_MAX: Final = 4096  # Linux' somaxconn
 SEND_BYTES_MAX: Final = 2 * WINDOW_BYTES  # one call never takes more, so the rest of a large buffer is not copied
 CONNECT_ERRORS: Final = {DialFault.REFUSED: errno.ECONNREFUSED, DialFault.TIMEOUT: errno.ETIMEDOUT}
 MSG_WAITALL: Final = int(socket.MSG_WAITALL)
-NO_LINGER: Final = struct.pack("ii", 1, 0)
+NO_LINGER: Final = struct.pack("ii", 1, 0)  # SO_LINGER with a time of zero, which makes ``close`` send a reset
 
 
 def connect_error(failure: DialFailed) -> int:
@@ -264,6 +264,7 @@ def _update_listening_port(kernel: Kernel, port: int) -> None:
         host, _ = split(conduit.flow.far.remote)
         matching = [sock for sock in listeners if sock.local.host in (ANY, host)]
         if matching:
+            # An IPv4 listener takes precedence over an IPv6 listener on the same port.
             min(matching, key=lambda sock: sock.family).on_conduit(conduit)
         else:
             conduit.close(RESET)
