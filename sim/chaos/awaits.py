@@ -33,12 +33,19 @@ from sim.process.scheduler import Scheduler
 
 PLACES_MAX = 1000  # per machine
 WAITS_SHOWN_MAX = 3
-STRIKES_PER_S = (0.5, 1.5, 4.0)  # on one machine, by seed: few let an app get far, and many try more places
-PLACES_MIN = 4  # assumed in the first two seconds, or the first place would get all strikes
-GAP_MAX_S = 4.0  # a place that is reached less often gains no further chance
+# Each run picks one of these rates of strikes on a machine. A low one lets the app get far, and a high one tries more
+# places.
+STRIKES_PER_S = (0.5, 1.5, 4.0)
+# In the first two seconds few places are known. Their total weight then counts as at least this, or the first place
+# would get all strikes.
+PLACES_MIN = 4
+GAP_MAX_S = 4.0  # the chance at a place grows with the time since its last visit, up to this limit
 CHANCE_MAX = 0.4  # at one visit, so that the places after it get their turn
-IDLE_S = 0.2  # faults at random times find a sleep of this length
-RESTS_S = (0.0, 0.0, 2.0)  # before each strike on a machine, by seed: many bugs show only after finished work
+IDLE_S = 0.2  # a sleep of at least this length gets a low weight, since faults at random times hit it anyway
+# Each run picks one of these as the least time before each strike on a machine, since many bugs show only after the app
+# has finished some work.
+RESTS_S = (0.0, 0.0, 2.0)
+# The places of a machine share its strikes in proportion to their weights. The usual weight is 1.
 AFTER_CHANGE_WEIGHT = 2.0  # of the place after a write or a commit, where half of some work is stored
 LOW_WEIGHT = 0.25  # of a long sleep, of the beginning of a wait, and of a place that was struck before
 
@@ -61,7 +68,7 @@ class Visit(NamedTuple):
     frames: Sequence[FrameType | _FrameSnapshot] = ()  # the app's stack, the outermost call first
     is_answer: bool = False  # the app cannot be stopped here, so a crash follows when its answer has left
     is_call: bool = False  # whether it is a call on a file or on SQLite
-    may_pause: bool = True
+    may_pause: bool = True  # false inside a write or a truncation, where the file's buffer may hold a real lock
     flow: Flow | None = None  # on which it has just sent
 
     def __str__(self) -> str:
@@ -91,7 +98,7 @@ class Trap:
 @dataclass(slots=True)
 class _PlaceStats:
     weight: float
-    visited: int  # ns
+    visited: int  # the time of the last visit, in ns
     strikes: int = 0
 
 
@@ -192,7 +199,12 @@ class Traps:
                 return
 
     def _due(self, machine: str, name: str, now: int) -> list[Trap]:
-        """Record a visit of a place, and return the traps that may strike at it."""
+        """Record a visit of a place, and return the traps that may strike at it.
+
+        A trap that names its place, as in a replay, needs no luck. For the others, the chance is the rate of strikes,
+        times the seconds since the last visit, times the place's share of the weights. The draw is a hash of machine,
+        place and time, so it does not depend on other draws.
+        """
         places = self._places[machine]
         traps = self._traps[machine]
         place = places[name]

@@ -40,9 +40,9 @@ Manner = Literal[
     "forge", "mutate", "equivocate", "replay", "withhold", "flood", "insult", "future", "contradict", "overstep",
     "smuggle", "purge", "rewrite",
 ]  # fmt: skip
-AGAINST_RIGHTS = "overstep", "smuggle"
+AGAINST_RIGHTS = "overstep", "smuggle"  # the manners that need a mesh by invitation
 ONE_IN = 3  # "mutate" alters one in this number of relayed frames
-REPLAYED_MAX = 2000  # frames it remembers; the oldest are forgotten first
+REPLAYED_MAX = 2000  # received frames that "replay" keeps; the oldest are dropped first
 REPLAY_EVERY_NS = 50 * MILLISECOND
 FLOOD_EVERY_NS = 20 * MILLISECOND
 FLOOD_FRAMES = 4  # at a time, each the first frame of a new log

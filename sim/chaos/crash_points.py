@@ -88,6 +88,7 @@ def arm(world: World, node: SimNode, point: str, probability: float = FIRES, dis
         if fault.active and not fault.fired and chance(rng, probability):
             fault.fire()
             world.note(f"at the point: {point}", node.name)
+            # The node's code is still on the stack. So the crash comes after this callback, at the same virtual time.
             world.loop.at(world.loop.now, crash, world.source)
         return result
 

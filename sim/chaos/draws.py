@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 Draw = Callable[[Random, Sequence[str]], tuple[Any, ...]]
 
-SWARM_CHANCE = 0.6  # that a random subset includes a given class
+SWARM_CHANCE = 0.6  # the chance that a random subset includes a given class
 
 
 def _two_nodes(rng: Random, names: Sequence[str]) -> tuple[Any, ...]:
@@ -90,9 +90,9 @@ CLASSES: dict[str, tuple[int, int, Draw]] = {
     "reset": (8 * SECOND, 0, _two_nodes),
     "stall": (8 * SECOND, 2 * SECOND, _two_nodes),
 }
-OF_CONNECTIONS = ("reset", "stall")
-FOR_GOOD = ("wipe", "death")
-# Few apps are written to outlive a disk or a machine, so these would hide every other result.
+OF_CONNECTIONS = ("reset", "stall")  # these break single connections, and leave the network intact
+FOR_GOOD = ("wipe", "death")  # a lost disk, and a machine that never restarts
+# Hosts with disks get these only if the test names them. Few apps survive them, so they would hide all other results.
 ON_REQUEST = (*FOR_GOOD, "failing_disk", "rot")
 SWIZZLE_LEAST_NS = 2 * SECOND  # a swizzle ends by itself, so it must be long enough to have an effect
 ONCE = frozenset({"wipe", "death"})  # at most one of each in a run, so that other nodes keep a copy of the data
@@ -105,10 +105,11 @@ BETWEEN_MACHINES = frozenset({"partition", "one_way", "flapping", "clog", "swizz
 AIM_WITHIN_NS = 10 * SECOND  # an aimed fault waits this long for its place
 SHORT_PAUSES_S = (0.2, 0.6, 1.2, 1.2, 2.5, 5.0)  # let others overtake, and let timeouts expire
 LONG_PAUSES_S = (20.0, 45.0, 45.0, 75.0)  # outlast the usual leases
-DOWN_S = (0.25, 0.25, 0.25, 0.5, 2.0)  # mostly brief, which leaves time for more crashes
+DOWN_S = (0.25, 0.25, 0.25, 0.5, 2.0)  # until the restart after an aimed crash; mostly brief, to allow more crashes
 
 # kind: (mean ns between two aimed faults, the seconds that one may last)
 Aims = Mapping[str, tuple[int, Sequence[float]]]
+# The aimed faults of a seed that is not focused (see below).
 MIXED: Aims = {
     "pause": (6 * SECOND, SHORT_PAUSES_S * 2 + LONG_PAUSES_S),
     "crash": (12 * SECOND, DOWN_S),
@@ -134,7 +135,7 @@ FOCUSED: Sequence[Aims] = (
 FOCUS_CHANCE = 0.6  # that a seed is focused, in a world without hosts
 HOSTS_FOCUS_CHANCE = 0.8  # the same in a world with hosts, to which more entries of ``FOCUSED`` apply
 UNAIMED_CHANCE = 0.3  # that a focused seed also has faults of its class at random times
-ONE_VICTIM_CHANCE = 0.6  # that all aimed faults are for one machine, so that the others keep it at work
+ONE_VICTIM_CHANCE = 0.6  # that all aimed faults hit one machine, while the others continue to send it work
 
 
 def draw_plan(
@@ -169,6 +170,7 @@ def draw_plan(
         if (aims in FOCUSED and not chance(rng, UNAIMED_CHANCE)) or (kind in BETWEEN_MACHINES and len(names) < 2):
             continue
         plan += _at_random_times(rng, kind, names, seconds)
+    # A dead node never restarts, so the later faults that need it are dropped.
     for death in [fault for fault in plan if fault.kind == "death"]:
         plan = [fault for fault in plan if fault is death or not (is_about(fault, death) and fault.begin > death.begin)]
     plan.sort(key=lambda fault: (fault.begin, fault.kind))
@@ -199,6 +201,7 @@ def _runs_an_app(node: SimNode[Any]) -> bool:
 
 
 def _draw_aims(world: World, classes: Sequence[str]) -> Aims:
+    """Draw whether this seed is focused. Returns an entry of ``FOCUSED`` that suits the world, or else ``MIXED``."""
     choices = [aims for aims in FOCUSED if aims.keys() & classes]
     if not _has_disks(world):
         choices = [aims for aims in choices if aims is not POWER_CUTS]

@@ -1,6 +1,9 @@
 """Injects the planned faults of a run, and records when each really happened, so that a replay can repeat it.
 
 The name is Jepsen's, for the process that injects faults.
+
+A fault is *drawn* if it comes from the seed (``draws.py``), and not from a replay file or from the test. It is *aimed*
+if it has no fixed time, but *strikes* when the app reaches a certain line (``awaits.py``).
 """
 
 from __future__ import annotations
@@ -28,10 +31,16 @@ if TYPE_CHECKING:
 RETRY_NS = SECOND  # before a failed start of a node is retried
 RECHECK_NS = SECOND // 4  # between checks of a fault that could not begin, or has had no effect yet
 GRACE_NS = 15 * SECOND  # the longest extension of a run for such faults
-QUIET_NS = 2 * SECOND  # after a long pause no aimed fault strikes, so that a late write can do its damage
-OVERTIME_NS = QUIET_NS + 4 * SECOND  # after the first long pause, for the aimed faults that it has kept from their turn
-WITNESS_NS = 2 * SECOND  # after a restart no aimed crash ends another machine, which may be about to see the damage
-LONG_PAUSE_S = 5.0  # of the aimed pauses beyond this, one lasts at a time: the others must be able to take over
+# No aimed fault strikes for this time after a long pause, so that a stale write of the resumed process can do harm.
+QUIET_NS = 2 * SECOND
+# A paused process reaches no line at which a fault could strike. So the run, and the aimed faults that still wait, last
+# at least for this time after the first long pause.
+OVERTIME_NS = QUIET_NS + 4 * SECOND
+# From an aimed crash until this time after its restart, no aimed crash hits another machine. That machine may be about
+# to observe the damage.
+WITNESS_NS = 2 * SECOND
+# An aimed pause beyond this is *long*. Only one is active at a time, so that the other machines can take over.
+LONG_PAUSE_S = 5.0
 
 
 class _Action(NamedTuple):
@@ -99,6 +108,7 @@ class Nemesis:
             world.loop.on_call = None
 
     def _is_unfinished(self, until: int) -> bool:
+        """Whether the run has to continue beyond its planned end ``until``."""
         now = self._world.loop.now
         if now < max(self._paused_until(), self._overtime) or self._is_quiet():
             return True
@@ -263,6 +273,7 @@ class Nemesis:
         return True
 
     def _pause_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
+        """Pause the node at this visit. Returns false if the fault has to wait for another one."""
         process = node.process
         if process is None or not node.answers or not visit.may_pause:
             return False
@@ -282,6 +293,7 @@ class Nemesis:
         return True
 
     def _crash_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
+        """Crash or kill the node at this visit, and plan its restart. Returns false to wait for another visit."""
         world = self._world
         process = node.process
         is_recovering = visit.is_call and isinstance(node, Host)  # a program may also crash while it starts
@@ -313,7 +325,10 @@ class Nemesis:
         return True
 
     def _has_nothing_to_lose(self, node: SimNode) -> bool:
-        """Whether only other hosts have written files. A power cut here would use up the time of one there."""
+        """Whether other hosts have written files, and this one has stored nothing.
+
+        Its power cut would lose no data, and would delay those of the others (``WITNESS_NS``).
+        """
         writers = [host for host in self._world.nodes if host.machine.files and host.machine.files.cache.is_used]
         return bool(writers) and node not in writers and not node.machine.disk.commits
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sim.world import World
 
 OLDER_LACKS: tuple[type[LinkMessage], ...] = (ConfirmAsk, Durable, DurableAsk, Evidence, Gone, Past)
-UNKNOWN_KIND = 0x5A
+UNKNOWN_KIND = 0x5A  # a tag that no link message has
 UNKNOWN_OPERATION = 99
 FIELD_OF_TOMORROW = "a field of tomorrow"
 SEND_EVERY_NS = 200 * MILLISECOND
@@ -55,6 +55,7 @@ def older(world: World, node: SimNode, lacks: Iterable[type[LinkMessage]] = OLDE
     receive = runtime._on_frame
 
     def receive_known(link: Any, lane: Lane, raw: bytes) -> None:
+        # A message is a MessagePack array that begins with its tag, so the tag is its second byte.
         if len(raw) > 1 and raw[1] in kinds and not is_signed_frame(raw):
             fault.fire()
             runtime._send(link.peer, UnknownKind(raw[1]))
