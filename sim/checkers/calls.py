@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from sim.world import World
 
 NOTHING_RAN = (NotReached, NoHandler, Busy, Expired, UnknownMember)
-MARK = "for nobody else to read"
+MARK = "for nobody else to read"  # part of the payloads; a relay must never see it in plain text
 
 
 class Miscalled(AssertionError):

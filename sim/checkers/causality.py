@@ -38,7 +38,7 @@ class Causality:
     ) -> list[str]:
         """Check a read of ``node``, and return the elements that are new there, sorted. Raises ``Violated``.
 
-        ``epoch`` counts the node's starts. ``excused`` gets the missing elements, and returns those that may be.
+        ``epoch`` counts the node's starts. ``excused`` gets the missing elements, and returns the permitted losses.
         """
         previous_epoch, before = self._shown.get(node, (0, NOTHING))
         if visible is before or visible == before:

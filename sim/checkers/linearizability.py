@@ -86,19 +86,23 @@ def linearizable(
 
 
 class _Point(NamedTuple):
-    """A point of the search. Sets of open operations are bit masks."""
+    """A state of the search, after some operations have been put in order.
+
+    An operation is *ended* if its result was seen, and *open* otherwise. Equal operations are of one *kind*. A *move*
+    is a kind of open operation, together with the state to which it leads. Sets of open operations are bit masks.
+    """
 
     pending: tuple[int, ...]  # the ended operations that may come next; all others that were called are in order
     called: int  # how many of the ended operations were called
     state: Any
     used: int = 0  # the open operations that took effect
-    overused: int = 0  # the kinds of which more took effect than were called
+    overused: int = 0  # the open operations of each kind that took effect more often than it was called
     tried: frozenset[tuple[int, int]] = frozenset()  # the previous point's moves, which need not be repeated here
 
 
 class _Search:
-    """A depth-first search for an order. *Ended* operations must be in it, and *open* ones may. It omits these orders,
-    since one that it tries explains at least as much:
+    """A depth-first search for an order. *Ended* operations must be in it, and *open* ones may. These rules prune it.
+    They are safe, since for each valid order that they omit, the search tries another valid one:
 
     - Of equal operations, the ended one that ends first and the open one that was called first come first.
     - An operation that never changes the state comes as soon as its result is right.
@@ -154,7 +158,11 @@ class _Search:
         return Answer.NO, 0
 
     def _admit(self, pending: list[int], called: int) -> tuple[tuple[int, ...], int]:
-        """Add the operations that were called before the first pending one ended."""
+        """Add the operations that were called before the first pending one ended.
+
+        Only those may come next, since any later one must follow that operation. ``_ended`` is sorted by end, so the
+        lowest number in ``pending`` ends first.
+        """
         ended = self._ended
         by_call = self._by_call
         while called < len(ended) and (not pending or ended[by_call[called]].call <= ended[pending[0]].end):
@@ -163,6 +171,7 @@ class _Search:
         return tuple(pending), called
 
     def _next_points(self, point: _Point, counted: int) -> Iterator[_Point]:
+        """Yield each point that results from putting one more operation in order, the ended operations first."""
         pending, called, state, used, overused, tried = point
         possible: dict[int, tuple[int, Any]] = {}
         for number in pending:
@@ -176,6 +185,7 @@ class _Search:
             possible.setdefault(self._ended_kinds[number], (number, after[0]))
         for number, next_state in possible.values():
             yield _Point(*self._admit([n for n in pending if n != number], called), next_state, used, overused)
+        # The mask of the open operations that were called by the time the first pending operation ended.
         available = (1 << bisect_right(self._open_calls, self._ended[pending[0]].end)) - 1
         if not available:
             return
@@ -220,7 +230,7 @@ def _kinds(operations: Sequence[Operation]) -> list[int]:
 
 # -- what holds for a register only ------------------------------------------------------------------------------------
 
-_UNSEEN: Final = object()
+_UNSEEN: Final = object()  # replaces each written value that no operation reads or compares with
 
 
 def _only_reads(operation: Operation) -> bool:

@@ -3,6 +3,8 @@
 The checker knows the log position of each write. When a disk is lost or a record is corrupted, it looks for another
 disk that has this position. If there is none, the write is excused, until a node that had it in memory stores it again.
 A node that has lost the last copy through corruption must report the damage.
+
+It expects the writes of ``sim/clients/workload.py``. Each adds one *element*, named ``NODE-NUMBER``, to the set "all".
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ class LastCopy:
     """The node that had the last copy of a write, and what happened to its disk."""
 
     node: str
-    fate: str  # "wiped", "replaced", "dead", "rotted"
+    fate: str  # "wiped", "replaced", "lying", "dead" or "rotted"
 
 
 class Losses:
@@ -36,7 +38,7 @@ class Losses:
         self._space = space
         self._positions: dict[str, tuple[str, int]] = {}  # by element: actor and sequence number of its last operation
         self._damage_reported: set[str] = set()  # the nodes that have reported damaged records
-        self.gone: dict[str, LastCopy] = {}  # by element
+        self.gone: dict[str, LastCopy] = {}  # by element: the writes that are excused, and so may be missing
         self.named: set[str] = set()  # the elements that ``rejected_writes`` has returned
         world.damage.on_loss.append(self._on_disk_lost)
         world.on_boot.append(self._on_boot)
@@ -64,6 +66,7 @@ class Losses:
         node.node.observe(on_fact)
 
     def _on_disk_lost(self, node: SimNode, fate: str) -> None:
+        """Excuse each write that this failure has hit, unless another node has it on disk."""
         disk = node.machine.disk
         is_whole = fate != "rotted"
         hit = _covers(disk.intact() if is_whole else disk.rotten(), self._space)
@@ -96,6 +99,7 @@ class Losses:
                 node.node.space(self._space).clear_rejected_writes()
 
     def _handed_back(self) -> set[str]:
+        """Return the elements whose addition a running node lists in ``rejected_writes``."""
         found: set[str] = set()
         for node in self._world.nodes:
             if node.is_member:

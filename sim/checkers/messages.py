@@ -3,7 +3,8 @@
 A subscriber receives only published messages, each at most once, and in the order of each publisher. If no publisher
 crashes, the messages that it received and those that it counts as dropped add up to all that were published.
 
-A durable message is handled once ``send`` has returned, and in order. Its handler's writes take effect exactly once.
+If ``send`` has returned, a durable message is eventually handled, and in order, unless it expires. Its handler's writes
+take effect exactly once.
 """
 
 from __future__ import annotations

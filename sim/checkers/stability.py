@@ -2,6 +2,8 @@
 
 Folding discards the signed frames, so a fork below that point can no longer be resolved. The checker compares all nodes
 at one moment.
+
+The *floor* of a log is the position up to which a node has folded it.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ def check_floors(world: World, space: str = "main") -> None:
             if log.floor.seq <= world.damage.bridged.get((space, origin), 0):
                 continue
             for other, theirs in logs.items():
+                # What a node had stored before it lost its disk counts too, since the fold may have relied on that.
                 had = [theirs, *(_logs(life, space) for life in world.damage.lost_programs.get(other, ()))]
                 least = max(copy[origin].saved.seq if origin in copy else 0 for copy in had)
                 # A node with a corrupted record may have less after a restart than it had confirmed.

@@ -23,7 +23,10 @@ class Winners:
         self._overwritten[register, value] = overwritten
 
     def demand(self, register: Hashable, shown: Any, counted: set[Any]) -> None:
-        """Raise ``Violated`` if one of the writes in ``counted``, which the node has, had overwritten ``shown``."""
+        """Check the value ``shown`` that a node's register has, given the values ``counted`` that it has received.
+
+        Raises ``Violated`` if the write of one of those had overwritten ``shown``.
+        """
         for (which, value), overwritten in self._overwritten.items():
             if which == register and value in counted and shown in overwritten:
                 raise Violated(f"register {register!r} shows {shown!r}, and the author of {value!r} had seen that")

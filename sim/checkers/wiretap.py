@@ -16,7 +16,7 @@ from sim.machine.storage import SimStorage
 from sim.world import World
 
 _MARK = re.compile(rb"canary_([a-z]+)_([0-9]+)_")
-_DEFLATED = re.compile(rb"\x78[\x01\x5e\x9c\xda]")
+_DEFLATED = re.compile(rb"\x78[\x01\x5e\x9c\xda]")  # the first two bytes of a zlib stream
 
 
 def mark(kind: str, number: int = 0) -> str:
