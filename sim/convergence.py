@@ -22,7 +22,7 @@ class Diverged(Violated):
     """Two nodes have applied the same operations, but their states differ."""
 
 
-Clock = dict[str, int]
+Clock = dict[str, int]  # a vector clock: the number of operations that were applied, by log
 ID_CHARS = 40  # the name of a log begins with this many characters of its node's id
 
 
@@ -46,7 +46,10 @@ def check_clocks(world: World, space: str = "main") -> None:
 
 
 def _compare(rows: Iterable[SpaceCopy]) -> None:
-    """Raise ``Diverged`` if equal clocks have different digests. Digests are costly, so no others are computed."""
+    """Raise ``Diverged`` if two copies have equal clocks but different digests.
+
+    A digest is costly, so it is computed only for a copy whose clock equals that of another.
+    """
     seen: dict[frozenset[tuple[str, int]], tuple[str, Any]] = {}
     for name, clock, held in rows:
         other, known = seen.setdefault(frozenset(clock.items()), (name, held))
@@ -71,6 +74,7 @@ def check_values(world: World, space: str = "main") -> None:
             clock = tuple(sorted(held.clock.items()))
             value = held.value
             incremental = held.digest()
+            # Discard the incremental digest, so that the next call computes one from scratch.
             held._doc._digest = None
             if held.digest() != incremental:
                 raise Diverged(f"{member.name} holds something else than its changes made of it")
@@ -158,7 +162,10 @@ converged = Converged()
 
 
 class CaughtUp(Converged):
-    """For programs that never stop writing: also true once all nodes have the writes that any has now."""
+    """A weaker ``Converged``, for programs that never stop writing.
+
+    It is also true once every node has all the writes that any node had when this object was created.
+    """
 
     def __init__(self, world: World) -> None:
         super().__init__()

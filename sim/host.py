@@ -28,10 +28,10 @@ if TYPE_CHECKING:
     from mesh import Node
 
 FIRST_UPTIME_S = (600, 86_400)  # how long a machine has been on when its program first starts
-BOOT_S = (5, 60)  # the same after a power cut
+BOOT_S = (5, 60)  # how long it has been on when its program restarts after a power cut
 START_POLL_S = 0.001
 BUSY_START_S = 0.1  # a program whose threads never all wait counts as started after this time
-NODE_START_S = 30.0  # the same if its node does not finish starting
+NODE_START_S = 30.0  # a program whose ``Node`` is still starting counts as started after this time
 STOP_WITHIN_S = 90.0  # as long as systemd waits
 
 # The programs that have started in any world. If one fails to start later, a library's globals are a likely cause.
@@ -144,6 +144,7 @@ class Host(SimNode["Node"]):
         _HAVE_STARTED.add(self._entry.name)
 
     def _on_node(self, node: Any, *, has_started: bool) -> None:
+        """Adopt a ``Node`` that the program starts as ``self.node``, unless an earlier one is still running."""
         if self._node is None or self._node._env is None:
             self._node = node
         if node is self._node:
@@ -169,7 +170,7 @@ class Host(SimNode["Node"]):
             if signal.SIGINT not in signals.received:
                 raise  # the real Ctrl-C
             status = -signal.SIGINT
-        except BaseException as error:  # noqa: BLE001 - part of the verdict
+        except BaseException as error:  # noqa: BLE001 - recorded as a failure of the run
             if not process.alive:
                 return
             has_worked = self._entry.name in _HAVE_STARTED and not self._has_lost_data
@@ -240,7 +241,11 @@ class Host(SimNode["Node"]):
 
 
 def _status_of(entry: EntryPoint, signals: Signals) -> int:
-    """Run the program. ``SystemExit`` with a status of failure is raised, unless a signal has asked for the exit."""
+    """Run the program, and return its exit status.
+
+    An exit with a non-zero status raises ``SystemExit``, and so fails the run. After SIGINT or SIGTERM such a status is
+    expected, and is returned instead.
+    """
     try:
         entry.run()
     except SystemExit as exit:

@@ -25,8 +25,12 @@ CHECK_EVERY_NS = 5 * SECOND
 # The packets and disk writes of upkeep are not marked as upkeep. So a check is repeated until it falls between them.
 RETRY_NS = 67 * MILLISECOND  # not in step with any heartbeat
 RETRIES_MAX = 30
-RUN_IN_NS = 2 * SHORT_NS  # simulated after each jump, so that all polls have seen the new time before the app does
-FREE_NS = 2 * RUN_IN_NS  # with a nearer deadline the world is not idle, so none passes unseen between two checks
+# A jump ends this long before a deadline. That time is simulated in full, so that the postponed upkeep timers run
+# before the app wakes up.
+RUN_IN_NS = 2 * SHORT_NS
+# The world is idle only if it has no deadline within this time. This is longer than ``CHECK_EVERY_NS``, so a check sees
+# each such deadline before it passes.
+FREE_NS = 2 * RUN_IN_NS
 # Garbage collection takes several rounds. So a long wait has several jumps, each a multiple of the idle time so far.
 JUMP_GROWTH = 4
 FIRST_JUMP_NS = 3600 * SECOND
@@ -45,13 +49,17 @@ class Skipper:
         self._next_check = 0
         self._retries = 0
         self._idle_since: int | None = None
-        self._landing = 0  # a jump is under way while this is in the future
+        self._landing = 0  # the time at which the planned jump ends; if that is not in the future, there is none
         self._members: list[int] = []  # the versions of all member tables at the last check
         self._deadline = 0  # the first deadline, as of the last check
         self._last_activity: object = None  # the result of ``_activity`` at the end of the last drive
 
     def drive(self, until: int | None, done: Callable[[], bool] | None, goal: int | None = None) -> bool:
-        """``goal`` is the end of the whole wait, if the caller stops at ``until`` only to check a condition."""
+        """Run until the time ``until`` or until ``done()``, and return whether ``done()`` became true.
+
+        ``run_until`` splits one wait into many short calls. It passes the end of the whole wait as ``goal``, so that
+        one jump can span several calls.
+        """
         if self._loop.has_ready or self._last_activity != self._activity():
             self._idle_since = None
             self._landing = 0
@@ -121,7 +129,11 @@ class Skipper:
 
 
 def _runtimes(marks: Sequence[Mark]) -> list[Runtime]:
-    """Return all running nodes. Their timers lead to them, however many a program has and wherever it keeps them."""
+    """Return the runtimes of all running nodes.
+
+    The world does not know every ``Node`` that a program creates. But each has an upkeep timer whose ``due_in`` is a
+    method of its runtime.
+    """
     from mesh.core.runtime import Runtime  # late, as a world need not have a mesh
 
     owners = (getattr(mark.due_in, "__self__", None) for mark in marks)
@@ -129,7 +141,10 @@ def _runtimes(marks: Sequence[Mark]) -> list[Runtime]:
 
 
 def _members_agree(runtimes: Sequence[Runtime]) -> bool:
-    """Whether each node knows which of its members run, and has the same logs as those."""
+    """Whether failure detection and replication have nothing left to do.
+
+    Each member that a node lists as present must be running, with the same logs. No other member may be running.
+    """
     digests = {runtime.identity.id: runtime.stack.logs.digest() for runtime in runtimes}
     for runtime in runtimes:
         for member in runtime.stack.swim.table:
@@ -140,4 +155,5 @@ def _members_agree(runtimes: Sequence[Runtime]) -> bool:
 
 
 def _extensions_agree(marks: Sequence[Mark]) -> bool:
+    """Whether every extension allows a jump. Consensus, for example, forbids one while a lease has no holder."""
     return all(idle.may_skip(marks) for idle in modules_named("idle"))

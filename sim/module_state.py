@@ -11,11 +11,14 @@ from typing import Any
 
 from sim.base.place import is_of_library
 
-VALUES_MAX = 2000  # compared in one global, the outermost first
+VALUES_MAX = 2000  # of the values that are nested in one global, only this number are compared, breadth first
 
 
 class ModuleState:
-    """Watches the module of ``function``, and the app's modules that it imports. ``changed`` has "module.name"."""
+    """Watches the module of ``function``, and the app's modules that it imports.
+
+    ``changed`` holds the globals that any call of ``compare`` has found changed, each as "module.name".
+    """
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._modules = _modules_of(function)

@@ -26,7 +26,7 @@ DiskFate = Literal["wiped", "replaced", "lying", "rotted", "dead"]
 
 POWER_CUT = (Fate.LOST, Fate.LOST, Fate.KEPT, Fate.KEPT, Fate.TORN)  # one is drawn for each unfinished write
 KILLED = (Fate.LOST, Fate.KEPT)  # the kernel survives a kill, so no write is torn
-SECRET = "the secret of a world"  # of the spawned nodes that are given no other way to admit members
+SECRET = "the secret of a world"  # the default for a node that is spawned without a secret, ``open`` or ``invite``
 
 
 class DiskDamage:
@@ -41,7 +41,9 @@ class DiskDamage:
         self.rotted: set[str] = set()  # the nodes on whose disk a record was damaged
         self.dead: set[str] = set()  # the nodes that never restart
         self.ended_programs: dict[str, list[tuple[int, Any]]] = {}  # those that ran on a damaged disk, with epochs
-        self.bridged: dict[tuple[str, object], int] = {}  # by space and log, how far a damaged node has folded it
+        # By space and log: the sequence number up to which a node with a damaged disk has replaced the log by a
+        # snapshot. Such a node need not wait for the others (``checkers/stability.py``).
+        self.bridged: dict[tuple[str, object], int] = {}
         self.on_loss: list[Callable[[SimNode[Any], DiskFate], None]] = []
 
     def record(self, node: SimNode[Any], fate: DiskFate) -> None:
@@ -148,7 +150,7 @@ class SimNode(Generic[P]):
 
     @property
     def owner(self) -> Process:
-        """What ``run_in`` adds its coroutine to. It is not a stable interface."""
+        """The process in which ``World.run_in`` runs its coroutine. It is not a stable interface."""
         assert self.process is not None
         return self.process
 
@@ -215,6 +217,10 @@ class SimNode(Generic[P]):
         return fault
 
     def _end(self, *, power: bool, fates: Sequence[Fate], kind: str) -> Fault:
+        """End the process abruptly. ``power`` is true for a power cut, and false for a kill.
+
+        Each disk write that is in progress gets one of ``fates``.
+        """
         process = self.process
         if process is None or not process.alive:
             raise ValueError(f"{self.name} does not run")
@@ -226,6 +232,7 @@ class SimNode(Generic[P]):
         fault.undo_with(self._undo_end)
         self._down = fault
         process.alive = False
+        # The disk is settled first, because ``process.end`` discards the list of unfinished writes.
         rng = self.machine.seed.stream(f"crash/{process.name}")
         for fate, count in settle_disk(process, rng, fates).items():
             self._world.count(f"disk.{fate.value}", count)
@@ -264,7 +271,9 @@ class SimNode(Generic[P]):
         down = self._down
         self._world.launch([self])
         if down is not None:
-            down.undo_with(lambda: None)  # another fault may have ended the new process while it started
+            # Removing a crash normally restarts a machine that is down. Another fault may have ended the new process
+            # while it started, and that must not be undone here.
+            down.undo_with(lambda: None)
             down.remove()
         self._world.count("restart")
 
@@ -398,7 +407,7 @@ class SimNode(Generic[P]):
         return fault
 
     def drift(self, parts_per_million: int) -> Fault:
-        """Make the wall clock run fast or slow."""
+        """Make the wall clock run fast or slow. ``remove`` restores its speed, but the error so far remains."""
         return self._clock_fault("drift", f"{self.name} by {parts_per_million} ppm", self._drifts, parts_per_million)
 
     def _clock_fault(self, kind: str, text: str, setting: Overrides, value: int) -> Fault:

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
     from mesh import Node
 
-    P = TypeVar("P", default=Node)
+    P = TypeVar("P", default=Node)  # the type of a world's program
     Q = TypeVar("Q")
 else:
     from typing import TypeVar

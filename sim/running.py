@@ -26,7 +26,8 @@ T = TypeVar("T")
 # By default ``run`` gives up only after both this time and this many steps, since a long sleep costs nothing.
 RUN_WITHIN_S = 3600.0
 RUN_STEPS = 20_000
-RUN_SKIPPED_NS = 10 * 365 * 86_400 * SECOND  # skipped time counts towards neither, and has this limit
+# Skipped idle time does not count towards ``RUN_WITHIN_S``. ``run`` also gives up once it has skipped this much.
+RUN_SKIPPED_NS = 10 * 365 * 86_400 * SECOND
 FIRST_POLL_NS = 10_000_000  # between two checks of ``run_until``, in its first second
 LATER_POLL_NS = 50_000_000
 IDLE_POLLS = 200  # while no code runs, the interval may grow to the time waited so far divided by this
@@ -172,6 +173,7 @@ class TimeControl:
         return task
 
     def _finish(self, task: asyncio.Task[Any], within: float | None) -> None:
+        """Advance time until ``task`` is done. Raises ``NotReached`` if it is too late, or if its process ends."""
         __tracebackhide__ = True
         began = self.loop.now
         steps_max = self.loop.steps + RUN_STEPS

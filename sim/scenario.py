@@ -26,7 +26,7 @@ from sim.world import World
 
 ScenarioFunction = Callable[..., object]
 
-SCRIPT_MARK = "::app,"  # in the name of a script that `gossamer sim app` runs
+SCRIPT_MARK = "::app,"  # a scenario with this in its name is made from a script by `gossamer sim app`
 SEED = "gossamer_seed"  # the parameter by which pytest passes the seed; the prefix avoids a clash with fixtures
 
 

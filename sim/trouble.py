@@ -62,6 +62,7 @@ class Trouble:
         return self._register(fault)
 
     def _register(self, fault: F) -> F:
+        """Give ``fault`` its key, such as "crash#2", and list it. It is muted if the plan leaves that key out."""
         same = sum(earlier.kind == fault.kind for earlier in self.faults)
         fault.key = self._naming or (fault.kind if same == 0 else f"{fault.kind}#{same + 1}")
         fault.began = self.loop.now
@@ -160,7 +161,7 @@ class Trouble:
         return fault
 
     def connections(self, one: Any, other: Any) -> list[SimConduit]:
-        """The ends that ``one`` has of its open connections with ``other``: those of nodes, and of sockets."""
+        """Return ``one``'s end of each open connection with ``other``, be it a link of a node or a socket of an app."""
         machines = [node.machine for node in self.nodes if node.name in names_of(one)]
         processes = [machine.process for machine in machines if machine.process is not None]
         processes += [self.loop.kernels.of(machine).process for machine in machines]

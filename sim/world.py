@@ -55,10 +55,10 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("gossamer.sim")
 
-LAN_LEAST_S = 0.0002
-LAN_MEAN_S = 0.0006
+LAN_LEAST_S = 0.0002  # the minimum delay of a packet
+LAN_MEAN_S = 0.0006  # the mean of the random delay that is added to it
 START_WITHIN_S = 60.0
-DATA = "data"
+DATA = "data"  # a node's data directory on its simulated disk
 
 __all__ = ["NeverFired", "NodeFailed", "NotReached", "Program", "World"]
 
@@ -98,7 +98,7 @@ class World(TimeControl, Trouble, Generic[P]):
     - ``order``: "fifo" runs ready tasks in order, for debugging.
     - ``signatures``: "ed25519" uses real signatures.
     - ``program``: runs on each machine instead of ``Node``.
-    - ``latency``: the minimum and mean delay of the network, in seconds.
+    - ``latency``: the minimum delay of a packet, and the mean of a random delay that is added to it, in seconds.
     - ``invited``: each node gets an invitation instead of the secret, as a writer or with ``spawn(role="reader")``.
     - ``skip_idle``: time jumps while only the upkeep of nodes runs. By default it does in a world with a ``host``.
     - ``disks``: each host has its own copy of the working directory, and a power cut loses what it has not synced.
@@ -305,8 +305,11 @@ class World(TimeControl, Trouble, Generic[P]):
         return self.admin.invite(name, role, self._now_ms, self._entropy, round(expires * 1000), replicas).text
 
     def revoke(self, name: str, *, at: SimNode[Any]) -> None:
-        """Do what ``gossamer revoke`` does on the machine of the running node ``at``, without letting time pass. So
-        writes count as far as ``at`` has them, or the running holders of a space that is not on all members."""
+        """Do what ``gossamer revoke`` does on the machine of the running node ``at``, without letting time pass.
+
+        The revoked member's writes stay valid as far as ``at`` has received them. In a space that only some members
+        hold, they stay valid as far as its running holders have received them.
+        """
         trust = at.inside.trust
         spaces = at.inside.spaces
 
@@ -505,7 +508,10 @@ class World(TimeControl, Trouble, Generic[P]):
             gc.enable()
 
     def _unwind(self, last: list[Process]) -> None:
-        """Run the ``finally`` blocks of the processes that ran last. They stay simulated, with hidden output."""
+        """Run the ``finally`` blocks of the processes in ``last``, which were alive when the world was closed.
+
+        That code still sees the simulated clock, files and sockets. Its output and logs are discarded.
+        """
         disabled = logging.root.manager.disable
         logging.disable()
         running = REPLACEMENTS.running
