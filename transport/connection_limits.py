@@ -1,7 +1,7 @@
 """Limits incoming connections until they are WebSockets, because any host can open sockets as fast as it likes.
 
 A connection passes two stages. Until its whole ClientHello has arrived it is *silent*, and costs only a descriptor.
-Then it is *upgrading*, through TLS and HTTP, for which Python takes 0.3 to 0.7 MB. It is closed unless it finishes
+Then it is *upgrading*, through TLS and HTTP, for which Python takes 300 to 700 kB. It is closed unless it finishes
 both within ``UPGRADE_S``.
 
 Each stage is bounded. A new connection evicts the oldest one from a full stage, once that has had ``GRACE_S``. An

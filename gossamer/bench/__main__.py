@@ -25,7 +25,7 @@ BENCHES = {
     "agents": "a call by capability, beside node.request and Ray",
     "tasks": "tasks through three processes, beside Ray, DBOS and Temporal",
     "task_release": "short and three-step tasks, beside another installation of gossamer",
-    "start_release": "time to a first write, and idle memory, beside an earlier release",
+    "start_release": "time to a first write, and idle memory, beside another installation of gossamer",
     "consensus": "linearizable puts, and a killed leader, beside etcd",
     "gateways": "processor time of an A2A call, beside a2a-sdk's own server",
     "bridges": "100,000 records into batched calls, beside the brokers' clients",
