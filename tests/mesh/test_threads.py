@@ -18,6 +18,7 @@ ARGUMENTS: dict[str, tuple[Any, ...]] = {
     "bridge": ("redis://127.0.0.1:1/0?stream=orders", "task:order"),
     "add": (Agent("a"),), "broadcast": (1,), "call": ("x",), "chaos_cut": ((),), "discard_letters": ("n",),
     "drop_space": ("s",), "explain_call": ("x",), "group": ("cooks",), "publish": ("orders", 1), "redeliver": ("1",),
+    "publish_many": ("orders", [1]),
     "request": ("n", "x"), "retire": ("n",), "send": ("n", 1), "store": ("jobs",), "stream": ("n", "x"),
     "subscribe": ("orders",), "wait_for_members": (1,), "import_a2a": ("http://127.0.0.1:9",),
     "import_mcp": ("http://127.0.0.1:9",), "remote": ("x",), "sign_token": ("x",), "submit": ("x",), "task": ("x",),

@@ -18,7 +18,7 @@ def test_callers_that_wait_for_the_other_clocks_continue_in_one_turn(cancels_fir
         await answered.wait()
         return {}
 
-    context = MagicMock(now_ms=lambda: 7, uptime_ms=lambda: 0, table=lambda name: {})
+    context = MagicMock(now_ms=lambda: 7, uptime_ms=lambda: 0, disk=MagicMock(table=lambda name: {}))
     client = MagicMock(poll=MagicMock(side_effect=poll))
     clock = SharedClock(context, client)
 
