@@ -272,6 +272,13 @@ def without_passwords(text: str, environment: MutableMapping[str, str]) -> str:
 def hide_passwords(text: str) -> str:
     """``text`` with ``HIDDEN`` for the password and the secret options of a URL. The URL may be malformed."""
     start, mark, query = text.partition("?")
+    user = re.search(r"://[^/:]*:", start)
+    if user and "@" in query:
+        try:
+            Url.parse(text)
+        except InvalidUrl:
+            # The ``?`` may be in the password, or the ``@`` in a secret option, so none of the rest is safe to show.
+            return text[: user.end()] + HIDDEN
     start = re.sub(r"(://[^/:]*):.*@", rf"\1:{HIDDEN}@", start, count=1)
     options = []
     for option in query.split("&"):

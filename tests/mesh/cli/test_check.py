@@ -50,3 +50,12 @@ def test_it_prints_no_password(url: str) -> None:
 def test_it_refuses_what_a_start_would(tmp_path: Path, wrong: str) -> None:
     done = process(Nodes(tmp_path).home, "up", "--check", wrong)
     assert done.returncode and not done.stdout and len(done.stderr.splitlines()) == 1, done
+
+
+@pytest.mark.parametrize("password", ["hun?ter", "?hunter", "hun?x=ter", "a/hun?ter", "a@hun?ter", "hun?token=a@ter"])
+def test_it_prints_no_password_that_has_a_question_mark(password: str) -> None:
+    assert hide_passwords(f"redis://u:{password}@a?token=hunter") == "redis://u:***"
+
+
+def test_it_prints_an_option_that_has_an_at_sign() -> None:
+    assert hide_passwords("amqp://u:hunter@a:1?queue=b@c&token=hun@ter") == "amqp://u:***@a:1?queue=b@c&token=***"
