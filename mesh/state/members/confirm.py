@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from mesh.base.errors import MeshError, NotConfirmed
 from mesh.base.messages import ConfirmAsk
 from mesh.protocol.effects import Slot
+from mesh.protocol.generations import read_stream
 from mesh.state.base.services import Services
 from mesh.state.members.majority import shortfall
 from mesh.state.members.quorum import Quorum, needed
@@ -211,8 +212,9 @@ class Confirmations:
         missing = [node for node in counted if node not in having]
         is_revoked = self._services.is_revoked or self._services.is_shut_out()
         is_alone = not self._services.network.table.others
+        title, _ = read_stream(stream)
         return NotConfirmed(
-            stream,
+            title,
             confirm.level,
             required,
             having,

@@ -15,6 +15,7 @@ from operator import attrgetter
 
 from crdt.core.blocks import DIGEST_BYTES, Read
 from crdt.engine.paging import Maps, blocks_in
+from mesh.protocol.generations import read_stream
 from mesh.state.base import records
 from mesh.state.replica.bundle import BundleWriter
 from mesh.transport.base import Cut, Put, Records, StorageFault
@@ -37,7 +38,7 @@ class StoredBlocks:
     def __init__(self, stream: str, disk: Callable[[], Records], damaged: set[bytes]) -> None:
         self.maps: Maps = {}  # the blocks of the base
         self.on_damage: Callable[[], None] = lambda: None  # called on the thread that finds the damage
-        self._stream = stream
+        self._title, _ = read_stream(stream)
         self._key = records.stream_key(stream)
         self._disk = disk
         self._damaged = damaged  # the keys of damaged blocks, shared by all spaces of the node
@@ -59,11 +60,11 @@ class StoredBlocks:
         if raw is not None:
             return raw
         if digest not in self._stored:
-            raise StorageFault(f"space {self._stream!r} has changed too much while it was being read: read it again")
+            raise StorageFault(f"space {self._title!r} has changed too much while it was being read: read it again")
         self._damaged.add(self._key + digest)
         self.on_damage()
         raise BlockDamaged(
-            f"some records of space {self._stream!r} are damaged on this disk. The node fetches them from other "
+            f"some records of space {self._title!r} are damaged on this disk. The node fetches them from other "
             "members; if it has none, restore a backup"
         )
 

@@ -327,7 +327,7 @@ class LogWriter:
         try:
             await self._services.journal.write([])  # waits for other records, and checks that the disk still works
         except StorageFault as fault:
-            raise SpaceReadOnly(self._state.name, str(fault)) from fault
+            raise SpaceReadOnly(self._state.title, str(fault)) from fault
 
     def _saved(self) -> asyncio.Future[None]:
         flush: asyncio.Future[None] = asyncio.get_running_loop().create_future()

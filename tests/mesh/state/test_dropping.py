@@ -6,11 +6,12 @@ import asyncio
 
 import pytest
 
-from mesh.base.errors import SpaceDropped, TooManySpaces
+from mesh.base.errors import NotConfirmed, SpaceDropped, SpaceReadOnly, TooManySpaces
 from mesh.protocol.effects import Ended
 from mesh.protocol.facts import Dropped, SpaceRemoved
 from mesh.protocol.generations import Generations, read_stream
 from mesh.state.base import records
+from mesh.transport.base import StorageFault
 from tests import inside
 from tests.mesh.state.bench import Peer, pair
 from tests.mesh.state.test_waiting import run
@@ -192,3 +193,23 @@ def test_what_was_written_since_says_that_it_was_dropped() -> None:
     b.crash()
     b = Peer(table, "b", b.disk)
     assert b.space("jobs").value == {"n": 5}
+
+
+@pytest.mark.parametrize("error", [NotConfirmed, SpaceReadOnly, StorageFault])
+def test_errors_name_a_reopened_space_as_the_program_does(error: type[Exception]) -> None:
+    table, a, b = pair()
+    a.space("jobs").counter("n").increment()
+    assert run(table, a.spaces.opened.drop("jobs"))
+    table.env.run_for(0.1)
+    table.isolate(b)
+    jobs = a.space("jobs")
+    jobs.counter("n").increment()
+    table.env.run_for(0.1)
+    with pytest.raises(error, match="'jobs'"):
+        if error is NotConfirmed:
+            run(table, jobs.confirm("all", timeout=0.2))
+        elif error is SpaceReadOnly:
+            a.disk.full = True
+            run(table, jobs.flush())
+        else:
+            inside.replica(jobs).state.base.blocks.read(bytes(16))
