@@ -52,7 +52,7 @@ def unpacked(ops: list[Any]) -> list[Op]:
         if type(op) is Additions:
             try:  # with the header of an array before them, msgspec finds their boundaries
                 elements = _split(b"\xdd" + op.count.to_bytes(4, "big") + op.elements)
-            except msgspec.MsgspecError as error:
+            except (msgspec.MsgspecError, RecursionError) as error:
                 raise InvalidBytes(f"packed elements that are none: {error}") from None
             out += [Put(op.path, bytes(element), True, ()) for element in elements]
         else:

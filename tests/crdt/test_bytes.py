@@ -314,3 +314,11 @@ def test_values_are_checked_together_as_one_by_one(raws: list[bytes]) -> None:
                 check_every_packed(raws)
         else:
             check_every_packed(raws)
+
+
+DEEP = b"\x91" * 200_000 + b"\x01"
+
+
+def test_deep_nesting_in_packed_additions_is_invalid() -> None:
+    with pytest.raises(InvalidBytes, match="packed elements"):
+        Change.from_items("x", 1, 1, item([16, "s", 2, b"\x01" + DEEP]), 1)
