@@ -236,6 +236,10 @@ def _sync_all(scheduler: Scheduler, original: Function) -> None:
     if files is None or files.disk is None:
         original()
         return
+    disk = _machine(scheduler).disk
+    if disk.lying:
+        disk.on_lie()
+        return
     with scheduler.loop.outside():
         files.disk.cache.sync_all()
 

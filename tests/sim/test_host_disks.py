@@ -442,3 +442,13 @@ def test_a_node_saves_a_blob_on_the_disk_of_its_host(tmp_path, monkeypatch):
         world.run_in(host, main())
         assert host.path("report.txt").read_bytes() == b"report"
     assert not [*tmp_path.iterdir()]
+
+
+def test_a_lying_disk_ignores_a_sync_of_all_files(project):
+    with World(0, disks=True) as world:
+        host = world.host("a")
+        with host.lying_disk():
+            on(world, host, write, "ab", "a")
+            on(world, host, os.sync)
+            host.crash("lost").remove()
+            assert on(world, host, Path("a").read_bytes) == b"of the project"
