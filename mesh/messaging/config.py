@@ -60,4 +60,5 @@ class MessagingConfig:
         if self.tries_max < 1 or self.dead_max < 1 or not 0 < self.retry_min_s <= self.retry_max_s:
             raise ValueError(f"need tries_max, dead_max >= 1 and 0 < retry_min_s <= retry_max_s, got {self}")
         if min(self.window_bytes, self.pending_frames_bytes_max, self.subscription_bytes_max) < 1 << 20:
-            raise ValueError(f"need window_bytes and pending_frames_bytes_max of at least 1 MiB, one frame, got {self}")
+            names = "window_bytes, pending_frames_bytes_max and subscription_bytes_max"
+            raise ValueError(f"need {names} of at least 1 MiB, one frame, got {self}")

@@ -275,3 +275,10 @@ def test_every_error_of_messages_says_what_became_of_it_and_what_to_do() -> None
 def test_what_a_peer_says_plays_no_tricks_on_a_terminal() -> None:
     said = str(failure(NOBODY, "sum", FAILED, encode_value("é\n\x1b]0;mine\x07\u202e")))
     assert said.endswith("é\n\\x1b]0;mine\\x07\\u202e")
+
+
+@pytest.mark.parametrize("name", ["window_bytes", "pending_frames_bytes_max", "subscription_bytes_max"])
+def test_the_error_names_a_buffer_that_is_too_small(name: str) -> None:
+    settings: dict[str, Any] = {name: 1}
+    with pytest.raises(ValueError, match=f"{name}.* at least 1 MiB"):
+        MessagingConfig(**settings)
