@@ -112,7 +112,7 @@ def taking_in_waits_on_handing_on() -> Iterator[None]:
         onward = Relayed(message.to, message.sender, message.number, message.hops - 1, message.box)
 
         def again() -> None:
-            if self._closed or self.delivery.relay._hand_on(onward, encode(onward), link.peer):
+            if self._is_closed or self.delivery.relay._hand_on(onward, encode(onward), link.peer):
                 link.consumed(lane, len(raw))
             else:
                 self.env.call_at(self.env.mono() + 10 * MILLISECOND, again)
