@@ -108,6 +108,7 @@ def fold_checkpoint(state: SpaceState, pending: PendingFold) -> Actions:
         is_current = state.folds.checkpoint is pending and not state.is_stale and not state.base.is_outdated
         state.folds.checkpoint = None
         if not (is_current and new.snapshot.clock == pending.cut.clock and _is_history(state, new.snapshot)):
+            state.folds.shrunk_at = 0  # a full volume needs another attempt, even if no further write arrives
             yield from base.drop(state, new)
             return
         pending.checkpoint.rebase(state.doc, new.snapshot.maps)

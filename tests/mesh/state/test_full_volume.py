@@ -36,7 +36,7 @@ from mesh.state.disk import space_budget
 from mesh.state.disk.journal import JournalEntry, merged, nothing
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.sqlite import SqliteStorage
-from mesh.state.replica import writer
+from mesh.state.replica import checkpoints, writer
 from tests.lan.lan import NEVER_S
 from tests.lan.test_kills import small_disk as small_disk
 from tests.mesh.extensions.backup.test_files import node_in
@@ -214,6 +214,24 @@ async def test_deleted_keys_free_a_volume_that_another_member_has_filled(
     async with node_in(small_disk / "a") as alone:
         assert (dict(photos(alone).items()), alone.register("keep").value) == (kept, "me")
     assert "damaged" not in caplog.text
+
+
+@pytest.mark.slow
+async def test_a_full_volume_is_folded_again_if_the_result_was_outdated(small_disk, tmp_path, caplog, monkeypatch):
+    """A rejected write outdates a fold that is running. Here the first fold at each position is outdated."""
+    is_history = checkpoints.is_history
+    tried = []
+
+    def is_second_try(state, snapshot):
+        attempt = (state, snapshot.clock)
+        tried.append(attempt)
+        return tried.count(attempt) > 1 and is_history(state, snapshot)
+
+    monkeypatch.setattr(checkpoints, "is_history", is_second_try)
+    await test_deleted_keys_free_a_volume_that_another_member_has_filled(
+        small_disk, tmp_path, "table", "other", caplog, monkeypatch
+    )
+    assert tried
 
 
 async def test_a_delete_that_frees_too_little_waits_for_the_next_one(small_disk: Path, tmp_path: Path, monkeypatch):
