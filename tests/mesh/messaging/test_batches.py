@@ -100,8 +100,8 @@ def test_a_slow_reader_catches_up_with_each_batch():
         world.run_in(host, main(host.node))
 
 
-async def test_a_batch_that_is_refused_publishes_nothing():
-    async with Node("ann", **LOCAL) as node, node.subscribe("a") as subscription:
+def test_a_batch_that_is_refused_publishes_nothing():
+    async def main(node, subscription):
         with pytest.raises(ValueRefused) as refused:
             await node.publish_many("a", [*range(3000), object()])
         assert refused.value.path.startswith("[3000]")
@@ -115,6 +115,12 @@ async def test_a_batch_that_is_refused_publishes_nothing():
             await node.publish_many("a", [bytes(limit // 64 - 200)] * 64, on_full="error")
         await node.publish("a", "last")
         assert [(await anext(subscription)).body for _ in range(2)] == [bytes(50_000), "last"]
+
+    # In real time, a slow machine would sign the queued message while the batch is being encoded.
+    with World(seed=1) as world:
+        (host,) = world.spawn(1)
+        subscription = world.run_in(host, host.node.subscribe("a").__aenter__())
+        world.run_in(host, main(host.node, subscription))
 
 
 @dataclass
