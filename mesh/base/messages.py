@@ -665,6 +665,27 @@ class TopicResume(LinkMessage, frozen=True, tag=86):
     more_after: SEQ
 
 
+class TopicCreditAsk(LinkMessage, frozen=True, tag=87):
+    """Asks how many more messages of the sender's topic log the receiver can take. It answers with ``TopicCredit``."""
+
+    relayed = True
+
+    origin: ORIGIN
+
+
+class TopicCredit(LinkMessage, frozen=True, tag=88):
+    """Flow control: the sender has the topic log up to ``received``.
+
+    ``credits`` has the pattern of each subscription that is being read, with the bytes that may follow for it.
+    """
+
+    relayed = True
+
+    origin: ORIGIN
+    received: SEQ
+    credits: Annotated[list[tuple[TEXT, NUMBER]], Meta(max_length=PATTERNS_MAX)]
+
+
 # -- messages of newer versions --------------------------------------------------------------------------------------
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate
 from typing import Literal, Protocol
 
@@ -78,12 +78,17 @@ class Publisher:
         self._timer: Timer | None = None
         self._behind: dict[NodeId, int] = {}  # neighbours whose lane is full, and since when
         self._waiting: deque[asyncio.Future[None]] = deque()  # callers that wait for space
-        self._is_closed = False
+        self.is_closed = False
 
     @property
     def pending(self) -> int:
         """The number of messages that are queued and not signed yet."""
         return len(self._items)
+
+    @property
+    def last(self) -> int:
+        """The sequence of the last message that was queued, or will be its sequence once it is signed."""
+        return self._next - 1 + len(self._items)
 
     def fill(self) -> tuple[int, int]:
         """The bytes that wait to be signed, and their limit."""
@@ -104,7 +109,7 @@ class Publisher:
             space: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting.append(space)
             await space
-        if self._is_closed:
+        if self.is_closed:
             raise Closed("node.publish()")
         items.append(item)
         self._bytes += size
@@ -122,32 +127,37 @@ class Publisher:
             at = now if urgent or self._has_lingered(now) else self._closed_ns + self._linger_ns
             self._timer = self._env.call_at(at, self._on_time)
 
-    async def publish_many(self, items: list[bytes], on_full: OnFull, urgent: bool) -> None:
-        """Take ``items`` as ``publish`` would one by one, except that ``PublishFull`` means that none was taken."""
-        if on_full == "error":
-            size = sum(map(len, items)) + ITEM_EXTRA * len(items)
-            if size > self._pending_max:
-                raise ValueError(
-                    f"these messages need {size} bytes, and the queue holds {self._pending_max}; none was published. "
-                    "Publish fewer at once, or with on_full='wait'"
-                )
-            if self._bytes + size > self._pending_max:
-                await self._env.sleep(0)
-                raise PublishFull(self._bytes, self._pending_max)
-            on_full = "wait"  # for the space that another task takes meanwhile
+    async def require_space(self, items: list[bytes]) -> None:
+        """Raise ``PublishFull`` unless the queue has space for all ``items``, or ``ValueError`` if it never will."""
+        size = sum(map(len, items)) + ITEM_EXTRA * len(items)
+        if size > self._pending_max:
+            raise ValueError(
+                f"these messages need {size} bytes, and the queue holds {self._pending_max}; none was published. "
+                "Publish fewer at once, or with on_full='wait'"
+            )
+        if self._bytes + size > self._pending_max:
+            await self._env.sleep(0)
+            raise PublishFull(self._bytes, self._pending_max)
+
+    def batches(self, items: list[bytes]) -> Iterator[list[bytes]]:
+        """Divide ``items`` into lists that each just fill a frame."""
         taken = 0
         while taken < len(items):
-            # Up to a frame of items joins the queue in one step. ``publish`` takes the last one, and decides for all.
-            run = items[taken : taken + self._items_max]
-            del run[_fitting(run, self._seal_bytes) + 1 :]
-            taken += len(run)
-            size = sum(map(len, run)) + ITEM_EXTRA * len(run)
-            if self._bytes + size <= self._pending_max and not self._is_closed:
-                self._items += run[:-1]
-                self._bytes += size - len(run[-1]) - ITEM_EXTRA
-                del run[:-1]
-            for item in run:
-                await self.publish(item, on_full, urgent)
+            batch = items[taken : taken + self._items_max]
+            del batch[_fitting(batch, self._seal_bytes) + 1 :]
+            taken += len(batch)
+            yield batch
+
+    async def publish_batch(self, batch: list[bytes], on_full: OnFull, urgent: bool) -> None:
+        """Queue one of ``batches``, as ``publish`` would item by item."""
+        size = sum(map(len, batch)) + ITEM_EXTRA * len(batch)
+        if self._bytes + size <= self._pending_max and not self.is_closed:
+            # The items join the queue in one step. ``publish`` takes the last one, and decides for all.
+            self._items += batch[:-1]
+            self._bytes += size - len(batch[-1]) - ITEM_EXTRA
+            batch = batch[-1:]
+        for item in batch:
+            await self.publish(item, on_full, urgent)
 
     def renew(self) -> None:
         """Continue in a new log, from the next frame on."""
@@ -159,7 +169,7 @@ class Publisher:
         """Sign the queued items even if the lanes are full, and accept no further ones."""
         while self._items:
             self._close_one()
-        self._is_closed = True
+        self.is_closed = True
         if self._timer is not None:
             self._timer.cancel()
         self._wake_callers()
@@ -180,7 +190,7 @@ class Publisher:
             self._close_one()
             self._closed_ns = now
         self._is_urgent &= bool(self._items)
-        if self._items and self._timer is None and not self._is_closed:
+        if self._items and self._timer is None and not self.is_closed:
             self._timer = self._env.call_at(now + self._linger_ns, self._on_time)
         if self._waiting and self._bytes * 2 <= self._pending_max:
             self._wake_callers()

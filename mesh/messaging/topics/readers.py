@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from heapq import nsmallest
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -14,7 +16,7 @@ from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
 from mesh.messaging.topics.envelopes import Envelopes
 from mesh.messaging.topics.pattern import ANY, Pattern
-from mesh.messaging.topics.subscription import Chunk, ReceivedItem, Subscription
+from mesh.messaging.topics.subscription import CREDIT_BYTES_MIN, Chunk, ReceivedItem, Subscription
 from mesh.protocol.reasons import DropReason
 from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import NodeId
@@ -67,6 +69,25 @@ class TopicReaders:
     def wants(self, topics: list[str] | None) -> bool:
         """Whether a subscription matches one of ``topics``. None stands for any topic."""
         return any(topics is None or any(map(Pattern(text).matches, topics)) for text in self.patterns())
+
+    def credits(self, publisher: NodeId, members: int) -> list[tuple[str, int]]:
+        """Return the pattern and the credit of each subscription that ``publisher`` should wait for."""
+        # All members may publish at once, and one more share is left for messages that use no credit.
+        share = max(CREDIT_BYTES_MIN, self._bytes_max // (members + 1))
+        now = self._mono()
+        credits = [
+            (reader.pattern.text, max(0, share - reader.queued_bytes_from(publisher)))
+            for reader in self._readers
+            if not reader.is_stalled(now) and self._may_know(publisher, reader.pattern.text)
+        ]
+        return nsmallest(PATTERNS_MAX, credits, key=itemgetter(1))
+
+    def _may_know(self, member: NodeId, pattern: str) -> bool:
+        """Whether ``member`` may learn of ``pattern``. One in a private namespace is only for its members."""
+        guard = self._guard
+        if guard is None or self._envelopes is None or not self._envelopes.cover(pattern):
+            return True
+        return guard.allows(member, guard.topic(pattern)._replace(access="read"))
 
     def fill(self) -> tuple[int, int]:
         """The most bytes that wait for one subscription, and their limit."""

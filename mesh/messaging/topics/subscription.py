@@ -17,12 +17,18 @@ from mesh.messaging.content.body import INVALID, decode_bodies
 from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, read_about
 from mesh.messaging.topics.pattern import TOPIC_BYTES_MAX, Pattern
 from mesh.protocol.reasons import DropReason
+from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.codec import VALUE_BYTES_MAX
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId, Origin
 
 ENTRY_BYTES = 160  # bytes of memory that a queued message costs beside its body
 READS_PER_TURN = 4096  # before the reader yields to the loop; more than arrive in one turn, so it can catch up
+CREDIT_BYTES_MIN = 256 << 10  # that a publisher may always have unread in a subscription: one full frame
+# Publishers stop waiting for a reader that has not returned for this time, and this much more for each message of its
+# last batch. Both are estimates.
+STALL_NS = 10 * SECOND
+STALL_PER_MESSAGE_NS = 50 * MILLISECOND
 
 log = escaping_logger("gossamer.topics")
 
@@ -95,7 +101,7 @@ class Subscription:
     ``dropped`` counts the messages that this reader is known to have missed: the oldest ones if it read too slowly,
     invalid ones, and those lost on the network, whatever their topic. Each matching message is read, queued or counted.
 
-    Internal: ``put``, ``lose``, ``end``, ``queued_bytes``.
+    Internal: ``put``, ``lose``, ``end``, ``queued_bytes``, ``queued_bytes_from``, ``is_stalled``.
     """
 
     _ends_with_node = True  # also in the blocking form
@@ -121,6 +127,9 @@ class Subscription:
         self._chunks: deque[Chunk] = deque()
         self._decoded: deque[TopicMessage] = deque()  # the unread messages of the chunks that were decoded
         self._size = 0  # of those chunks, which counts until they are read to their end
+        self._decoded_count = 0  # all messages that were ever decoded
+        self._batch_length = 0  # of the last list of ``batches``
+        self._progress: tuple[int, int] | None = None  # the messages read, and since when ``is_stalled`` has seen that
         self._waiter: asyncio.Future[None] | None = None
         self._is_open = False
         self._was_open = False
@@ -142,6 +151,24 @@ class Subscription:
     def queued_bytes(self) -> int:
         """The size of the unread messages."""
         return self._bytes
+
+    def queued_bytes_from(self, publisher: NodeId) -> int:
+        """The size of the messages of ``publisher`` that wait behind the frame that is being read."""
+        return sum(chunk.size for chunk in self._chunks if chunk.origin.node == publisher)
+
+    def is_stalled(self, now: int) -> bool:
+        """Whether messages have waited for too long without a read.
+
+        The time counts from the first call that sees them waiting, so that a read need not look at the clock.
+        """
+        read = self._decoded_count - len(self._decoded)
+        if not self._chunks:
+            self._progress = None
+            return False
+        if self._progress is None or self._progress[0] != read:
+            self._progress = (read, now)
+        _, since = self._progress
+        return now - since >= STALL_NS + STALL_PER_MESSAGE_NS * self._batch_length
 
     def lose(self, count: int) -> None:
         """Count ``count`` messages as lost on the network, whatever their topic. The node calls this."""
@@ -219,6 +246,7 @@ class Subscription:
                 batch.append(typed)
         if not self._decoded:
             self._release()  # so that the whole queue is free while the program works on the batch
+        self._batch_length = len(batch)
         return batch
 
     def _release(self) -> None:
@@ -243,6 +271,7 @@ class Subscription:
             if body is not INVALID
         ]
         self._decoded += valid
+        self._decoded_count += len(chunk.items)
         if len(valid) < len(bodies):
             self._skip(DropReason.INVALID_VALUE, len(bodies) - len(valid))
 

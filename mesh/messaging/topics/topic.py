@@ -35,6 +35,8 @@ from mesh.base.messages import (
     Have,
     IHave,
     Past,
+    TopicCredit,
+    TopicCreditAsk,
     TopicFetch,
     TopicOffer,
     TopicResume,
@@ -48,6 +50,7 @@ from mesh.messaging.content.body import encode_bodies, encode_body
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
 from mesh.messaging.topics.copies import DirectCopies
+from mesh.messaging.topics.credit import Credit
 from mesh.messaging.topics.direct_receiver import DirectReceiver
 from mesh.messaging.topics.direct_sender import DirectSender, Reach
 from mesh.messaging.topics.envelopes import Envelopes
@@ -154,6 +157,7 @@ class Topics:
             env, reach, self._subscribers, self._readers, self._logs, self._window, self._pass_over
         )
         self._publisher.route = self.direct.route
+        self._credit = Credit(env, reach, self._subscribers, self._readers, self._logs, self._publisher)
         self._checked: dict[str, None] = {}  # a cache of the topics on which this node may publish
         if guard is not None:
             guard.on_change.add(lambda added: self._checked.clear())
@@ -162,15 +166,14 @@ class Topics:
         # If this node has published before its first link: the last sequence that a neighbour has yet to fetch. Else 0.
         self._unheard = 0
         self._is_closed = False
-        self.publish_fill = self._publisher.fill
-        self.subscription_fill = self._readers.fill
-        self.early_fill = self._logs.fill
         self.handles: Handled = {
             Gone: self._on_gone,
             Past: self._on_past,
             TopicOffer: self._receiver.on_offer,
             TopicFetch: self._on_fetch,
             TopicResume: self._receiver.on_resume,
+            TopicCreditAsk: self._credit.on_ask,
+            TopicCredit: self._credit.on_credit,
         }
 
     @property
@@ -191,6 +194,18 @@ class Topics:
     def has_readers(self) -> bool:
         """Whether a subscription is open."""
         return self._readers.is_any
+
+    def publish_fill(self) -> tuple[int, int]:
+        """The bytes that wait to be signed, and their limit."""
+        return self._publisher.fill()
+
+    def subscription_fill(self) -> tuple[int, int]:
+        """The most bytes that wait for one subscription, and their limit."""
+        return self._readers.fill()
+
+    def early_fill(self) -> tuple[int, int]:
+        """The bytes of frames that wait for earlier ones, and their limit."""
+        return self._logs.fill()
 
     # -- the application's side --------------------------------------------------------------------------------------
 
@@ -221,7 +236,14 @@ class Topics:
             if self._envelopes is not None:
                 encoded = map(partial(_enveloped, self._envelopes, topic), encoded)
             items += encoded
-        await self._publisher.publish_many(items, on_full, urgent)
+        if on_full == "error":
+            await self._publisher.require_space(items)
+        cover = None if self._envelopes is None else self._envelopes.cover(topic)
+        for batch in self._publisher.batches(items):
+            if on_full == "wait":
+                await self._credit.spend(topic, cover or topic, batch)
+            # With "error", this waits only if another task has taken the space meanwhile.
+            await self._publisher.publish_batch(batch, "wait" if on_full == "error" else on_full, urgent)
 
     def _check_topic(self, topic: str) -> None:
         check_topic(topic)
@@ -456,6 +478,7 @@ class Topics:
         if log is self._logs.own:
             self._publisher.renew()
             self.direct.renew()
+            self._credit.renew()
             self._logs.renew(self.own_slot)
             self._emit(LogRenewed(log.slot.origin, self.own_slot.origin, "another signs with this node's key"))
 
@@ -475,6 +498,7 @@ class Topics:
     def members_changed(self) -> None:
         self._subscribers.members_changed()
         self.direct.members_changed()
+        self._credit.members_changed()
         self._copies.wake()
 
     def _on_fetch(self, peer: NodeId, fetch: TopicFetch) -> None:
