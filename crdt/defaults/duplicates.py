@@ -2,7 +2,8 @@
 
 A *copy* is what one replica wrote when it turned a plain value into a list, set, text or counter (``copies``).
 Of equal elements, that of the oldest copy stays: the *original*. The others are its *duplicates*. An element that the
-program removes is recorded as removed, since a copy that arrives later has it too.
+program removes is recorded as removed, since a copy that arrives later has it too. So is a key that the program deletes
+from a map in a list, since its duplicate may be removed before the delete arrives.
 
 Any replica may remove and move elements, since doing that twice changes nothing. Insertions and subtractions would add
 up, so only the author of a copy makes them.
@@ -12,25 +13,29 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter as Tally
-from collections.abc import Collection, Hashable, Iterable
+from collections.abc import Collection, Hashable, Iterable, Iterator
 from itertools import groupby
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
-from crdt.core.clock import INDEX_BITS
+from crdt.core.causal import Store
+from crdt.core.clock import INDEX_BITS, INDEX_MASK
 from crdt.core.errors import TypeClash
+from crdt.core.hlc import DEFAULT_STAMP
 from crdt.core.marks import key_for
-from crdt.core.path import Name, as_wire
+from crdt.core.path import Name, Route, as_wire
 from crdt.core.value import Value, canonical
 from crdt.defaults.copies import DefaultCopy
-from crdt.defaults.marks import mark_of, withdraw
+from crdt.defaults.marks import Keys, mark_of, withdraw
+from crdt.engine.tree import find
 from crdt.engine.writer import DocumentWriter
 from crdt.sequence.difference import difference
+from crdt.sequence.nested import REVIVED
 from crdt.types.counter import Counter, CounterStore
 from crdt.types.elements import names_in, remove_at
 from crdt.types.handle import HANDLES
-from crdt.types.map import Delete
+from crdt.types.map import Delete, MapStore, delete
 from crdt.types.objects import Map
 from crdt.types.register import RegisterStore, assign
 from crdt.types.text import Text
@@ -105,14 +110,30 @@ def _letter_tokens(text: str, oldest: str) -> list[Token]:
     return [token or (text, index) for index, token in enumerate(kept)]
 
 
-def _removed(doc: DocumentWriter, copies: list[DefaultCopy], missing: Iterable[Token]) -> set[Token]:
-    """Record the ``missing`` elements as removed, and return all removed elements.
+def _removable(copy: DefaultCopy, oldest: DefaultCopy) -> list[Token]:
+    """Return the tokens of the elements, and then one for each leaf of the dicts among them."""
+    tokens = _tokens(copy, oldest)
+    dicts = [(token, element) for token, element in zip(tokens, copy.elements, strict=True) if type(element) is dict]
+    return tokens + [(token, path) for token, entries in dicts for path in _leaf_paths(entries)]
 
-    The mark has one bit mask for each distinct value of the copies, with a bit for each element.
+
+def _leaf_paths(entries: dict[str, Value], above: Keys = ()) -> Iterator[Keys]:
+    """Yield the paths in a nested dict that lead to anything but a dict with entries."""
+    for key, entry in entries.items():
+        if entry and type(entry) is dict:
+            yield from _leaf_paths(entry, (*above, key))
+        else:
+            yield (*above, key)
+
+
+def _removed(doc: DocumentWriter, copies: list[DefaultCopy], missing: Iterable[Token]) -> set[Token]:
+    """Record the ``missing`` elements and leaves as removed, and return all that are removed.
+
+    The mark has one bit mask for each distinct value of the copies, with a bit for each of ``_removable``.
     """
     path = mark_of(copies[0].path, "removed")
     mark = doc.find(path, RegisterStore)
-    tokens_of = {key_for(copy.value): _tokens(copy, copies[0]) for copy in copies}
+    tokens_of = {key_for(copy.value): _removable(copy, copies[0]) for copy in copies}
     recorded: set[Token] = set()
     for _, _, raw in () if mark is None else mark.writes:
         for key, mask in _decode_masks(raw).items():
@@ -153,6 +174,16 @@ def _discard_elements(doc: DocumentWriter, copies: list[DefaultCopy], elements: 
             handle.discard(element)
 
 
+class _Leaf(NamedTuple):
+    """A place in a map that ``copy`` has inserted as the element ``name``. ``store`` is None if it was deleted."""
+
+    token: Token
+    copy: DefaultCopy
+    name: Name
+    path: Keys
+    store: Store | None
+
+
 class _SequenceMerger:
     """A list or a text, with the copies in it."""
 
@@ -161,25 +192,52 @@ class _SequenceMerger:
         self._copies = copies
         self._handle: Any = HANDLES[copies[0].kind](doc, copies[0].path)
         self._store = doc.find(self._handle._path, self._handle._store)
-        self._originals: dict[Token, Name] = {}
+        self._tokens: dict[Name, Token] = {}
         for copy in reversed(copies):
-            self._originals.update(zip(_tokens(copy, copies[0]), copy.names(), strict=True))
+            self._tokens.update(zip(copy.names(), _tokens(copy, copies[0]), strict=True))
+        self._originals = {token: name for name, token in self._tokens.items()}  # the oldest copy comes last, and wins
 
     def merge(self) -> None:
         shown = self._shown()
         missing = [token for token, name in self._originals.items() if name not in shown]
-        removed = _removed(self._doc, self._copies, missing)
+        leaves = list(self._leaves(shown))
+        # A revived map has only the writes that have survived its removal, so what it lacks was not deleted.
+        deleted = [leaf.token for leaf in leaves if leaf.store is None and self._store.content_of(leaf.name) != REVIVED]
+        removed = _removed(self._doc, self._copies, [*missing, *deleted])
+        for leaf in leaves:
+            if leaf.token in removed and self._is_as_copied(leaf):
+                delete(self._doc, Route((*self._handle._path, leaf.name, *leaf.path)))
         for copy in self._copies[1:]:
-            pairs = zip(copy.names(), _tokens(copy, self._copies[0]), strict=True)
+            originals = {name: self._originals[self._tokens[name]] for name in copy.names()}
             # From the name of each duplicate to the name of its original.
-            duplicates = {name: self._originals[token] for name, token in pairs if self._originals[token] != name}
+            duplicates = {name: original for name, original in originals.items() if original != name}
             if copy.kind == "list" and not shown.keys().isdisjoint(duplicates):
                 self._move_elements(copy, duplicates)
-                duplicates = self._carry_edits(copy, duplicates)
+                duplicates = self._carry_edits(copy, duplicates, removed)
             elif copy.kind == "text" and copy.actor == self._doc.actor and duplicates and shown:
                 self._move_letters(copy, duplicates)
             self.erase(duplicates)
         self.erase([name for token, name in self._originals.items() if token in removed and name in shown])
+
+    def _leaves(self, shown: Collection[Name]) -> Iterator[_Leaf]:
+        """Yield the leaves of the visible maps in all copies."""
+        for copy in self._copies:
+            for name, initial in zip(copy.names(), copy.elements, strict=True):
+                if type(initial) is not dict or name not in shown:
+                    continue
+                for path in _leaf_paths(initial):
+                    parent = find(self._store, (name, *path[:-1]), MapStore)
+                    store = None if parent is None else parent.shown(path[-1])
+                    yield _Leaf((self._tokens[name], path), copy, name, path, store)
+
+    def _is_as_copied(self, leaf: _Leaf) -> bool:
+        """Whether a leaf has only what its copy wrote. A write of the program survives a delete."""
+        if leaf.store is None:
+            return False
+        if type(leaf.store) is RegisterStore and all(stamp == DEFAULT_STAMP for _, stamp, _ in leaf.store.writes):
+            return True  # an empty list or dict, whose weak write is repeated after the copy's mark
+        author = self._doc.actors.indices[leaf.copy.actor]
+        return all(dot & INDEX_MASK == author and dot >> INDEX_BITS < leaf.copy.seq for dot in leaf.store.dots())
 
     def _shown(self) -> dict[Name, int]:
         """Return the index of each visible element."""
@@ -221,16 +279,19 @@ class _SequenceMerger:
             target = len(shown) if original is None else self._index(original)
             self._handle.move(source, target - 1 if source < target else target)
 
-    def _carry_edits(self, copy: DefaultCopy, duplicates: dict[Name, Name]) -> dict[Name, Name]:
+    def _carry_edits(self, copy: DefaultCopy, duplicates: dict[Name, Name], removed: set[Token]) -> dict[Name, Name]:
         """Repeat the edits of the maps in ``copy`` on their originals. Return the duplicates that may be removed."""
         shown = self._shown()
         spare = dict(duplicates)
         for name, initial in zip(copy.names(), copy.elements, strict=True):
             if type(initial) is not dict or name not in shown or duplicates.get(name) not in shown:
                 continue
+            # A deleted leaf that is there was written again, which is an edit even if it has its initial value.
+            deleted = {path for path in _leaf_paths(initial) if (self._tokens[name], path) in removed}
             try:
                 with self._doc.together():
-                    _carry(self._handle.map(shown[duplicates[name]]), initial, self._handle.map(shown[name]))
+                    original = self._handle.map(shown[duplicates[name]])
+                    _carry(original, _without(initial, deleted), self._handle.map(shown[name]))
             except TypeClash:  # an edit of anything but a register cannot be repeated
                 del spare[name]
         return spare
@@ -251,12 +312,21 @@ class _SequenceMerger:
             remove_at(self._handle, [shown[name] for name in names if name in shown])
 
 
+def _without(entries: dict[str, Value], paths: set[Keys], above: Keys = ()) -> dict[str, Value]:
+    """Return a copy of a nested dict that lacks the entries at ``paths``."""
+    return {
+        key: _without(entry, paths, (*above, key)) if type(entry) is dict else entry
+        for key, entry in entries.items()
+        if (*above, key) not in paths
+    }
+
+
 def _carry(original: Map, initial: dict[str, Value], edited: Map) -> None:
-    """Write to ``original`` each entry of ``edited`` that differs from ``initial``. Deletions are not repeated."""
+    """Write to ``original`` each entry of ``edited`` that differs from ``initial``."""
     for key, value in edited.items():
         if key in initial and value == initial[key]:
             continue
-        if type(value) is dict and type(initial.get(key)) is dict:
+        if type(edited._shown(key)) is MapStore and type(initial.get(key)) is dict:
             _carry(original.map(key), initial[key], edited.map(key))
         else:
             original[key] = edited.register(key).value

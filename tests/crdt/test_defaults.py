@@ -97,6 +97,63 @@ def test_two_first_edits_of_a_list_keep_their_places(actors, by_snapshot, edit):
     assert ann.list("columns") == [*expected, "last"]
 
 
+CARD = {"id": 1, "due": "today", "tags": ["new"], "notes": [], "shop": {"name": "?", "open": True}}
+
+
+@hypothesis_settings(max_examples=hypothesis_settings.default.max_examples // 3)
+@given(st.randoms(use_true_random=True), st.booleans())
+def test_a_key_that_is_deleted_from_an_item_of_a_default_stays_deleted(rng, by_snapshot):
+    """No replica writes a key, so a plain dict says which remain."""
+    docs = [declaring(actor, {"cards": [CARD]}) for actor in rng.sample("abcd", 4)]
+    expected = deepcopy(CARD)
+    for doc in docs:
+        doc.list("cards").append("last")
+    for _ in range(8):
+        doc, other = rng.sample(docs, 2)
+        card = doc.list("cards").map(0)
+        key = rng.choice(["due", "tags", "notes", "shop", "name"])
+        if rng.random() < 0.5:
+            send(other, doc, by_snapshot)
+        elif key == "name":
+            card.map("shop").delete(key)
+            expected.get("shop", {}).pop(key, None)
+        else:
+            card.delete(key)
+            expected.pop(key, None)
+    sync(*docs, by_snapshot=by_snapshot)
+    assert [card for card in docs[0].list("cards") if card != "last"] == [expected]
+
+
+@either_order
+@pytest.mark.parametrize("is_merged_meanwhile", [False, True])
+@pytest.mark.parametrize(
+    ("edit", "other_edit"),
+    [
+        (lambda card: card.delete("due"), lambda card: card.update(id=2)),
+        (lambda card: card.delete("due"), lambda card: card.update(due="never")),
+        (lambda card: card.delete("shop"), lambda card: card.map("shop").update(name="Tea")),
+        (lambda card: card.list("tags").clear(), lambda card: card.delete("due")),
+        (lambda card: card.update(due=card.pop("due")), lambda card: card.update(id=2)),
+        (lambda card: card.update(shop=card.pop("shop")), lambda card: card.update(id=2)),
+        (lambda card: (card.delete("shop"), card.map("shop").update(name="?")), lambda card: card.update(id=2)),
+    ],
+)
+def test_deletes_in_the_copies_of_an_item_merge_like_those_in_one_item(actors, is_merged_meanwhile, edit, other_edit):
+    def merged(ann, bob):
+        ann.list("cards").append("last")
+        bob.list("cards").append("last")
+        if is_merged_meanwhile:
+            send(ann, bob)
+        edit(ann.list("cards").map(0))
+        other_edit(bob.list("cards").map(0))
+        sync(ann, bob)
+        return ann.value
+
+    with_copies = [declaring(actor, {"cards": [CARD]}) for actor in actors]
+    with_one_item = [Document.from_value({"cards": [CARD]}, actor=actor) for actor in actors]
+    assert merged(*with_copies) == merged(*with_one_item)
+
+
 @either_order
 def test_a_later_version_adds_its_defaults_and_doubles_none(actors):
     old = declaring(actors[0])
