@@ -199,7 +199,10 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
                 except (CrdtError, ValueError, OverflowError):
                     _checked(Change(actor, seq, hlc, item))
                     raise
-                changes.append(Change(actor, seq, hlc, item, NO_NEEDS, source, at))
+                # Snapshots hold no greater timestamp, but a later absolute step hides one from the check at the end.
+                # Members of 0.4 store such a frame, so refusing it would cut off all changes that depend on it.
+                stamp = hlc if hlc <= HLC_MAX else HLC_MAX
+                changes.append(Change(actor, seq, stamp, item, NO_NEEDS, source, at))
                 seq += 1
             else:
                 changes.append(_checked(Change(actor, seq, hlc, item, NO_NEEDS, source, at)))

@@ -9,11 +9,12 @@ from typing import Any
 
 import msgpack
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from crdt import Change, CrdtError, Document, InvalidBytes, UnknownOperation
 from crdt.core import value as module
+from crdt.core.hlc import HLC_MAX
 from crdt.core.value import check_every_packed, check_packed, pack, unpack
 from tests.crdt.steps import lines_run
 from tests.laws import require_sound, state
@@ -149,6 +150,30 @@ def item(*ops: Any, deps: Any = 0, names: list[str] | None = None) -> bytes:
 def test_changes_no_correct_replica_writes_are_refused(body: bytes) -> None:
     with pytest.raises(InvalidBytes):
         Change.from_items("x", 1, 1, body, 1)
+
+
+@given(st.lists(st.tuples(st.sampled_from([0, 1, HLC_MAX]), st.booleans(), st.integers(1, 2)), max_size=4))
+@example([(HLC_MAX, False, 1), (HLC_MAX, False, 1), (1, True, 1)])
+def test_the_timestamps_of_an_accepted_frame_fit_a_change_and_a_snapshot(later: list[tuple[int, bool, int]]) -> None:
+    """Which frames are accepted is fixed, since members of 0.4 store and relay them."""
+    items = [[0, 0, [[4, "first", b"\x01", []]]]]
+    stamp = 2
+    is_valid = True
+    for at, (step, is_absolute, count) in enumerate(later):
+        items.append([0, step, [[4, f"k{at}", b"\x01", []]] * count, [], is_absolute])
+        stamp = step if is_absolute else stamp + step
+        if stamp > HLC_MAX and (count > 1 or at == len(later) - 1):
+            is_valid = False
+    body = msgpack.packb(items)
+    if not is_valid:
+        with pytest.raises(InvalidBytes):
+            Change.from_items("x", 1, 2, body, len(items))
+        return
+    changes = Change.from_items("x", 1, 2, body, len(items))
+    doc = Document("a")
+    doc.apply(changes)
+    assert [Change.decode(change.encode()) for change in changes] == changes
+    assert Document.load(doc.snapshot(), "b").digest() == doc.digest()
 
 
 def test_a_newer_operation_stalls_loudly() -> None:
