@@ -16,14 +16,16 @@ from __future__ import annotations
 
 import hashlib
 import zlib
+from array import array
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from heapq import merge
-from itertools import groupby
+from itertools import accumulate, groupby
 from operator import attrgetter
-from typing import Annotated, Any, NamedTuple, TypeAlias
+from sys import getsizeof
+from typing import Annotated, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -38,8 +40,9 @@ BLOCK_BYTES = 128 << 10  # of bodies; a block ends when it reaches this size
 # from a decompression bomb.
 COMPRESSED_BYTES_MAX = 4 << 20
 DIGEST_BYTES = 16
-CACHED_MIN = 2  # items that a cache keeps even above its limit, enough for the keys and the bodies of one block
-OBJECT_BYTES = 64  # what a key or a body takes in memory besides its content
+CACHED_MIN = 2  # blocks that a cache keeps even above its limit, enough for a record and its mark
+ITEM_BYTES = 200  # what a block in a cache takes in memory besides its parts
+SEPARATOR = "\ud800"  # between the keys in a cache. No key has it, since UTF-8 cannot encode a lone surrogate
 
 LIVE = 1  # the flag of an entry that has a visible value
 NOTABLE = 2  # it has garbage, a conflict or a bounded counter. Searches for those skip all other entries
@@ -84,13 +87,14 @@ class Contents(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=
     flags: bytes
     compressed: bytes
 
-    def bodies(self) -> list[bytes]:
-        """Decompress and return the body of each key. Raises ``zlib.error`` and msgspec's errors."""
-        limit = max(COMPRESSED_BYTES_MAX, len(self.compressed))
-        return _decode_bodies(zlib.decompressobj().decompress(self.compressed, limit))
-
     def entries(self) -> Iterator[BlockEntry]:
-        return map(BlockEntry, map(position_of, self.keys), self.keys, self.flags, self.bodies())
+        return map(BlockEntry, map(position_of, self.keys), self.keys, self.flags, _bodies_in(self.compressed))
+
+
+def _bodies_in(compressed: bytes) -> list[bytes]:
+    """Decompress and return the body of each key. Raises ``zlib.error`` and msgspec's errors."""
+    limit = max(COMPRESSED_BYTES_MAX, len(compressed))
+    return _decode_bodies(zlib.decompressobj().decompress(compressed, limit))
 
 
 def index_at(blocks: Sequence[Block], position: bytes) -> int:
@@ -107,7 +111,7 @@ def checked_entries(block: Block, raw: bytes) -> list[BlockEntry]:
     """Return the entries of a peer's block. Raises ``InvalidBytes`` unless ``raw`` is valid and matches ``block``."""
     try:
         contents = _decode_contents(raw)
-        bodies = contents.bodies()
+        bodies = _bodies_in(contents.compressed)
     except (msgspec.MsgspecError, zlib.error, ValueError) as error:
         raise InvalidBytes(f"bytes that are no block: {error}") from None
     positions = [*map(position_of, contents.keys)]
@@ -215,6 +219,15 @@ def _describe(entries: list[BlockEntry], flags: bytes, raw: bytes) -> Block:
     return Block(entries[0].position, entries[-1].position, len(entries), live, is_notable, len(raw), digest)
 
 
+class _Cached(NamedTuple):
+    """A block in a cache. Its keys are one string, and so are its bodies, which saves over a third of the memory."""
+
+    keys: str  # with a ``SEPARATOR`` before and after each
+    flags: bytes
+    bodies: bytes  # compressed until the first is needed
+    starts: Sequence[int] = ()  # from then on: where each body starts, and where the last one ends
+
+
 class BlockCache:
     """Keeps about ``bytes_max`` of decoded blocks. Beyond that, the least recently used are dropped.
 
@@ -225,38 +238,53 @@ class BlockCache:
     def __init__(self, bytes_max: int = 0) -> None:
         self.size = 0
         self._bytes_max = bytes_max
-        self._items: OrderedDict[object, tuple[Any, int]] = OrderedDict()  # each value with its size
+        self._items: OrderedDict[bytes, _Cached] = OrderedDict()  # by digest
 
-    def contents(self, block: Block, read: Read) -> Contents:
-        contents: Contents | None = self._get(block.digest)
-        if contents is None:
-            contents = _decode_contents(read(block.digest))
-            self._put(block.digest, contents, block.size + OBJECT_BYTES * block.count)
-        return contents
+    def keys(self, block: Block, read: Read, flag: int = 0) -> list[str]:
+        """Return the keys of a block. With ``flag``, those that have it."""
+        cached = self._get(block.digest, read)
+        keys = cached.keys.split(SEPARATOR)[1:-1]
+        return [key for key, flags in zip(keys, cached.flags, strict=True) if flags & flag] if flag else keys
 
-    def bodies(self, block: Block, contents: Contents) -> list[bytes]:
-        bodies: list[bytes] | None = self._get((block.digest,))
-        if bodies is None:
-            bodies = contents.bodies()
-            self._put((block.digest,), bodies, sum(map(len, bodies)) + OBJECT_BYTES * block.count)
-        return bodies
-
-    def _get(self, name: object) -> Any:
-        try:
-            self._items.move_to_end(name)
-            value, _ = self._items[name]
-        except KeyError:
+    def body(self, block: Block, read: Read, key: str) -> bytes | None:
+        """Return the body of ``key``, or None if the block lacks it."""
+        keys, flags, bodies, starts = self._get(block.digest, read)
+        found = keys.find(SEPARATOR + key + SEPARATOR)
+        if found < 0:
             return None
-        return value
+        if not starts:
+            inflated = _bodies_in(bodies)
+            bodies = b"".join(inflated)
+            starts = array("I", accumulate(map(len, inflated), initial=0))
+            self._put(block.digest, _Cached(keys, flags, bodies, starts))
+        at = keys.count(SEPARATOR, 0, found)
+        return bodies[starts[at] : starts[at + 1]]
 
-    def _put(self, name: object, value: object, size: int) -> None:
-        item = (value, size)
-        if self._items.setdefault(name, item) is item:
-            self.size += size
+    def _get(self, digest: bytes, read: Read) -> _Cached:
+        try:
+            self._items.move_to_end(digest)
+            return self._items[digest]
+        except KeyError:
+            pass
+        contents = _decode_contents(read(digest))
+        cached = _Cached(SEPARATOR.join(["", *contents.keys, ""]), contents.flags, contents.compressed)
+        self._put(digest, cached)
+        return cached
+
+    def _put(self, digest: bytes, cached: _Cached) -> None:
+        replaced = self._items.pop(digest, None)
+        if replaced is not None:
+            self.size -= _size_of(replaced)
+        if self._items.setdefault(digest, cached) is cached:
+            self.size += _size_of(cached)
         with suppress(KeyError):
             while self.size > self._bytes_max and len(self._items) > CACHED_MIN:
-                _, (_, freed) = self._items.popitem(last=False)
-                self.size -= freed
+                _, dropped = self._items.popitem(last=False)
+                self.size -= _size_of(dropped)
+
+
+def _size_of(cached: _Cached) -> int:
+    return ITEM_BYTES + sum(map(getsizeof, cached))
 
 
 _first = attrgetter("first")

@@ -125,22 +125,16 @@ class Paged(MutableMapping[str, Slot]):
 
     def _body(self, key: str) -> bytes | None:
         blocks = self.blocks
+        if not blocks or not isinstance(key, str):
+            return None
         try:
             position = position_of(key)
-        except (TypeError, ValueError, OverflowError):  # no map has such a key
-            return None
-        if not blocks or position > blocks[-1].last:
+        except (TypeError, ValueError):  # no map has such a key
             return None
         block = blocks[index_at(blocks, position)]
         if not block.first <= position <= block.last:
             return None
-        cache = self.pager.cache
-        contents = cache.contents(block, self.pager.read)
-        try:
-            at = contents.keys.index(key)
-        except ValueError:
-            return None
-        return cache.bodies(block, contents)[at]
+        return self.pager.cache.body(block, self.pager.read, key)
 
     def pin(self, key: str) -> None:
         """Keep the objects under ``key`` in memory, since an operation is about to change them."""
@@ -212,10 +206,7 @@ class Paged(MutableMapping[str, Slot]):
             block = self._block_from(start, flag)  # by position, since the blocks may be replaced between two keys
             if block is None or block.first >= end:
                 return
-            contents = self.pager.cache.contents(block, self.pager.read)
-            keys = contents.keys
-            if flag:
-                keys = [key for key, flags in zip(keys, contents.flags, strict=True) if flags & flag]
+            keys = self.pager.cache.keys(block, self.pager.read, flag)
             if block.first < start or block.last >= end:
                 keys = [key for key in keys if start <= position_of(key) < end]
             yield from keys
