@@ -57,7 +57,7 @@ class StateConfig:
     join_inline_bytes: int = 128 << 10
     # Bytes of memory for the parts of large tables and maps that were read lately, in all spaces. The least recently
     # used are dropped first, and read from disk again. The index of each large table may take an eighth of it more.
-    cache_bytes_max: int = 32 << 20
+    cache_bytes_max: int = 64 << 20
     # The largest snapshot that is accepted from a peer, in bytes. The format allows 4 GiB.
     snapshot_bytes_max: int = 1 << 30
     # Seconds between requests to a member for what is on its disk, while compaction waits for that.

@@ -1,7 +1,8 @@
 """Maps in blocks: whatever is done to them, they equal the same maps in memory. Blocks of peers are checked."""
 
+import tracemalloc
 import zlib
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from random import Random
@@ -18,6 +19,7 @@ from crdt.core.errors import CrdtError
 from crdt.engine import paging
 from crdt.engine.paging import Checkpoint, blocks_in
 from crdt.tables.index_keys import key_of
+from mesh.base.state_config import StateConfig
 from mesh.state.replica.snapshot import Snapshot
 from mesh.transport.spool import Spool
 from tests import inside
@@ -137,6 +139,44 @@ def test_a_cache_keeps_no_more_than_its_limit(monkeypatch):
     doc.pager.cache = BlockCache(5000)
     assert doc.map("m").value == {str(number): number for number in range(400)}
     assert 2500 < doc.pager.cache.size <= 5000
+
+
+@given(st.sets(st.text("a\0é\uffff😀", max_size=3), min_size=4), st.text("a\0é\ud800😀", max_size=3))
+def test_a_block_has_only_its_own_keys(keys, other):
+    doc, disk = Document("ann"), {}
+    plain = {key: number for number, key in enumerate(keys)}
+    doc.map("m").update(plain)
+    paged = in_blocks(doc, disk).document("ann", disk.__getitem__).map("m")
+    for key in (*keys, other, "\ud800".join(paged.keys()[:2]), 1, None, b"a"):
+        assert paged.get(key) == plain.get(key)
+
+
+@dataclass
+class Card:
+    title: str
+    column: str
+    rank: int
+    done: bool = False
+
+
+def test_the_cache_of_a_node_holds_a_table_of_150_000_records(monkeypatch):
+    """At a fiftieth of the size. A read takes several times as long if it has to inflate its blocks again."""
+    monkeypatch.undo()
+    doc, disk, read = Document("a" * 65, lambda: 1_800_000_000_000), {}, []
+    cards = {f"c{number}": Card(f"Card {number}", f"k{number // 10}", number) for number in range(3000)}
+    doc.table("cards", Card).update(cards)
+    doc = in_blocks(doc, disk).document("bob", lambda digest: read.append(digest) or disk[digest])
+    doc.pager.cache = BlockCache(StateConfig().cache_bytes_max // 50)
+    table = doc.table("cards", Card)
+    ids = Random(0).sample(sorted(cards), 500)
+    tracemalloc.start()
+    try:
+        assert all(table[id] == cards[id] for id in ids)
+        used, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert len(read) == len(set(read))
+    assert doc.pager.cache.size == pytest.approx(used, rel=0.1)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
