@@ -56,15 +56,17 @@ class QueryPlan:
                 spans.append(KeySpan(column, key, key + b"\0"))
                 if is_exact(wanted, key):
                     del unanswered[field]
-        sizes = {span: database.size_of(span) for span in spans}
-        self._spans = sorted(spans, key=sizes.__getitem__)  # the narrowest is walked
-        self._candidates = min(sizes.values(), default=database.totals.valid)  # at most this many records match
+        self._spans = sorted(spans, key=database.size_of) if len(spans) > 1 else spans  # the narrowest is walked
         self._rest = replace(query, conditions=unanswered)  # what must be checked on the records
+
+    def _count_candidates(self) -> int:
+        """At most this many records match."""
+        return self._database.size_of(self._spans[0]) if self._spans else self._database.totals.valid
 
     def count(self) -> int:
         if self._rest.conditions:
             return sum(1 for _ in self._matching(self._database.ids(self._spans)))
-        return self._candidates if len(self._spans) <= 1 else self._database.count(self._spans)
+        return self._count_candidates() if len(self._spans) <= 1 else self._database.count(self._spans)
 
     def values(self, field: str) -> list[Any]:
         """The values of ``field`` in the records that match, in the order of their ids."""
@@ -105,7 +107,7 @@ class QueryPlan:
         others = [span for span in self._spans if span.column != column]
         along = None if column is None else next(iter(own), KeySpan(column, b"", END))
         rows = self._database.walk(along, others, query.is_descending)
-        walked = (id for id, is_candidate, *_ in islice(rows, self._candidates) if is_candidate)
+        walked = (id for id, is_candidate, *_ in islice(rows, self._count_candidates()) if is_candidate)
         ids = list(islice(self._matching(walked), query.end))
         is_complete = len(ids) == query.end or next(rows, None) is None
         return ids[query.offset :] if is_complete else None
