@@ -396,7 +396,10 @@ class Document(Intake, Objects):
         ``collect_garbage``, and its ``bytes`` in a snapshot.
         """
         self._require_committed()
-        kept_count, kept_bytes = (0, 0) if self._history is None else self._history.weight()
+        kept_count = 0
+        kept_bytes = 0
+        if self._history is not None:
+            kept_count, kept_bytes = self._history.weight()
         paged = {path: store.paged for path, store in pageable_maps(self._root) if store.paged is not None}
         trunk = trunk_of(self._root, list(paged))
         keys = snapshots.weights(self._root, trunk, self.actors, self._clock)

@@ -76,10 +76,10 @@ def with_parts(given: Any, parts: dict[Keys, Made]) -> Any:
     top = {None: given}
     for keys, made in parts.items():
         place: Any = top
-        *above, last = (None, *keys)
-        for key in above:
+        path = (None, *keys)
+        for key in path[:-1]:
             place = place.setdefault(key, {}) if isinstance(place, dict) else place[key]
-        place[last] = made.value
+        place[path[-1]] = made.value
     return top[None]
 
 

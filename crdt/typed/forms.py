@@ -192,7 +192,8 @@ class _Parser:
             form.kind = "list"
             form.parts = [self._form(arguments[0] if arguments else Any)]
         elif cls in MAPPINGS:
-            keys, values, *_ = (*arguments, Any, Any)
+            keys = arguments[0] if arguments else Any
+            values = arguments[1] if len(arguments) > 1 else Any
             form.kind = "dict"
             form.parts = [self._form(keys), self._form(values)]
             form.is_foreign = cls in (Counter, OrderedDict, defaultdict)
