@@ -44,7 +44,7 @@ def with_first_counted(items, number):
 EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
 FIELDS = {
     "title": Field(str, "new", [lambda _, n: f"t{n}", lambda *_: ""]),
-    "price": Field(Decimal, Decimal("0.10"), [lambda _, n: Decimal(n) / 100]),
+    "price": Field(Decimal, Decimal("0.10"), [lambda _, n: Decimal(n).scaleb(-2)]),
     "due": Field(datetime | None, None, [lambda _, n: EPOCH + timedelta(seconds=n), lambda *_: None]),
     "owner": Field(UUID, UUID(int=0), [lambda _, n: UUID(int=n)]),
     "colour": Field(Colour, Colour.RED, [lambda old, _: Colour(1 - old.value)]),
