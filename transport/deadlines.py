@@ -12,14 +12,24 @@ from contextlib import AbstractAsyncContextManager
 from contextvars import Context
 from heapq import heapify, heappop, heappush
 from math import inf
-from typing import Any, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from .base import Env
 from .tasks import OBSERVER
 
 STALE_MIN = 128  # rows of ended blocks are removed when they outnumber the others by this many
 
-Timeout: TypeAlias = Callable[[float | None], AbstractAsyncContextManager[object]]
+
+class Limit(Protocol):
+    """An open block. These are methods of ``asyncio.Timeout``."""
+
+    def expired(self) -> bool: ...
+
+    def reschedule(self, when: float | None) -> None:
+        """Move the deadline of a block that has not expired. None removes it."""
+
+
+Timeout: TypeAlias = Callable[[float | None], AbstractAsyncContextManager[Limit]]
 
 
 def timeout_of(env: Env) -> Timeout:
@@ -39,8 +49,8 @@ class Deadlines:
         self._timer: asyncio.TimerHandle | None = None
         self._rings_at = inf
 
-    def timeout(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
-        """Like ``asyncio.timeout``, but the deadline cannot be moved."""
+    def timeout(self, seconds: float | None) -> AbstractAsyncContextManager[Limit]:
+        """Like ``asyncio.timeout``."""
         # A block without a limit, or without time left, needs no timer. An observed function needs a timer of its
         # own, because the replay of a task counts the timers that its function starts.
         if seconds is None or seconds <= 0 or OBSERVER.get() is not None:
@@ -62,6 +72,9 @@ class Deadlines:
     def remove(self, number: int) -> bool:
         """Return whether that block has ended in time."""
         return self._open.pop(number, None) is not None
+
+    def is_open(self, number: int) -> bool:
+        return number in self._open
 
     def close(self) -> None:
         """Leave no timer on the loop, except for a handler that has stopped its own node and still runs."""
@@ -95,13 +108,21 @@ class _Block:
         self._deadlines = deadlines
         self._deadline = deadline
 
-    async def __aenter__(self) -> None:
+    async def __aenter__(self) -> Limit:
         task = asyncio.current_task()
         if task is None:
             raise RuntimeError("a timeout can only be used inside a task")
         self._task = task
         self._cancelling = task.cancelling()
         self._number = self._deadlines.add(self._deadline, task)
+        return self
+
+    def expired(self) -> bool:
+        return not self._deadlines.is_open(self._number)
+
+    def reschedule(self, when: float | None) -> None:
+        self._deadlines.remove(self._number)
+        self._number = self._deadlines.add(inf if when is None else when, self._task)
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
         if self._deadlines.remove(self._number):

@@ -81,6 +81,30 @@ def test_blocks_end_as_with_the_timeout_of_asyncio(program):
     assert run(lambda loop: outcomes(Deadlines(loop).timeout)) == run(lambda loop: outcomes(asyncio.timeout))
 
 
+@given(lift_after=seconds, new_deadline=st.none() | seconds)
+def test_a_deadline_is_moved_as_with_the_timeout_of_asyncio(lift_after, new_deadline):
+    async def moved(loop, timeout):
+        seen = []
+
+        def move():
+            seen.append(limit.expired())
+            if not limit.expired():
+                limit.reschedule(None if new_deadline is None else loop.time() + new_deadline + 1 / 4)
+
+        try:
+            async with timeout(3.5) as limit:
+                loop.call_later(lift_after, move)
+                try:
+                    await asyncio.sleep(10)
+                finally:
+                    await asyncio.sleep(10)
+        except TimeoutError:
+            seen.append("timed out")
+        return seen, loop.time()
+
+    assert run(lambda loop: moved(loop, Deadlines(loop).timeout)) == run(lambda loop: moved(loop, asyncio.timeout))
+
+
 def test_blocks_that_end_in_time_share_a_timer_and_keep_no_memory():
     async def main(loop):
         deadlines = Deadlines(loop)
