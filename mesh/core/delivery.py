@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from mesh.base.dispatch import Handler, join
 from mesh.base.messages import Note
 from mesh.messaging.calls.answers import AnswerStore
+from mesh.messaging.calls.handler_tasks import HandlerTasks
 from mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.requests import Direct
@@ -69,12 +70,14 @@ class Delivery:
         self.answers = AnswerStore(env, storage if durable else None, spaces.journal, spaces.batch.add)
         self.begun = asyncio.Event()  # set once the program can use the node
         self.held = Shares(BYTES_MAX, BYTES_LEAST)  # one limit for handlers and streams
+        self._tasks = HandlerTasks(env)
+        self._drain_s = config.drain_s
         self.handlers = Handlers(
-            env, registry, self.out, handler_s=config.handler_s, answers=self.answers,
+            env, registry, self.out, handler_s=config.handler_s, answers=self.answers, tasks=self._tasks,
             items_of=self.streams.items_of, held=self.held, begun=self.begun, drop=drop,
         )  # fmt: skip
         self.feeds = StreamSenders(
-            env, registry, self.out, on_fault=on_fault, items_of=self.streams.items_of,
+            env, registry, self.out, on_fault=on_fault, tasks=self._tasks, items_of=self.streams.items_of,
             held=self.held, begun=self.begun, first=first, drop=drop,
         )  # fmt: skip
         self.outbox = Outbox(
@@ -82,7 +85,7 @@ class Delivery:
             called=called, dead=DeadLetterQueue(storage, spaces.journal, config, emit=emit, drop=drop),
             drop=drop,
         )  # fmt: skip
-        self.inbox = Inbox(env, storage, self.out, take=self.handlers.take, commit=spaces.batch.add)
+        self.inbox = Inbox(env, storage, self.out, tasks=self._tasks, take=self.handlers.take, commit=spaces.batch.add)
         users = (self.handlers, self.direct, self.streams, self.feeds, self.outbox)
         # These send through ``out``, so they do not exist yet when it is created.
         self.out.link_soon.users += [user.peers for user in users]
@@ -173,3 +176,7 @@ class Delivery:
         self.streams.close()
         self.feeds.close()
         self.out.close()
+
+    async def wait_for_clean_ups(self) -> None:
+        """Give the handlers that ``close`` has cancelled ``drain_s`` to end."""
+        await self._tasks.wait_for_clean_ups(self._drain_s)

@@ -49,7 +49,7 @@ class MessagingConfig:
     # Dead letters that are kept, with at most `outbox_bytes_max` in all. Beyond that, the oldest is deleted and counted
     # as dropped.
     dead_max: int = 4096
-    # Seconds that a stopping node waits for its queued messages to be sent.
+    # Seconds that a stopping node waits for its queued messages to be sent, and again for cancelled handlers to end.
     drain_s: float = 2.0
 
     def __post_init__(self) -> None:

@@ -22,6 +22,7 @@ from mesh.base.extensions import MANIFESTS
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
 from mesh.messaging.calls.answers import AnswerStore
+from mesh.messaging.calls.handler_tasks import HandlerTasks
 from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import ItemsOf
@@ -43,7 +44,7 @@ from mesh.messaging.content.failures import (
     fault_of,
     shortened,
 )
-from mesh.messaging.content.handler import Handler, OutOfTime, run_handler
+from mesh.messaging.content.handler import Handler, OutOfTime
 from mesh.messaging.content.metadata import NOTHING, Context, read_about
 from mesh.messaging.content.received import Declined, Message, Request
 from mesh.messaging.content.shares import Shares
@@ -51,7 +52,6 @@ from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import Env, StorageFault, Timer
 from mesh.transport.codec import encode_value
-from mesh.transport.deadlines import timeout_of
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
@@ -79,7 +79,7 @@ class Handlers:
 
     def __init__(
         self, env: Env, registry: Registry, out: Outgoing, *, handler_s: float, answers: AnswerStore,
-        items_of: ItemsOf, held: Shares, begun: asyncio.Event, drop: Drops,
+        tasks: HandlerTasks, items_of: ItemsOf, held: Shares, begun: asyncio.Event, drop: Drops,
     ) -> None:  # fmt: skip
         self._env = env
         self._out = out
@@ -88,7 +88,7 @@ class Handlers:
         self._begun = begun  # links can open while the node still starts, so handlers wait for this
         self._is_stopping = False
         self._registry = registry
-        self._timeout = timeout_of(env)
+        self._tasks = tasks
         self.handler_s = handler_s  # the default time limit
         self._answers = answers
         self.once = answers.once
@@ -220,7 +220,7 @@ class Handlers:
             self._of_peer[peer] = self._of_peer.get(peer, 0) + 1
         self._sizes[task] = size
         self._held.take(peer, size)
-        self._running[task] = self._env.spawn(self._until_done(task, work), f"handler {task[1]}")
+        self._running[task] = self._tasks.spawn(partial(self._until_done, task, work), f"handler {task[1]}")
 
     async def _until_done(self, task: tuple[NodeId, int], work: Callable[[], Awaitable[None]]) -> None:
         try:
@@ -330,7 +330,7 @@ class Handlers:
                 if until < inf:
                     limit = min(limit, until - asyncio.get_running_loop().time())
                 with self._registry.hooks.handling("send", "", message) as span:
-                    await run_handler(handler.call, message, limit, self._timeout)
+                    await self._tasks.run(handler.call, message, limit)
             except BodyRefused as error:
                 misfit = misfit or error
             except Exception as error:  # noqa: BLE001 - a handler may raise anything; it is logged and reported
@@ -416,7 +416,7 @@ class Handlers:
             with self._registry.hooks.handling("request", message.name, request) as span:
                 try:
                     allowed_s = limit if context.key else min(limit, budget)
-                    answer = await run_handler(handler.call, request, allowed_s, self._timeout)
+                    answer = await self._tasks.run(handler.call, request, allowed_s)
                 except asyncio.CancelledError:
                     if span is not None and deadline - loop.time() < min(budget / 10, TIMED_OUT_S):
                         span.fail(OutOfTime(budget))

@@ -11,6 +11,7 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterator
 from contextlib import aclosing, contextmanager, nullcontext, suppress
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -18,6 +19,7 @@ from mesh.base.dispatch import Handled
 from mesh.base.error_texts import summary
 from mesh.base.errors import AnswerLost, Closed, MeshError, NotReached
 from mesh.base.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
+from mesh.messaging.calls.handler_tasks import HandlerTasks
 from mesh.messaging.calls.handlers import STREAMED, cancel_if_stopping, size_of
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import BEAT_S, ITEM_EXTRA, SILENCE_S, ItemsOf
@@ -35,7 +37,7 @@ from mesh.messaging.content.failures import (
     fault_of,
     shortened,
 )
-from mesh.messaging.content.handler import Handler, run_handler
+from mesh.messaging.content.handler import Handler
 from mesh.messaging.content.metadata import NOTHING, read_about
 from mesh.messaging.content.received import Request, handling
 from mesh.messaging.content.shares import Shares
@@ -43,7 +45,6 @@ from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import SECOND, Env, Lane, Timer
 from mesh.transport.codec import encode_value
-from mesh.transport.deadlines import timeout_of
 from mesh.transport.identity import NodeId
 
 FEEDS_MAX = 1024  # generators that run at once; a further stream is answered "busy"
@@ -111,12 +112,13 @@ class StreamSenders:
 
     def __init__(
         self, env: Env, registry: Registry, out: Outgoing, *, on_fault: Callable[[NodeId, str], None],
-        items_of: ItemsOf, held: Shares, begun: asyncio.Event, first: int, drop: Drops,
+        tasks: HandlerTasks, items_of: ItemsOf, held: Shares, begun: asyncio.Event, first: int, drop: Drops,
     ) -> None:  # fmt: skip
         self._env = env
         self._registry = registry
         self._out = out
         self._on_fault = on_fault  # reports a peer that has broken the protocol
+        self._tasks = tasks
         self._items_of = items_of
         self._drop = drop
         self._held = held
@@ -183,8 +185,8 @@ class StreamSenders:
                 self._beat(key)
             if isinstance(handler, UploadStream):
                 handler.feed = feed
-            feed.task = self._env.spawn(
-                self._feed(peer, message, handler, feed), f"stream {message.number} to {peer.short}"
+            feed.task = self._tasks.spawn(
+                partial(self._feed, peer, message, handler, feed), f"stream {message.number} to {peer.short}"
             )
 
     def _take_handler(self, peer: NodeId, message: StreamOpen) -> Handler | None:
@@ -249,7 +251,7 @@ class StreamSenders:
             request = Request(body, peer, inf, context, self._registry.caller(peer))
             hooks = self._registry.hooks.handling("stream", message.name, request) if message.name else nullcontext()
             with hooks as span:  # a streamed body is already inside the hooks of its request
-                await run_handler(send_all, request, handler.timeout or inf, timeout_of(self._env))
+                await self._tasks.run(send_all, request, handler.timeout or inf)
         except (AnswerLost, Closed, NotReached) as error:  # a lost connection is reported, but not logged
             cancel_if_stopping(error, self._out)
             fault = HandlerFault(FAILED, shortened(summary(error)))

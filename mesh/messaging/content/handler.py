@@ -1,18 +1,13 @@
-"""One registered handler: its signature, its time limit, and how it is cancelled."""
+"""One registered handler: its signature, its time limit, and the errors with which it may end."""
 
 from __future__ import annotations
 
-import asyncio
 import inspect
-from collections.abc import AsyncGenerator, Callable
-from contextlib import suppress
-from math import inf
+from collections.abc import Callable
 from typing import Any
 
 from mesh.base.messages import TEXT_CHARS_MAX
 from mesh.messaging.content.body import BodyType
-from mesh.messaging.content.received import Message, Request, at_work, handling
-from mesh.transport.deadlines import Timeout
 
 MessageHandler = Callable[[Any], object]  # a plain or async function
 RequestHandler = Callable[[Any], object]  # a plain or async function, or an async generator
@@ -63,36 +58,3 @@ class Handler:
             ) from None
         self.is_stream = inspect.isasyncgenfunction(function)
         self.wanted = BodyType(function)
-
-
-async def run_handler(
-    call: Callable[[Any], Any], received: Message[Any] | Request[Any], limit_s: float, timeout: Timeout
-) -> Any:
-    """Return ``call(received)``, awaited if it is async. What it sends continues the trace of ``received``, and a body
-    that was streamed to it is closed afterwards. Raises what it raises, ``OutOfTime`` and ``CancelledInside``."""
-    task = asyncio.current_task()
-    before = handling.get()
-    handling.set(received)
-    at_work.set(task)
-    has_own_timeout = False
-    try:
-        async with timeout(None if limit_s == inf else limit_s):
-            try:
-                result = call(received)
-                return await result if inspect.isawaitable(result) else result
-            except TimeoutError:
-                has_own_timeout = True  # an ordinary error of the handler, and not the end of ``limit_s``
-                raise
-    except TimeoutError:
-        if has_own_timeout:
-            raise
-        raise OutOfTime(limit_s) from None
-    except asyncio.CancelledError:
-        if task is not None and not task.cancelling():
-            raise CancelledInside("a task that it awaited was cancelled") from None
-        raise
-    finally:
-        handling.set(before)
-        if isinstance(received.body, AsyncGenerator):
-            with suppress(RuntimeError):  # a task that the handler left behind still reads; the caller will end that
-                await received.body.aclose()

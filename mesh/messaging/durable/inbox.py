@@ -18,6 +18,7 @@ from typing import Protocol
 
 from mesh.base.dispatch import Handled
 from mesh.base.messages import Post, Receipt
+from mesh.messaging.calls.handler_tasks import HandlerTasks
 from mesh.messaging.content.failures import BUSY, DISK, HandlerFault
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.durable.message import (
@@ -87,10 +88,13 @@ class _Sender:
 class Inbox:
     """The durable messages that this node receives. Each sender has its own queue and task."""
 
-    def __init__(self, env: Env, storage: Storage, out: Outgoing, *, take: RunHandler, commit: Commit) -> None:
+    def __init__(
+        self, env: Env, storage: Storage, out: Outgoing, *, tasks: HandlerTasks, take: RunHandler, commit: Commit
+    ) -> None:
         self._env = env
         self._storage = storage
         self._out = out
+        self._tasks = tasks
         self._run_handler = take
         self._commit = commit  # stores records together with the handler's writes
         self._senders: dict[NodeId, _Sender] = {}
@@ -149,7 +153,7 @@ class Inbox:
             sender.queue.append(post)
             self._held.take(peer, size_of(post))
             if sender.worker is None:
-                sender.worker = self._env.spawn(self._work(peer, sender), f"letters of {peer.short}")
+                sender.worker = self._tasks.spawn(partial(self._work, peer, sender), f"letters of {peer.short}")
 
     def _new_sender(self, peer: NodeId) -> _Sender:
         """Create the state for ``peer``. At the limit, drop that of an idle sender with no handled letter."""

@@ -1,0 +1,145 @@
+"""Runs a handler with a time limit, and cancels it only once, so that its clean-up can finish.
+
+A handler has several reasons to end: its deadline, a caller that gives up, a lost link, the stop of its node. They
+often come together, since a caller times out when the handler does. asyncio raises each cancellation at the current
+``await``, so a second one would interrupt the ``finally`` block that the first has started.
+
+So the first reason cancels the handler, and later ones take effect when it has ended. A handler that hangs in its
+clean-up, or ignores the cancellation, is cancelled again after ``CLEAN_UP_NS``, or sooner if its node stops.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import suppress
+from math import inf
+from typing import Any
+
+from mesh.messaging.content.handler import CancelledInside, OutOfTime
+from mesh.messaging.content.received import Message, Request, at_work, handling
+from mesh.transport.base import SECOND, Env, Timer
+from mesh.transport.deadlines import Limit, timeout_of
+
+CLEAN_UP_NS = 60 * SECOND  # guess: longer than closing a connection or rolling back a transaction takes
+
+log = logging.getLogger("gossamer")
+
+
+class HandlerTask:
+    """A task that runs handlers, one at a time."""
+
+    __slots__ = ("_env", "clean_up_timer", "limit", "spawned", "task")
+
+    spawned: Timer  # cancels the task outright, unless its handler is stopping the node (``Env.release``)
+    task: asyncio.Task[Any]  # from its first step on
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self.limit: Limit | None = None  # of the handler, while one runs
+        self.clean_up_timer: Timer | None = None  # set from ``cancel`` until that handler has ended
+
+    def cancel(self) -> None:
+        """Cancel the task, without interrupting a handler that was cancelled before."""
+        if self.limit is None:
+            self.spawned.cancel()
+            return
+        if self.clean_up_timer is not None:
+            return
+        if not self.limit.expired():
+            cancellations = self.task.cancelling()
+            self.spawned.cancel()
+            if self.task.cancelling() == cancellations:
+                return  # the handler is stopping the node, and continues
+            self.limit.reschedule(None)
+        self.clean_up_timer = self._env.call_at(self._env.mono() + CLEAN_UP_NS, self.cancel_again)
+
+    def cancel_again(self) -> None:
+        log.warning("a handler that was cancelled has not ended in time, and is cancelled again")
+        self.spawned.cancel()
+
+
+class HandlerTasks:
+    """The tasks in which one node runs its handlers of messages, requests and streams."""
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self._timeout = timeout_of(env)
+        self._started: dict[asyncio.Task[Any] | None, HandlerTask] = {}
+
+    def spawn(self, work: Callable[[], Awaitable[None]], name: str) -> HandlerTask:
+        """Start a task for ``work()``, which may call ``run``."""
+        handler_task = HandlerTask(self._env)
+        handler_task.spawned = self._env.spawn(self._work(handler_task, work), name)
+        return handler_task
+
+    async def _work(self, handler_task: HandlerTask, work: Callable[[], Awaitable[None]]) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        handler_task.task = task
+        self._started[task] = handler_task
+        try:
+            await work()
+        finally:
+            del self._started[task]
+
+    async def run(self, call: Callable[[Any], Any], received: Message[Any] | Request[Any], limit_s: float) -> Any:
+        """Return ``call(received)``, awaited if it is async. Raises what it raises, ``OutOfTime`` and
+        ``CancelledInside``.
+
+        What it sends continues the trace of ``received``, and a body that was streamed to it is closed afterwards.
+        """
+        current = self._started[asyncio.current_task()]
+        before = handling.get()
+        handling.set(received)
+        at_work.set(current.task)
+        has_own_timeout = False
+        try:
+            async with self._timeout(None if limit_s == inf else limit_s) as current.limit:
+                try:
+                    result = call(received)
+                    return await result if inspect.isawaitable(result) else result
+                except TimeoutError:
+                    has_own_timeout = True  # an ordinary error of the handler, and not the end of ``limit_s``
+                    raise
+                finally:
+                    current.limit = None
+        except TimeoutError:
+            if has_own_timeout:
+                raise
+            if current.clean_up_timer is not None:
+                # The task was to be cancelled during the clean-up, and must not continue with a further handler.
+                current.spawned.cancel()
+                await asyncio.sleep(0)
+            raise OutOfTime(limit_s) from None
+        except asyncio.CancelledError:
+            if not current.task.cancelling():
+                raise CancelledInside("a task that it awaited was cancelled") from None
+            raise
+        finally:
+            if current.clean_up_timer is not None:
+                current.clean_up_timer.cancel()
+                current.clean_up_timer = None
+            handling.set(before)
+            if isinstance(received.body, AsyncGenerator):
+                with suppress(RuntimeError):  # a task that the handler left behind still reads; the caller ends that
+                    await received.body.aclose()
+
+    async def wait_for_clean_ups(self, timeout_s: float) -> None:
+        """Wait until the cancelled handlers have ended. Cancel those again that take longer than ``timeout_s``."""
+        stopping_handler = at_work.get()  # it may stop the node in its clean-up, and cannot wait for itself
+        cancelled = [
+            handler_task
+            for handler_task in self._started.values()
+            if handler_task.clean_up_timer is not None and handler_task.task is not stopping_handler
+        ]
+        if not cancelled:
+            return
+        await asyncio.wait([handler_task.task for handler_task in cancelled], timeout=timeout_s)
+        for handler_task in cancelled:
+            if handler_task.clean_up_timer is not None:
+                handler_task.clean_up_timer.cancel()
+                handler_task.clean_up_timer = None
+                handler_task.cancel_again()
