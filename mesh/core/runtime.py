@@ -452,6 +452,7 @@ class Runtime:
         self._drop.close()
         if self.guard is not None:
             self.guard.flush()
+        await self.delivery.wait_for_clean_ups()
 
     # -- events in, effects out ------------------------------------------------------------------------------------
 
