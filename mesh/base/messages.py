@@ -15,7 +15,7 @@ from typing import Annotated, ClassVar, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from mesh.transport.base import Lane
+from mesh.transport.base import FRAME_BYTES_MAX, Lane
 
 KEY = Annotated[bytes, Meta(min_length=32, max_length=32)]  # a node's public key, which is its id
 ORIGIN = Annotated[bytes, Meta(min_length=40, max_length=40)]  # the writer of a log: a key and a log id
@@ -33,6 +33,7 @@ BODY_BYTES_MAX = 256 << 10  # an application's value
 CHUNK_BYTES_MAX = 256 << 10  # of a snapshot
 PARTS_AHEAD = 8  # of a snapshot, sent before the receiver pulls: 2 MiB
 FRAGMENT_BYTES = 128 << 10  # of a frame that is relayed
+BOX_BYTES_MAX = FRAME_BYTES_MAX - 256  # of a ``Relayed``: all that a link carries, less the other fields
 PATTERNS_MAX = 256  # of one node; with more it asks for all topics
 REPLICAS_MAX = 64  # keepers of one space: each sends its writes to all the others
 PROBE_INTERVAL_MS_MAX = 600_000  # that a peer may ask for
@@ -513,7 +514,7 @@ class Relayed(LinkMessage, frozen=True, tag=51):
     number: NUMBER  # with ``sender``, it identifies duplicates
     hops: Annotated[int, Meta(ge=1, le=16)]  # how often it may still be forwarded
     # A nonce of 24 bytes, and the encoded message under XChaCha20-Poly1305.
-    box: Annotated[bytes, Meta(max_length=BODY_BYTES_MAX + 1024)]
+    box: Annotated[bytes, Meta(max_length=BOX_BYTES_MAX)]
     urgent: bool = False  # this and ``low`` are its priority in the queues of the relays
     low: bool = False
     ttl_ms: NUMBER = 0  # how long it may wait at each relay; 0 is no limit

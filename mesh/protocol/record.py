@@ -29,6 +29,7 @@ PROTOCOL_VERSION = 4
 BLOCKS_VERSION = 4  # from here on, the member reads snapshots whose large maps are in blocks
 MACHINES_VERSION = 4  # from here on, it reads ``machine`` and ``keeping``
 CREDIT_VERSION = 4  # from here on, it answers ``TopicCreditAsk``
+LARGE_BOXES_VERSION = 4  # from here on, it accepts a relayed message of any size that a link carries
 OLDEST_VERSION = 3  # a node with an earlier one is outdated, and is refused
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised

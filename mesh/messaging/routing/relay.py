@@ -24,11 +24,22 @@ import nacl.bindings as sodium
 import nacl.exceptions
 from msgspec.structs import replace
 
-from mesh.base.messages import Arrivals, LinkMessage, Relayed, Reply, Request, Send, StreamItem, StreamOpen
+from mesh.base.messages import (
+    BOX_BYTES_MAX,
+    Arrivals,
+    LinkMessage,
+    Relayed,
+    Reply,
+    Request,
+    Send,
+    StreamItem,
+    StreamOpen,
+)
 from mesh.base.wire import KindUnknown, decode, encode, with_hops
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
 from mesh.protocol.reasons import DropReason
+from mesh.protocol.record import LARGE_BOXES_VERSION
 from mesh.transport.base import MILLISECOND, Env, Lane, Link
 from mesh.transport.errors import PeerFault
 from mesh.transport.identity import Identity, Mesh, NodeId, signed_bytes
@@ -39,6 +50,9 @@ SEEN_MAX = 65_536  # messages whose duplicates are recognised; 20 B each
 PATHS_MAX = 65_536  # members whose reverse path is remembered
 KEYS_MAX = 1024  # cached shared keys; one takes 100 us to compute
 NONCE_BYTES = 24
+TAG_BYTES = 16
+SMALL_BOX_BYTES_MAX = 257 << 10  # before ``LARGE_BOXES_VERSION``, a member bans the neighbour that sends a larger box
+NUMBERING_BYTES = 27  # the most that ``ordering.py`` adds to a ``Send``
 EXTRA = 256  # the most bytes that relaying adds to a message: two keys, number, hops, nonce, tag and their headers
 PURPOSE = b"relay"
 # Added to the number of a message for each retransmission. Relays then forward it as a new message, and the receiver
@@ -56,7 +70,7 @@ class Relay:
         self, env: Env, identity: Identity, mesh: Mesh, *, links: Mapping[NodeId, Link],
         is_member: Callable[[NodeId], bool], deliver: Callable[[NodeId, LinkMessage], object],
         expiry: ExpiryQueue, drop: Drops, run: int, incarnation_of: Callable[[NodeId], int],
-        on_sent: Callable[[NodeId, Repaired, Lane, bool, int, int], None],
+        has_older_than: Callable[[int], bool], on_sent: Callable[[NodeId, Repaired, Lane, bool, int, int], None],
     ) -> None:  # fmt: skip
         self._env = env
         self._identity = identity
@@ -68,6 +82,7 @@ class Relay:
         self._drop = drop
         self._run = run  # the incarnation with which this node started
         self._incarnation_of = incarnation_of  # returns the last known incarnation of a member
+        self._has_older_than = has_older_than  # whether a present member has an earlier version of the protocol
         self._paths: dict[NodeId, NodeId] = {}  # the next hop to each member
         self._seen: dict[tuple[bytes, int], bool] = {}  # by sender and number: whether this node has flooded it
         # The messages to this node, by sender and original number, with the number of the attempt that arrived. There
@@ -92,8 +107,18 @@ class Relay:
         self._paths.pop(member, None)
 
     def has_way(self, to: NodeId) -> bool:
-        """Whether ``send`` can fail only for lack of space."""
+        """Whether ``send`` can fail only for lack of space, or because the message ``is_too_large``."""
         return bool(self._links) and self._is_member(to) and self._key(to) is not None
+
+    def is_too_large(self, message: LinkMessage) -> bool:
+        """Whether ``send`` may refuse ``message`` for its size, so that waiting for space is of no use."""
+        return not self._fits(NONCE_BYTES + len(encode(message)) + NUMBERING_BYTES + TAG_BYTES)
+
+    def _fits(self, box_bytes: int) -> bool:
+        """Whether all members accept a box of this size. Any of them may be on its path."""
+        if box_bytes <= SMALL_BOX_BYTES_MAX:
+            return True
+        return box_bytes <= BOX_BYTES_MAX and not self._has_older_than(LARGE_BOXES_VERSION)
 
     def would_flood(self, to: NodeId) -> bool:
         """Whether a message would go to all neighbours."""
@@ -120,6 +145,8 @@ class Relay:
         if not message.relayed or to == self._identity.id or not self._is_member(to):
             return False
         plain = encode(message)
+        if not self._fits(NONCE_BYTES + len(plain) + TAG_BYTES):
+            return False
         size = len(plain) + EXTRA
         links = self._next_hop(to, None) or self._links.values()
         relay_lane = Lane.SYNC if lane is Lane.SYNC else Lane.DIRECT
@@ -159,7 +186,7 @@ class Relay:
             return
         if to == self._identity.id:
             self._open(sender, peer, message)
-        elif (message.flood and message.hops <= 1) or not self._is_member(to):
+        elif (message.flood and message.hops <= 1) or not self._is_member(to) or not self._fits(len(message.box)):
             self._drop(DropReason.NO_ROUTE)
         else:
             if not is_repeat:
