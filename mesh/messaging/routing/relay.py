@@ -12,6 +12,9 @@ Delivery is at most once. A relay with a full lane or no route drops the message
 they cannot deadlock. ``retransmission`` repairs the losses.
 
 A *run* is the time from a node's start to its stop. It is identified by the incarnation with which the node started.
+A message names the run of its receiver, so that a restarted node does not handle it a second time. The run is also the
+end of the nonce, where a relay cannot change it. A sender of an earlier release has random bytes there, which read as a
+run far in the future.
 """
 
 from __future__ import annotations
@@ -50,6 +53,7 @@ SEEN_MAX = 65_536  # messages whose duplicates are recognised; 20 B each
 PATHS_MAX = 65_536  # members whose reverse path is remembered
 KEYS_MAX = 1024  # cached shared keys; one takes 100 us to compute
 NONCE_BYTES = 24
+RUN_BYTES = 8  # the end of the nonce; its other 128 bits are random
 TAG_BYTES = 16
 SMALL_BOX_BYTES_MAX = 257 << 10  # before ``LARGE_BOXES_VERSION``, a member bans the neighbour that sends a larger box
 NUMBERING_BYTES = 27  # the most that ``ordering.py`` adds to a ``Send``
@@ -161,7 +165,7 @@ class Relay:
             run = self._incarnation_of(to) if isinstance(message, Repaired) else 0
         else:
             number, run = repeat
-        nonce = self._env.entropy(NONCE_BYTES)
+        nonce = self._env.entropy(NONCE_BYTES - RUN_BYTES) + run.to_bytes(RUN_BYTES, "big")
         header = self._header(to, self._identity.id, number)
         box = nonce + bytes(sodium.crypto_aead_xchacha20poly1305_ietf_encrypt(plain, header, nonce, key))
         self._note(self._identity.id, number)
@@ -203,16 +207,18 @@ class Relay:
     def _open(self, sender: NodeId, peer: NodeId, message: Relayed) -> None:
         """Decrypt and deliver a message for this node, at most once."""
         first = (sender, message.number % ATTEMPT)
+        nonce = message.box[:NONCE_BYTES]
+        box = message.box[NONCE_BYTES:]
+        sealed_run = int.from_bytes(nonce[-RUN_BYTES:], "big")
         # Arrivals are forgotten at a restart. A message for an earlier run is dropped, as that run may have handled it.
-        if first in self._arrived or 0 < message.run < self._run:
+        is_for_earlier_run = 0 < sealed_run < self._run or 0 < message.run < self._run
+        if first in self._arrived or is_for_earlier_run:
             return
         header = self._header(self._identity.id, sender, message.number)
         key = self._key(sender)
         if key is None or not self._is_member(sender):
             self._drop(DropReason.NOT_A_MEMBER)
             return
-        nonce = message.box[:NONCE_BYTES]
-        box = message.box[NONCE_BYTES:]
         try:
             plain = bytes(sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(box, header, nonce, key))
             # Record the arrival only now, so that a damaged message counts as missing and is sent again.
@@ -269,8 +275,8 @@ class Relay:
     def _header(self, to: bytes, sender: bytes, number: int) -> bytes:
         """Return the associated data that the encryption authenticates.
 
-        It omits ``hops`` and ``flood``, which relays change. The priority, ``ttl_ms`` and ``run`` are not covered
-        either.
+        It omits ``hops`` and ``flood``, which relays change. The priority and ``ttl_ms`` are not covered either, since
+        a relay can delay or drop a message anyway.
         """
         return signed_bytes(PURPOSE, self._mesh.id, to + sender + number.to_bytes(8, "big"))
 

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from mesh import AnswerLost, Busy, Closed, Node, NotReached
 from mesh.core.config import NodeConfig
@@ -170,7 +171,8 @@ def test_a_slow_request_is_neither_flooded_nor_sent_again() -> None:
         assert sum(len(each.box) > 50_000 for some in heard for each in some) == 12
 
 
-def test_a_late_copy_does_not_run_again_after_a_restart() -> None:
+@pytest.mark.parametrize("changed", [{}, {"run": 0}, {"run": 1000}], ids=["as sent", "for any run", "for a later run"])
+def test_a_late_copy_does_not_run_again_after_a_restart(changed: dict[str, int]) -> None:
     with relayed() as (world, pair):
         heard = eavesdrop(pair.receiver)
         world.run_until(pair.start("request", 0).done)
@@ -178,7 +180,7 @@ def test_a_late_copy_does_not_run_again_after_a_restart() -> None:
         pair.receiver.restart()
         world.run_for(3.0)
         for each in heard:
-            inside.relay(pair.receiver.node).on_message(pair.relays[0].node.id, each, b"")
+            inside.relay(pair.receiver.node).on_message(pair.relays[0].node.id, replace(each, **changed), b"")
         world.run_for(1.0)
 
 
