@@ -158,7 +158,7 @@ class Drain:
         """Describe the data that only this node has, of all that it has sent since it last heard a neighbour."""
         if not self._is_cut:  # the neighbours have ended, and had what was sent before that
             runtime = self._runtime
-            has_lost_mesh = runtime.joining.met_at is not None and runtime.joining.misses_mesh()
+            has_lost_mesh = runtime.joining.has_met and runtime.joining.misses_mesh()
             is_lost = has_lost_mesh and self._written_at > self._unlinked_at and runtime.spaces.holders.only_here()
             return ["its last writes (it has no disk)"] if is_lost else []
         found = ["its last messages"] if self._published_at > self._heard_at else []

@@ -430,8 +430,7 @@ class Context:
         Afterwards ``joining.misses_mesh()`` shows whether this node can answer for the mesh.
         """
         if what == "first member" and timeout is None:
-            if self.joining.met_at is None:
-                await self.search.finished()
+            await self.search.finished()
         elif what == "required member" and timeout is None:
             deadline = self.clock() + JOIN_S
             await self.search.finished()

@@ -51,11 +51,8 @@ class HoldersExtension(Extension):
 
     def _unsent(self) -> list[str]:
         """The spaces with writes that end with this node, since it is meant for a mesh and has met no member."""
-        is_cut_off = (
-            self.context.node._expects_members
-            and self.context.joining.met_at is None
-            and not self.context.search.knows_member()
-        )
+        context = self.context
+        is_cut_off = context.node._expects_members and not context.joining.has_met and not context.search.knows_member()
         return [replica.title for replica in self._runtime.spaces.holders.only_here()] if is_cut_off else []
 
     async def _release(self) -> bool:

@@ -1,7 +1,7 @@
-"""Implements the ``Surroundings`` of ``Joining``, and decides when the node has met its mesh.
+"""Decides when a node has met its mesh or gives up, and implements the ``Surroundings`` of ``Joining``.
 
-Usually that is when it meets its first member. But nodes that start together may meet each other first, and must not
-take each other for the mesh. So while an address that one of them was given may still answer, they ask their
+Usually a node has met its mesh with its first member. But nodes that start together may meet each other first, and must
+not take each other for the mesh. So while an address that one of them was given may still answer, they ask their
 neighbours, until one answers that it is established.
 
 A node is *established* once its own search is over, or a neighbour has answered that it is. It is *new* while it waits
@@ -20,7 +20,7 @@ from mesh.base.messages import Note
 from mesh.core.runtime import Runtime
 from mesh.core.timers import STALL_NS
 from mesh.protocol.effects import Slot
-from mesh.protocol.joining import CATCH_UP_S, DISCOVERY_S, JOIN_S, SETTLE_S, TICK_S
+from mesh.protocol.joining import CATCH_UP_S, DISCOVERY_S, JOIN_S, SETTLE_S
 from mesh.protocol.members import Member
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.transport.base import SECOND, Timer
@@ -29,6 +29,7 @@ from mesh.transport.identity import NodeId
 from mesh.trust.policy import request_need
 
 POLL_S = 0.01  # of a call that waits for the joining state
+TICK_S = 0.25  # the longest interval at which a new node checks whether to extend its search
 TICK_NS = int(TICK_S * SECOND)
 ASK_S = 0.1  # between questions to the neighbours
 SILENT_S = 1.0  # a neighbour that has not asked for this long no longer waits for an address
@@ -89,7 +90,11 @@ class Search:
             search_s = DISCOVERY_S
         else:
             search_s = 0.0
-        self._joining.begin(self, search_s)
+        self.began_at = self.clock()
+        self.met_at: float | None = None
+        self._gives_up_at = self.began_at + search_s  # when calls stop waiting for a first member
+        self._has_given_up = False  # a connection that begins after that is not waited for
+        self._joining.begin(self)
         runtime.delivery.listeners[NOTE] = self._on_note
         self._unsubscribe = runtime.on_members.add(self._on_members)
         self._on_members()
@@ -106,18 +111,45 @@ class Search:
 
     async def finished(self) -> None:
         """Return when the node has met its mesh, or has given up."""
-        while (left_s := self._joining.left_s("first member")) > 0:
+        while (left_s := self.search_left_s()) > 0:
             met = asyncio.Event()
             unsubscribe = self._on_met.add(met.set)
             try:
                 async with asyncio.timeout(left_s):
                     await met.wait()
             except TimeoutError:
-                was_extended = self._joining.left_s("first member") >= ASK_S
+                was_extended = self.search_left_s() >= ASK_S
                 if not was_extended:
                     return
             finally:
                 unsubscribe()
+
+    # -- the time limit ----------------------------------------------------------------------------------------------
+
+    def search_left_s(self) -> float:
+        """Extend a search that is making progress, and return the time that it has left."""
+        if self.met_at is not None:
+            return 0.0
+        now = self.clock()
+        self._extend(now)
+        return max(0.0, self._gives_up_at - now)
+
+    def _extend(self, now: float) -> None:
+        """Move the end of the search while discovery or a dial may still succeed."""
+        if self._has_given_up or self.knows_member():
+            return
+        if round_left_s := self.round_left_s():
+            self._search_until(now + round_left_s)
+        if now >= self._gives_up_at - TICK_S and self.is_dialing():
+            self._search_until(now + 2 * TICK_S)  # beyond the next tick, which checks again
+        self._has_given_up = now >= self._gives_up_at
+
+    def _search_until(self, at: float) -> None:
+        """Never shortens the search, and never makes it longer than ``JOIN_S``."""
+        self._gives_up_at = max(self._gives_up_at, min(at, self.began_at + JOIN_S))
+
+    def has_met_within(self, seconds: float) -> bool:
+        return self.met_at is not None and self.clock() < self.met_at + seconds
 
     # -- the surroundings --------------------------------------------------------------------------------------------
 
@@ -132,10 +164,10 @@ class Search:
 
     def _tick(self) -> None:
         env = self._runtime.env
-        is_new = self._joining.awaits("first member") or self._joining.has_met_within(CATCH_UP_S)
+        is_new = self.search_left_s() > 0 or self.has_met_within(CATCH_UP_S)
         self._ticked_ns = env.mono()
         self._ticker = env.call_at(self._ticked_ns + TICK_NS, self._tick) if is_new else None
-        if self._joining.met_at is None:
+        if self.met_at is None:
             self._has_found_blocked |= self._runtime.dialer.has_blocked_node()
         if not is_new:
             self._warn_of_other_secret()
@@ -143,10 +175,11 @@ class Search:
     def _warn_of_other_secret(self) -> None:
         # This is no error, because meshes with one name and different secrets may share a network.
         was_refused = WrongSecret.reason in self._runtime.dialer.refused
-        if was_refused and self._joining.met_at is None and self._joining.state == "alone":
+        if was_refused and self.met_at is None and self._joining.state == "alone":
             log.warning(OTHER_SECRET)
 
     def knows_member(self) -> bool:
+        """Whether the node has heard of another member, which may have left since."""
         return bool(self._hosts()) if self._is_guest else len(self._table) > 1
 
     def reaches_member(self) -> bool:
@@ -177,7 +210,7 @@ class Search:
                 return any(map(spaces.quorum.votes, others))
             # Nothing is handed over to a node with ``keeper=False``.
             return bool(others or spaces.quorum.former.names())
-        has_discovered = self._joining.met_at is None and self._has_discovered()
+        has_discovered = self.met_at is None and self._has_discovered()
         return self.joins or has_discovered or not all(map(spaces.is_retired, disks))
 
     def _has_discovered(self) -> bool:
@@ -206,8 +239,8 @@ class Search:
     def has_compared(self) -> bool:
         if self._is_guest and not any(map(self._runtime.links.is_compared, self._hosts())):
             # What another guest has listed is not enough, unless that is the only way to the mesh.
-            joining = self._joining
-            if joining.met_at is None or joining.has_met_within(CATCH_UP_S):
+            may_reach_host = self.met_at is None or self.has_met_within(CATCH_UP_S)
+            if may_reach_host:
                 return False
         return self._runtime.links.has_compared() and not self._runtime.lacks(DIRECTORY)
 
@@ -221,7 +254,7 @@ class Search:
     # -- meeting the mesh --------------------------------------------------------------------------------------------
 
     def _on_members(self) -> None:
-        if self._joining.met_at is None and self.knows_member() and self._timer is None:
+        if self.met_at is None and self.knows_member() and self._timer is None:
             self._ask_or_finish()
 
     def _ask_or_finish(self) -> None:
@@ -232,7 +265,7 @@ class Search:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        is_open = self._joining.is_in_time(now) and not self._is_established and all(map(self._takes_part, self._table))
+        is_open = now < self._gives_up_at and not self._is_established and all(map(self._takes_part, self._table))
         waits = is_open and runtime.dialer.awaits(self._table.__contains__, after_timeout=True)
         keeps_asking = waits or (is_open and any(now < at + SILENT_S for at in self._waiting.values()))
         if keeps_asking or was_asking:
@@ -240,10 +273,10 @@ class Search:
                 if (member := self._table.get(peer)) is not None and self._takes_part(member):
                     self._send(peer, WAITS if waits else ASKS)
         if keeps_asking:
-            self._joining.met_at = None
+            self.met_at = None
             self._timer = runtime.env.call_at(runtime.env.mono() + int(ASK_S * SECOND), self._ask_or_finish)
         else:
-            self._joining.met_at = now
+            self.met_at = now
             self._waiting.clear()
             self._on_met()
 
@@ -259,10 +292,9 @@ class Search:
         A node that met its first member only a moment ago does not answer ``ESTABLISHED``, since that member may be new
         too. If the sender still ``WAITS`` for an address, this node resumes its search.
         """
-        joining = self._joining
-        met_at = joining.met_at
-        has_just_met = met_at is not None and joining.is_in_time(met_at) and joining.has_met_within(SETTLE_S)
-        is_settled = not (joining.awaits("first member") or has_just_met)
+        has_met_in_time = self.met_at is not None and self.met_at < self._gives_up_at
+        has_just_met = has_met_in_time and self.has_met_within(SETTLE_S)
+        is_settled = self.search_left_s() == 0 and not has_just_met
         if body == ESTABLISHED:
             self._is_established = True
             if self._timer is not None:
@@ -271,7 +303,7 @@ class Search:
             self._send(peer, ESTABLISHED)
         elif body == WAITS:
             self._waiting[peer] = self.clock()
-            joining.prolong()
+            self._search_until(self.began_at + JOIN_S)
             if self._timer is None and self.knows_member():
                 self._ask_or_finish()
         else:

@@ -231,7 +231,7 @@ class Quota:
     async def _catch_up(self) -> None:
         await self._context.catch_up(SPACE)
         if self._lacks_former_writes():
-            await wait_while(self._lacks_former_writes, min(RESTORED_S, self._context.joining.left_s("known members")))
+            await wait_while(self._lacks_former_writes, min(RESTORED_S, self._context.joining.known_members_left_s()))
         self.settle()
 
     def _name_of(self, node: NodeId) -> str:

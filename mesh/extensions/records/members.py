@@ -197,7 +197,7 @@ class Members:
         context = self._context
         has_waited = False
         while True:
-            left_s = context.joining.left_s("known members")
+            left_s = context.joining.known_members_left_s()
             if left_s <= 0 or len(context.members.unheard_keepers()) < len(context.peers):
                 return has_waited
             await self.changed(left_s + 0.001)
@@ -375,7 +375,7 @@ class Members:
         peer = self.peer(keeper)
         now = self._context.clock()
         if peer is None:
-            return self._context.joining.left_s("known members")
+            return self._context.joining.known_members_left_s()
         # A keeper that is present but cannot write, or whose process has ended, is not at work behind a partition.
         if peer.is_present or peer.cause in ("closed", "left"):
             return 0.0
