@@ -282,9 +282,9 @@ class Blobs:
 
     async def __aiter__(self) -> AsyncIterator[BlobRef]:
         await self._wait_for_mesh()
+        if self._context.joining.awaits("required member"):
+            raise KeepersUnreachable("the list of blobs", [], UNREACHED)
         if self._context.joining.misses_mesh():
-            if not self._context.joining.may_be_alone:
-                raise KeepersUnreachable("the list of blobs", [], UNREACHED)
             log.warning("the list of blobs may be incomplete, since %s", UNREACHED)
         headers, _ = await list_all(self._context, LIST, BLOB)
         for header in headers:
