@@ -15,7 +15,6 @@ from collections.abc import Callable, Mapping
 from mesh.base.dispatch import Handler, join
 from mesh.base.messages import Note
 from mesh.messaging.calls.answers import AnswerStore
-from mesh.messaging.calls.handler_tasks import HandlerTasks
 from mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.requests import Direct
@@ -23,6 +22,7 @@ from mesh.messaging.calls.stream_reader import StreamReaders
 from mesh.messaging.calls.stream_sender import StreamSenders
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.drops import Drops
+from mesh.messaging.content.handler_tasks import HandlerTasks
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.content.trace import TraceContexts
 from mesh.messaging.durable.dead_letters import DeadLetterQueue

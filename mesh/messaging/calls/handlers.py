@@ -22,7 +22,6 @@ from mesh.base.extensions import MANIFESTS
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
 from mesh.messaging.calls.answers import AnswerStore
-from mesh.messaging.calls.handler_tasks import HandlerTasks
 from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import ItemsOf
@@ -45,6 +44,7 @@ from mesh.messaging.content.failures import (
     shortened,
 )
 from mesh.messaging.content.handler import Handler, OutOfTime
+from mesh.messaging.content.handler_tasks import HandlerTasks
 from mesh.messaging.content.metadata import NOTHING, Context, read_about
 from mesh.messaging.content.received import Declined, Message, Request
 from mesh.messaging.content.shares import Shares

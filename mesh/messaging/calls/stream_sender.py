@@ -19,7 +19,6 @@ from mesh.base.dispatch import Handled
 from mesh.base.error_texts import summary
 from mesh.base.errors import AnswerLost, Closed, MeshError, NotReached
 from mesh.base.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
-from mesh.messaging.calls.handler_tasks import HandlerTasks
 from mesh.messaging.calls.handlers import STREAMED, cancel_if_stopping, size_of
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import BEAT_S, ITEM_EXTRA, SILENCE_S, ItemsOf
@@ -38,6 +37,7 @@ from mesh.messaging.content.failures import (
     shortened,
 )
 from mesh.messaging.content.handler import Handler
+from mesh.messaging.content.handler_tasks import HandlerTasks
 from mesh.messaging.content.metadata import NOTHING, read_about
 from mesh.messaging.content.received import Request, handling
 from mesh.messaging.content.shares import Shares

@@ -18,8 +18,8 @@ from typing import Protocol
 
 from mesh.base.dispatch import Handled
 from mesh.base.messages import Post, Receipt
-from mesh.messaging.calls.handler_tasks import HandlerTasks
 from mesh.messaging.content.failures import BUSY, DISK, HandlerFault
+from mesh.messaging.content.handler_tasks import HandlerTasks
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.durable.message import (
     INBOX,
