@@ -34,8 +34,8 @@ FLOODED_BYTES_MAX = 16 << 10  # a larger body waits for a path: on all links at 
 SOON_MAX = 4096  # messages of ``send_soon`` that wait for one peer; a stream or durable message needs only a few
 
 TOO_LARGE = (
-    "there is no direct link, and the message with its metadata is too large to be relayed while a member runs an "
-    "earlier release. Upgrade all members, or make the body 5 KiB smaller"
+    "there is no direct link, and the message with its metadata is too large to be relayed while a member has an "
+    "older protocol version. Upgrade all members, or make the body 5 KiB smaller"
 )
 
 

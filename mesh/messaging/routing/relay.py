@@ -13,7 +13,7 @@ they cannot deadlock. ``retransmission`` repairs the losses.
 
 A *run* is the time from a node's start to its stop. It is identified by the incarnation with which the node started.
 A message names the run of its receiver, so that a restarted node does not handle it a second time. The run is also the
-end of the nonce, where a relay cannot change it. A sender of an earlier release has random bytes there, which read as a
+end of the nonce, where a relay cannot change it. A sender of protocol version 3 has random bytes there, which read as a
 run far in the future.
 """
 
