@@ -101,8 +101,9 @@ class HyParViewConfig:
     retry_late_s: tuple[float, float] = (10.0, 30.0)
     # Seconds without a link after which `retry_late_s` replaces `retry_s`.
     retry_first_s: float = 120.0
-    # Seconds after which a node in a larger mesh stops connecting to a member that is up but unreachable, and chooses
-    # another. The default is an estimate.
+    # Seconds for which a node in a larger mesh keeps connecting to an unreachable member that is new, or whose link
+    # was lost. Any other member is replaced at its first retry, so that links behind NAT recover quickly. The default
+    # is an estimate.
     give_up_s: float = 10.0
     # Members that are retried in one round. The others wait for the next round.
     retry_members_max: int = 16
