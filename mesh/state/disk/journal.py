@@ -49,7 +49,7 @@ class JournalEntry(Struct, eq=False):
     size: int
     can_wait: bool = False  # it is deferred
     is_joined: bool = False  # it must share a commit with the next entry
-    is_suspect: bool = False  # it was in a commit that failed with an error other than ``StorageFault``
+    is_suspect: bool = False  # its last commit failed with an error other than ``StorageFault``
 
 
 class _OpenEntry(Struct, eq=False):
@@ -100,8 +100,8 @@ class Journal:
     later frames of a log depend on earlier ones. The other entries stay queued. The journal then probes the disk with
     growing pauses, and calls ``on_recovered`` when that succeeds.
 
-    An error other than ``StorageFault`` may be caused by an entry itself, which would then block the queue forever. So
-    an entry without ``lost`` is dropped when two of its commits in a row fail in that way. It receives no callback.
+    An error other than ``StorageFault`` may be caused by an entry itself. The fault then lasts until that entry can be
+    written. It is never skipped, because the ``saved`` of a later entry stands for all earlier ones too.
 
     The callers keep ``backlog`` within its limit, since only they know what can wait and what must be refused.
     """
@@ -347,9 +347,9 @@ class Journal:
         self.fault = fault
         self.is_full = isinstance(fault, VolumeFull)
         is_bug = fault is not outcome
-        kept = [entry for entry in batch if entry.lost is None and not (is_bug and entry.is_suspect)]
+        kept = [entry for entry in batch if entry.lost is None]
         for entry in kept:
-            entry.is_suspect = is_bug  # it gets one more attempt, since memory may have been short
+            entry.is_suspect = is_bug
         batch.extend(self._queue)
         self._queue = deque(kept + [entry for entry in self._queue if entry.lost is None])
         self.backlog = sum(entry.size for entry in self._queue)
@@ -380,14 +380,16 @@ class Journal:
 
         On a full volume, an entry may need the space that the cuts of a later entry free. So before the probe, all
         entries up to the last one with cuts are tried as one commit.
+
+        Suspect entries are tried first too. The probe could succeed without them, and admit writes that are then lost.
         """
         self._retry = None
         self._is_hurried = False
-        entries = []
-        if isinstance(self.fault, VolumeFull):
+        is_full = isinstance(self.fault, VolumeFull)
+        if is_full:
             self.on_volume_full()
-            entries = list(self._queue)
-        while entries and not entries[-1].cuts:
+        entries = list(self._queue)
+        while entries and not (entries[-1].is_suspect or (is_full and entries[-1].cuts)):
             entries.pop()
         if not entries:
             self._probe()
@@ -401,7 +403,10 @@ class Journal:
                 for entry in entries:  # they stay in the queue, so that they end in order
                     entry.puts = []
                     entry.cuts = ()
-            if not self.is_closed:
+                    entry.is_suspect = False
+            if outcome is not None and any(entry.is_suspect for entry in entries):
+                self._on_probed(outcome)
+            elif not self.is_closed:
                 self._probe()
 
         storage = self._storage

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.base.state_config import StateConfig
+from mesh.state.base import records
 from mesh.state.disk.journal import DEFERRED_BYTES_MAX, GIVE_WAY_NS_MAX, LONG_TURN_NS, YIELD_NS, Journal
 from mesh.state.disk.memory import MemoryStorage
-from mesh.transport.base import Cut, Put, StorageFault
+from mesh.transport.base import SECOND, Cut, Put, StorageFault
 from tests.fake_env import FakeEnv
+from tests.mesh.state.bench import Peer, pair, slot_of
 
 
 class Disk(MemoryStorage):
@@ -158,7 +162,7 @@ def test_a_refused_commit_loses_ours_and_keeps_what_peers_wrote() -> None:
 
 @pytest.mark.parametrize("passes", [True, False])
 def test_a_commit_that_fails_for_a_bug_fails_all_that_wait_for_it_and_the_bug_surfaces(passes: bool) -> None:
-    """Their ``flush`` never returned. What waits for a better disk is tried once more, and not for ever."""
+    """Their ``flush`` never returned. What waits for a better disk is tried again."""
     bench = Bench()
     bench.disk.bug = MemoryError("just now")
     bench.put(b"ours")
@@ -182,16 +186,47 @@ def test_a_commit_that_fails_for_a_bug_fails_all_that_wait_for_it_and_the_bug_su
     assert bench.saved[-1] == b"later" and bench.journal.backlog == 0
 
 
-def test_what_cannot_be_written_is_given_up_after_a_second_attempt() -> None:
+def test_nothing_is_stored_behind_an_entry_that_cannot_be_written_and_the_attempts_get_rarer() -> None:
     bench = Bench()
     bench.disk.never = b"a bug"
     bench.put(b"first")
+    bench.take_in(b"theirs")
     bench.put(b"a bug", keep=True)
-    for _ in range(2):
+    errors = 0
+    while bench.env.mono() < 600 * SECOND:
         with pytest.raises(ValueError, match="a bug"):
-            bench.env.run_for(20.0)
+            bench.env.run_for(60.0)
+        errors += 1
+        bench.put(b"ours")
+    assert errors < 1200 / StateConfig().retry_max_s + 20
+    assert bench.saved == [b"first"] and len(bench.lost) == errors and "a bug" in str(bench.journal.fault)
+    bench.put(b"later", keep=True)
+    bench.disk.never = b""
     bench.env.run_for(60.0)
+    assert bench.saved == [b"first", b"theirs", b"a bug", b"later"]
+    assert [key for key, _ in bench.disk.scan("frames", b"")] == sorted(bench.saved)
     assert bench.journal.fault is None and bench.journal.is_idle and bench.journal.backlog == 0
+
+
+@pytest.mark.parametrize("failures", [1, 2, 3, 5])
+def test_a_member_reports_no_frame_as_stored_that_unexpected_errors_have_kept_from_its_disk(failures: int) -> None:
+    table, a, b = pair()
+    errors = [MemoryError("just now")] * failures
+    real_commit = type(b.disk).commit
+
+    def commit(disk, puts, cuts=()) -> None:
+        if disk is b.disk and errors and any(table == records.FRAMES for table, _, _ in puts):
+            raise errors.pop()
+        real_commit(disk, puts, cuts)
+
+    with patch.object(type(b.disk), "commit", commit):
+        for _ in range(10):
+            a.space().counter("n").increment()
+            with suppress(MemoryError):
+                table.env.run_for(30.0)
+    assert not errors and b.spaces.logs.log_of(slot_of(a)).saved.seq == 10
+    b.crash()
+    assert Peer(table, "b", disk=b.disk).space().value == {"n": 10}
 
 
 def test_who_waits_is_told_also_if_another_raises() -> None:
