@@ -63,7 +63,8 @@ def pageable_maps(root: MapStore) -> Iterator[tuple[MapPath, MapStore]]:
                 yield (key, section), inner
 
 
-def _scale(path: MapPath) -> int:
+def scale_of(path: MapPath) -> int:
+    """The ``scale`` of ``rewrite`` for the map at ``path``."""
     return 1 if len(path) == 1 else MARKS_SCALE
 
 
@@ -174,7 +175,7 @@ class Checkpoint:
         maps: dict[MapPath, Sequence[Block]] = {}
         for path, (blocks, entries) in sorted(self._maps.items()):
             changes = (encoder.encode(key, entries[key]) for key in in_steps(list(entries), position_of))
-            rewritten = rewrite(blocks, changes, read, write, _scale(path))
+            rewritten = rewrite(blocks, changes, read, write, scale_of(path))
             if rewritten:
                 maps[path] = rewritten
         return maps
@@ -227,16 +228,23 @@ def frozen_copy(doc: DocumentWriter, copy: DocumentWriter) -> None:
 # -- the states of peers -----------------------------------------------------------------------------------------------
 
 
+def check_map_path(path: MapPath) -> None:
+    """Raise ``InvalidBytes`` unless a map at ``path`` can be paged."""
+    try:
+        for key in path:
+            check_key(key)
+    except InvalidValue as error:
+        raise InvalidBytes(str(error)) from None
+    length = 2 if path and path[0].startswith(TABLE_MARKS) else 1
+    if len(path) != length or path[0] == DEFAULT_MARKS:
+        raise InvalidBytes("blocks at a place that has none")
+
+
 def check_maps(trunk: DocumentWriter, maps: Maps) -> None:
     """Raise ``InvalidBytes`` unless these can be the paged maps of ``trunk``. No block is read."""
     for path, blocks in maps.items():
-        try:
-            for key in path:
-                check_key(key)
-        except InvalidValue as error:
-            raise InvalidBytes(str(error)) from None
-        length = 2 if path and path[0].startswith(TABLE_MARKS) else 1
-        if len(path) != length or path[0] == DEFAULT_MARKS or find(trunk._root, path, MapStore) is not None:
+        check_map_path(path)
+        if find(trunk._root, path, MapStore) is not None:
             raise InvalidBytes("blocks at a place that has none")
         if not blocks or any(earlier.last >= later.first for earlier, later in pairwise(blocks)):
             raise InvalidBytes("blocks that are in disorder")
@@ -283,7 +291,7 @@ def join_maps(ours: PagedState, theirs: PagedState, read: Read, write: Write) ->
         added = ours if kept is theirs else theirs
         pairs = side_by_side(kept.take_entries(path, added, read), added.take_entries(path, kept, read))
         join = _EntryJoin(kept.clock, added.clock)
-        blocks = rewrite(kept.maps[path], join.changes(pairs), read, write, _scale(path))
+        blocks = rewrite(kept.maps[path], join.changes(pairs), read, write, scale_of(path))
         if blocks:
             maps[path] = blocks
     return maps
