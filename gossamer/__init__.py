@@ -117,7 +117,7 @@ _NAMES = {
         "CertificateExpiring ClockAhead ClockUnset Dropped EventLoopBlocked Fact InvitationReused LinkLost LinkOpened "
         "LogForked LogRenewed MemberDown MemberRevoked MemberSuspect MemberUp MessageDeadLettered NodeRestored "
         "PartitionHealed PartitionSuspected PeerMisbehaved PeerRefused RightDenied SpaceRemoved SpaceStalled "
-        "StateDamaged StateDiverged StateLost StateRepaired WritesLost WritesRefused"
+        "StateDamaged StateDiverged StateIncomplete StateLost StateRepaired WritesLost WritesRefused"
     ),
     "mesh.protocol.frame_sources": "FrameSourcesConfig=TellersConfig",
     "mesh.protocol.hyparview": "HyParViewConfig",

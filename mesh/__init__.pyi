@@ -44,7 +44,7 @@ from mesh.protocol.facts import (
     CertificateExpiring, ClockAhead, ClockUnset, Dropped, EventLoopBlocked, Fact, InvitationReused, LinkLost,
     LinkOpened, LogForked, LogRenewed, MemberDown, MemberRevoked, MemberSuspect, MemberUp, MessageDeadLettered,
     NodeRestored, PartitionHealed, PartitionSuspected, PeerMisbehaved, PeerRefused, RightDenied, SpaceRemoved,
-    SpaceStalled, StateDamaged, StateDiverged, StateLost, StateRepaired, WritesLost, WritesRefused,
+    SpaceStalled, StateDamaged, StateDiverged, StateIncomplete, StateLost, StateRepaired, WritesLost, WritesRefused,
 )
 from mesh.extensions.agents.errors import (NoProvider, ProvidersBusy, QuotaExceeded, UnexpectedResult)
 from mesh.extensions.storage.errors import (
@@ -74,12 +74,12 @@ __all__ = [
     "PublishFull", "QuotaExceeded", "QuotaOverdrawn", "QuotaReclaimed", "QuotaRevoked", "RecordFenced", "Request",
     "RequestTimeout", "RightDenied", "SignalsFull", "Space", "SpaceDropped", "SpaceNotReady", "SpaceReadOnly",
     "SpaceRemoved", "SpaceRestoring", "SpaceStalled", "StackConfig", "StateConfig", "StateDamaged", "StateDiverged",
-    "StateLost", "StateRepaired", "StorageFailed", "StorageFault", "StorageInUse", "Store", "Subscription",
-    "TaskCanceled", "TaskContext", "TaskDuplicated", "TaskEvent", "TaskFailed", "TaskHandle", "TaskOver", "TaskSummary",
-    "TasksEvicted", "TasksFull", "TooFewCopies", "TooManySpaces", "TookTooLong", "TopicMessage", "Trace",
-    "TransactionOpen", "TransactionSpansAwait", "TryAgain", "TypeClash", "Uncertain", "UnexpectedResult", "UnfitValue",
-    "UnknownBlob", "UnknownDataFormat", "UnknownMember", "UnknownRecord", "UnknownTask", "UsageError", "ValueRefused",
-    "WritesLost", "WritesRefused", "WritesUndone",
+    "StateIncomplete", "StateLost", "StateRepaired", "StorageFailed", "StorageFault", "StorageInUse", "Store",
+    "Subscription", "TaskCanceled", "TaskContext", "TaskDuplicated", "TaskEvent", "TaskFailed", "TaskHandle",
+    "TaskOver", "TaskSummary", "TasksEvicted", "TasksFull", "TooFewCopies", "TooManySpaces", "TookTooLong",
+    "TopicMessage", "Trace", "TransactionOpen", "TransactionSpansAwait", "TryAgain", "TypeClash", "Uncertain",
+    "UnexpectedResult", "UnfitValue", "UnknownBlob", "UnknownDataFormat", "UnknownMember", "UnknownRecord",
+    "UnknownTask", "UsageError", "ValueRefused", "WritesLost", "WritesRefused", "WritesUndone",
 ]
 
 from mesh.base import errors as errors

@@ -291,6 +291,20 @@ class StateAsk(LinkMessage, frozen=True, tag=38):
     heads: HASH
 
 
+class RepairAsk(LinkMessage, frozen=True, tag=56):
+    """Requests the snapshot of a space in which the sender lacks damaged records, unless the receiver lacks the same.
+
+    ``holes`` is the hash of what the sender lacks. The receiver first compacts its logs up to ``floors``.
+    """
+
+    lane = Lane.SYNC
+    relayed = True
+
+    stream: STREAM
+    holes: HASH
+    floors: Annotated[list[tuple[ORIGIN, SEQ]], Meta(max_length=ENTRIES_MAX)]
+
+
 ABSENT = Annotated[list[tuple[KEY, bool, NUMBER]], Meta(max_length=ENTRIES_MAX)]  # node, has a disk, seconds away
 KEYS = Annotated[list[KEY], Meta(max_length=ENTRIES_MAX)]
 

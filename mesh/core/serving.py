@@ -85,12 +85,14 @@ class Serving:
         self.go(peer)
 
     def _send_snapshot(self, peer: NodeId, stream: str, whole: Whole) -> None:
-        """Send a snapshot other than the stored one. During another transfer this does nothing; the peer retries."""
+        """Send a snapshot that answers no ``Want``. During another transfer it is dropped, and the peer retries."""
         queue = self._queues.setdefault(peer, _PeerQueue())
         if queue.sending is None:
             queue.snapshots.setdefault(stream, (b"", {}))
             self._start(peer, queue, stream, whole)
             self.go(peer)
+        else:
+            whole.close()
 
     def _on_blocks_wanted(self, peer: NodeId, message: BlocksWant) -> None:
         """Queue the blocks that ``peer`` lacks of a snapshot that it has received."""

@@ -312,6 +312,16 @@ class StateDamaged(Fact):
 
 
 @dataclass(frozen=True, slots=True)
+class StateIncomplete(Fact):
+    """The space ``stream`` lacks writes, because a disk of this or another member was damaged."""
+
+    name: ClassVar[str] = "state.incomplete"
+    level: ClassVar[str] = "error"
+    stream: str
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
 class StateDiverged(Fact):
     """``peer`` reports another state of the space ``stream`` with the same changes, or another history of a folded
     log. A member is dishonest or faulty; it need not be ``peer``."""
@@ -419,6 +429,7 @@ __all__ = [
     "SpaceStalled",
     "StateDamaged",
     "StateDiverged",
+    "StateIncomplete",
     "StateLost",
     "StateRepaired",
     "WritesLost",

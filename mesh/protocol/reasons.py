@@ -97,6 +97,10 @@ class DropReason(StrEnum):
         "snapshot_of_reader",
         "only a reader offered a compacted space: this node waits for a link to a member that may write it",
     )
+    SNAPSHOT_WITH_HOLES = (
+        "snapshot_with_holes",
+        "a space lacks damaged records, and a member that reads no blocks would delete them too: upgrade that member",
+    )
     DISK_UNREADABLE = (
         "disk_unreadable", "reading from disk failed, so that what peers sent or asked for had to wait",
         "request: the disk cannot be read", "snapshot: the disk cannot be read", "frame: the disk cannot be read",
