@@ -10,6 +10,7 @@ from crdt import Change, CrdtError, Document
 from crdt.core.blocks import Read
 from crdt.core.paged import no_blocks
 from crdt.engine.dropped import detach
+from crdt.engine.holes import as_folded
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.frame import SignedFrame, parse_stub
@@ -118,5 +119,6 @@ def fold(
     replay = Replay(document, forks)
     replay.run(logs.read())
     grown = {origin: parse_stub(frame.stub()) for origin, frame in replay.tips.items()}  # without their bodies
-    folded = Snapshot(snapshot.stream, {**snapshot.stubs, **grown}, b"")
+    holes = as_folded(snapshot.holes) if grown else snapshot.holes
+    folded = Snapshot(snapshot.stream, {**snapshot.stubs, **grown}, b"", holes=holes)
     return folded.with_state_of(document, spool).without(snapshot.pruned)

@@ -12,6 +12,7 @@ state, which is then compressed. A stored snapshot of version 1 may have an unsi
 
 A state with paged maps (``crdt.engine.paging``) is the length of their lists of blocks (4 bytes), these lists, and then
 the trunk. The signature covers the blocks through their digests. They are stored and sent apart from the snapshot.
+If damage has left holes in these maps (``crdt.engine.holes``), the state begins with their length and the holes.
 """
 
 from __future__ import annotations
@@ -29,7 +30,8 @@ from msgspec import Meta
 from crdt import Change, CrdtError, Document
 from crdt.core.blocks import Block, Read
 from crdt.core.paged import no_blocks
-from crdt.engine import paging
+from crdt.engine import holes, paging
+from crdt.engine.holes import Coverage, HoleJoin, Holes
 from crdt.engine.paging import Checkpoint, MapPath, Maps
 from crdt.engine.snapshot import read as read_state
 from mesh.state.base.visitors import is_visitor
@@ -44,6 +46,7 @@ VERSION = 1
 VERSION_PRUNED = 2  # some logs have no stub
 VERSION_COMPRESSED = 3  # the same, and the state is compressed with zlib
 VERSION_PAGED = 4  # some logs may have no stub, and the state has paged maps
+VERSION_HOLES = 5  # the same, and these maps have holes
 COMPRESSED_BYTES_MAX = 128 << 20  # before compression; enough for a document with the greatest number of actors
 COMPRESSED_BYTES_PER_LOG = 1024  # a state is compressed only if it has fewer bytes than this for each pruned log
 SNAPSHOT_BYTES_MAX = (4 << 30) - 1  # the longest byte string that MessagePack can encode
@@ -80,16 +83,20 @@ class Snapshot:
     pruned: Mapping[str, int] = field(default_factory=dict)  # the last sequence of each actor that has no stub
     maps: Maps = field(default_factory=dict)
     blocks: Mapping[bytes, bytes] = field(default_factory=dict)  # those of ``maps`` that this node's disk may lack
+    holes: Holes = ()
+    is_exact: bool = True  # false for the result of a join that may have undone edits in holes; it is not stored
 
     def seal(self, identity: Identity, mesh: Mesh, spool: Spools = Spool) -> Bytes:
         """Return the encoded snapshot, signed by this node."""
         ordered = [self.stubs[origin].stub() for origin in sorted(self.stubs)]
         version = VERSION_PRUNED if self.pruned else VERSION
         state = [self.state]
-        if self.maps:
+        if self.holes:
+            version = VERSION_HOLES
+            state = [_with_length(holes.encode(self.holes)), _with_length(_encode(sorted(self.maps.items()))), *state]
+        elif self.maps:
             version = VERSION_PAGED
-            lists = _encode(sorted(self.maps.items()))
-            state = [len(lists).to_bytes(4), lists, self.state]
+            state = [_with_length(_encode(sorted(self.maps.items()))), *state]
         elif len(self.state) < min(COMPRESSED_BYTES_MAX, len(self.pruned) * COMPRESSED_BYTES_PER_LOG):
             version = VERSION_COMPRESSED
             state = [_compress(self.state)]
@@ -110,6 +117,10 @@ class Snapshot:
     def clock(self) -> dict[str, int]:
         """The clock that its state must have."""
         return {str(origin): stub.last for origin, stub in self.stubs.items()} | dict(self.pruned)
+
+    @property
+    def coverage(self) -> Coverage:
+        return Coverage(self.clock, self.holes)
 
     def reading(self, read: Read) -> Read:
         """Return a function that reads a block from ``blocks``, or else with ``read``."""
@@ -173,12 +184,14 @@ class Snapshot:
         document = load(self.state, "join")
         joined = Snapshot(self.stream, stubs, b"")
         their_state = other.state
-        if self.maps or other.maps:
+        if self.maps or other.maps or self.holes or other.holes:
             theirs = load(other.state, "join")
             written = BundleWriter(spool())
             sides = paging.PagedState(document, self.maps), paging.PagedState(theirs, other.maps)
-            maps = paging.join_maps(*sides, other.reading(read), written.write)
-            joined = replace(joined, maps=maps, blocks=ChainMap(written.finish(), other.blocks))  # type: ignore[arg-type]
+            hole_join = HoleJoin(self.coverage, other.coverage)
+            maps = hole_join.join_maps(*sides, self.reading(other.reading(read)), written.write)
+            blocks = ChainMap[bytes, bytes](written.finish(), self.blocks, other.blocks)  # type: ignore[arg-type]
+            joined = replace(joined, maps=maps, blocks=blocks, holes=hole_join.holes, is_exact=hole_join.is_exact)
             their_state = spool().finish(theirs.snapshot_parts())
         document.join(their_state, events=False, admitted=True)
         return replace(joined, state=spool().finish(document.snapshot_parts())).without(pruned)
@@ -194,12 +207,15 @@ class Snapshot:
             if parts.version == VERSION_COMPRESSED:
                 state = _decompress(state)
             maps: Maps = {}
-            if parts.version == VERSION_PAGED:
-                trunk_start = 4 + int.from_bytes(state[:4])
-                maps = dict(_decode_maps(state[4:trunk_start]))
-                state = state[trunk_start:]
+            found: Holes = ()
+            if parts.version == VERSION_HOLES:
+                section, state = _split_section(state)
+                found = holes.decode(section)
+            if parts.version in (VERSION_PAGED, VERSION_HOLES):
+                section, state = _split_section(state)
+                maps = dict(_decode_maps(section))
             signed = {stub.origin: stub for stub in stubs if not (stub.is_vouched and is_visitor(str(stub.origin)))}
-            snapshot = cls(parts.stream, signed, state, maps=maps)
+            snapshot = cls(parts.stream, signed, state, maps=maps, holes=found)
             if parts.version == VERSION and len(signed) == len(stubs):
                 return snapshot
             kept = set(map(str, signed))
@@ -249,6 +265,7 @@ def _check_state(snapshot: Snapshot, spool: Spools) -> Snapshot | str | None:
     try:
         doc = load(snapshot.state, "check")
         paging.check_maps(doc, snapshot.maps)
+        holes.check(snapshot.coverage)
     except CrdtError as error:
         return f"a snapshot's state must be one ({error})"
     if dict(doc.clock) != snapshot.clock:
@@ -263,6 +280,16 @@ def check_blocks(maps: Maps, clock: Mapping[str, int], blocks: Mapping[bytes, by
     except CrdtError as error:
         return f"a snapshot's blocks must be those that it names, and well formed ({error})"
     return None
+
+
+def _with_length(section: bytes) -> bytes:
+    return len(section).to_bytes(4) + section
+
+
+def _split_section(state: Bytes) -> tuple[Bytes, Bytes]:
+    """Return the section that ``_with_length`` has written at the start of ``state``, and the rest."""
+    end = 4 + int.from_bytes(state[:4])
+    return state[4:end], state[end:]
 
 
 def _compress(state: Bytes) -> bytes:
