@@ -117,7 +117,7 @@ def _replay(storage: Storage, stream: str) -> StoredSpace:
     unapplied = Replay(document, _dropped(storage, key)).run(logs.read())
     # The empty key stands for a salvaged table.
     is_damaged = any(not found or found.startswith(key) for _, found in storage.damaged())
-    is_damaged |= loaded.maps != snapshot.maps
+    is_damaged |= loaded.maps != snapshot.maps or bool(snapshot.holes)
     return StoredSpace(document, is_whole=not is_damaged and next(unapplied, None) is None)
 
 

@@ -431,7 +431,9 @@ class Holding:
     # -- changes -----------------------------------------------------------------------------------------------------
 
     def on_compare(self, peer: NodeId, question: Compare) -> None:
-        is_keeper = self.is_keeper and not self.is_leaving
+        base = self.replica.state.base
+        may_need_peer = bool(base.holes) and peer not in base.lacking_alike  # its copy may have what damage took here
+        is_keeper = self.is_keeper and not self.is_leaving and not may_need_peer
         self.exchange.answer(peer, question, is_keeper=is_keeper, is_complete=self._is_complete)
         if self.exchange.is_busy:
             self.wake()

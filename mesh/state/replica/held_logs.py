@@ -110,13 +110,18 @@ class HeldLogs:
     def snapshot_for(self, peer: NodeId, slot: Slot, on_ready: Callable[[], None]) -> Whole | None:
         """Return the base in a format that ``peer`` reads. After ``None``, ``on_ready`` may be called later."""
         replica = self._replicas.get(slot.stream)
-        if replica is None or not replica.state.base.blocks.maps or not self._vouches(replica):
+        if replica is None or not self._vouches(replica):
+            return self.snapshot(slot.stream)
+        if not (replica.state.base.blocks.maps or replica.state.base.holes):
             return self.snapshot(slot.stream)
         member = self._services.network.table.get(peer)
         if member is None:
             return None  # its version is not known yet, and it will ask again
         if member.record.version >= BLOCKS_VERSION:
             return self.snapshot(slot.stream)
+        if replica.state.base.holes:  # it would take them for deletions
+            self._services.emit_dropped(DropReason.SNAPSHOT_WITH_HOLES)
+            return None
         if (flat := replica.state.base.flat) is not None:
             return Whole(flat)
         replica.perform(offers.flatten(replica.state, (peer, slot), on_ready))

@@ -12,6 +12,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from crdt import Document
+from crdt.engine.holes import Holes
 from crdt.engine.paging import Checkpoint, Maps
 from mesh.base.errors import SpaceReadOnly
 from mesh.base.messages import Evidence
@@ -77,6 +78,9 @@ class Base:
         self.trunk_size = 0
         self.signature = b""
         self.blocks = blocks
+        self.holes: Holes = ()  # what the document lacks after damage, here or on another member (``salvage.py``)
+        self.on_gaps_changed: Callable[[], None] = lambda: None
+        self.lacking_alike: set[NodeId] = set()  # the members that are known to have the same gaps
         self.pieces: list[Cut] = []  # the range of its keys, if it is too large for one record
         self.unsaved: Bytes | None = None  # its bytes, until they are on disk
 
@@ -276,8 +280,8 @@ class SpaceState:
 
     @property
     def is_paged(self) -> bool:
-        """Whether the base or the document has blocks."""
-        return bool(self.base.blocks.maps) or self.doc.has_paged_maps
+        """Whether the base or the document has blocks, or has lost some."""
+        return bool(self.base.blocks.maps or self.base.holes) or self.doc.has_paged_maps
 
     @property
     def may_replace_base(self) -> bool:
