@@ -90,7 +90,7 @@ CORES = (
     *(f"mesh/state/replica/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
     *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge", "spooled_logs")),
     *(f"mesh/state/replica/{each}.py" for each in ("bundle", "stored_blocks", "checkpoints", "offers")),
-    *(f"mesh/state/replica/{each}.py" for each in ("new_document", "joining", "rebuilding", "divergence")),
+    *(f"mesh/state/replica/{each}.py" for each in ("new_document", "joining", "rebuilding", "divergence", "salvage")),
     "mesh/core/diagnosis.py", "mesh/cli/output/values.py", "mesh/base/escaping.py", "mesh/base/error_texts.py",
 )  # fmt: skip
 

@@ -35,12 +35,13 @@ from mesh.state.members.confirm import Confirmations
 from mesh.state.members.decisions import SPACE as DECISIONS
 from mesh.state.members.decisions import Decisions
 from mesh.state.members.quorum import PRESENT, Quorum
+from mesh.state.members.repairs import Repairs
 from mesh.state.members.reports import Reports
 from mesh.state.members.upkeep import Upkeep
 from mesh.state.members.writers import Writers
 from mesh.state.open_spaces import OpenSpaces
 from mesh.state.positions import LogPositions
-from mesh.state.replica import forks, revocation
+from mesh.state.replica import forks, revocation, salvage
 from mesh.state.replica.held_logs import HeldLogs
 from mesh.state.replica.joining import join
 from mesh.state.replica.replica import Replica
@@ -109,6 +110,7 @@ class Spaces:
             services, replicas, self.quorum, self._reports, self._decisions, self.holders, self.writers
         )
         self.comparisons = Comparisons(services, replicas, counted_for, audience.allows)
+        self._repairs = Repairs(services, replicas, self.logs, self.comparisons)
         self.positions = LogPositions(replicas, self.logs, self.holders, generations)
 
         # The spaces that the program uses.
@@ -134,6 +136,7 @@ class Spaces:
             ConfirmAsk: self._on_confirm,
             **self.holders.handles,
             **self.comparisons.handles,
+            **self._repairs.handles,
         }
 
         # The disk.
@@ -231,6 +234,7 @@ class Spaces:
         self.quorum.close()
         self.holders.close()
         self.comparisons.close()
+        self._repairs.close()
         for replica in self._replicas.values():
             replica.writer.close()
         if not self.journal.is_closed:
@@ -340,6 +344,7 @@ class Spaces:
         self._replicas[name] = replica
         self.holders.add(replica)
         replica.activate()
+        self._repairs.add(replica)
         replica.writer.on_transaction_end = self.reception.verifier.wake
         return replica
 
@@ -376,6 +381,7 @@ class Spaces:
         replica = self._replicas.pop(stream)
         self._reports.end(replica)
         self.comparisons.end(replica)
+        self._repairs.end(replica)
         self.confirmations.end(stream, over)
         replica.end(over, on_saved)
         self.holders.remove(stream)
@@ -511,6 +517,7 @@ class Spaces:
         with contextlib.suppress(StorageFault):  # as in ``_on_snapshot``
             if (replica := self._claim(snapshot.stream)) is not None:
                 is_ahead = not replica.doc.clock.dominates(snapshot.clock)
+                is_ahead |= salvage.is_filled_by(replica.state, snapshot)
                 if is_ahead or replica.state.backup.doubted or self.comparisons.has_asked(replica, peer):
                     return replica
         return None
@@ -537,6 +544,7 @@ class Spaces:
         self._member_count = 1 + len(self.quorum.counted())
         self.writers.members_changed(list(came))
         self._reports.members(came)
+        self._repairs.members(came)
         self.holders.members_changed()
         self.confirmations.members(came)
         self._upkeep.fold_all()

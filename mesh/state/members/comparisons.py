@@ -61,7 +61,7 @@ class Comparisons:
         self._services = services
         self._replicas = replicas
         self._holders = holders  # the other members that hold a stream
-        self._allows = allows  # whether a member may read a stream
+        self.allows = allows  # whether a member may read a stream
         self._env = services.env
         self._me = services.identity.id
         self._rng = self._env.rng("comparisons")
@@ -111,17 +111,19 @@ class Comparisons:
             replica.perform(self._begin(replica, peer))
 
     def _partner(self, replica: Replica) -> NodeId | None:
-        def is_able(node: NodeId) -> bool:
-            return self._services.network.table.is_present(node) and self._writes(node, replica)
+        return min(self.sources(replica), key=lambda node: fingerprint(self._salt, node), default=None)
 
-        able = [node for node in self._holders(replica.name) if is_able(node)]
-        return min(able, key=lambda node: fingerprint(self._salt, node), default=None)
+    def sources(self, replica: Replica) -> list[NodeId]:
+        """Return the other present members that hold the space, and whose state counts."""
+        is_present = self._services.network.table.is_present
+        return [node for node in self._holders(replica.name) if is_present(node) and self.writes(node, replica)]
 
-    def _writes(self, node: NodeId, replica: Replica) -> bool:
+    def writes(self, node: NodeId, replica: Replica) -> bool:
+        """Whether a snapshot that ``node`` signs for the space counts."""
         return self._services.rights is None or self._services.rights.vouches(node, replica.title)
 
     def _post(self, peer: NodeId, message: StateHash | StateAsk) -> None:
-        if self._allows(peer, message.stream):
+        if self.allows(peer, message.stream):
             self._services.network.post(peer, message)
 
     def _current(self, replica: Replica) -> _Compared | None:
@@ -137,7 +139,7 @@ class Comparisons:
     def _find_comparable(self, peer: NodeId, message: StateHash | StateAsk) -> tuple[Replica, _Compared] | None:
         """Return the space of a message, if ``peer`` may read it and has the same changes."""
         replica = self._replicas.get(message.stream)
-        if replica is None or not self._allows(peer, message.stream):
+        if replica is None or not self.allows(peer, message.stream):
             return None
         known = self._current(replica)
         return (replica, known) if known is not None and known.version.heads == message.heads else None
@@ -166,6 +168,18 @@ class Comparisons:
         if found := self._find_comparable(peer, message):
             replica, known = found
             replica.perform(self._compare(replica, known, peer, message))
+        else:
+            self._ask_if_whole(peer, message)
+
+    def _ask_if_whole(self, peer: NodeId, message: StateHash) -> None:
+        """Ask for the state of ``peer`` if it has the same changes without this node's holes. A join then fills them.
+
+        ``repairs.py`` is quicker, but a peer does not fold for it if it reads no blocks, or this node is a reader.
+        """
+        replica = self._replicas.get(message.stream)
+        version = None if replica is None else version_of(replica.state)
+        if version is not None and version.heads != version.whole_heads == message.heads:
+            self._post(peer, StateAsk(message.stream, message.heads))
 
     def _compare(self, replica: Replica, known: _Compared, peer: NodeId, message: StateHash) -> Actions:
         mine = yield from self._fingerprint(replica, known)
@@ -173,7 +187,7 @@ class Comparisons:
         if mine is None or mine == theirs:
             return
         self._report(replica, peer)
-        if self._writes(peer, replica) and (theirs > mine or not self._writes(self._me, replica)):
+        if self.writes(peer, replica) and (theirs > mine or not self.writes(self._me, replica)):
             known.asked.add(peer)
             self._post(peer, StateAsk(replica.name, message.heads))
         if not message.is_answer:
@@ -203,7 +217,7 @@ class Comparisons:
     def _on_ask(self, peer: NodeId, message: StateAsk) -> None:
         if found := self._find_comparable(peer, message):
             replica, known = found
-            if self._writes(self._me, replica):
+            if self.writes(self._me, replica):
                 replica.perform(self._send_state(replica, known, peer))
 
     def _send_state(self, replica: Replica, known: _Compared, peer: NodeId) -> Actions:
@@ -212,7 +226,7 @@ class Comparisons:
             known.is_signing = True
             known.snapshot = yield from divergence.signed_state(replica.state)
             known.is_signing = False
-        if known.snapshot is not None and self._allows(peer, replica.name):
+        if known.snapshot is not None and self.allows(peer, replica.name):
             self.send_snapshot(peer, replica.name, Whole(known.snapshot))
 
     def has_asked(self, replica: Replica, peer: NodeId) -> bool:

@@ -329,6 +329,11 @@ class Quorum:
         left = (member.node for member in self._members.values() if member.durable and member.state == "left")
         return [node for node in left if not self._is_retired(node)]
 
+    def knows_other_disk(self) -> bool:
+        """Whether any present or former member has a disk, and is not retired."""
+        disks = (member.node for member in self._members.values() if member.durable)
+        return not all(map(self._is_retired, disks)) or bool(self.former.names())
+
     def may_return(self, node: NodeId) -> bool:
         """Whether ``node`` counts, or is one of the ``stopped_disks`` and has left less than a lease ago."""
         if node not in self.stopped_disks():

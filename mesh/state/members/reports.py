@@ -19,6 +19,7 @@ from mesh.base.messages import Durable, DurableAsk, Have
 from mesh.protocol.effects import Head, Slot
 from mesh.state.base.services import Services
 from mesh.state.members.quorum import Quorum
+from mesh.state.replica import salvage
 from mesh.state.replica.folding import is_overdue
 from mesh.state.replica.log import Log
 from mesh.state.replica.replica import Replica
@@ -88,11 +89,17 @@ class Reports:
         is_larger_side = len(side) > absent or absent == 1
         return present if has_writer and is_larger_side else counted
 
+    def _keeps_frames(self, replica: Replica) -> bool:
+        """Whether no frame is folded, because another member may still fill the holes below them."""
+        return salvage.needs_frames(replica.state) and self._quorum.knows_other_disk()
+
     def stable(self, replica: Replica) -> dict[Origin, Head]:
         """Return how far all awaited members have each log on disk, where that is above its floor.
 
         This compares only sequence numbers. The caller must check by the hashes that the histories are the same.
         """
+        if self._keeps_frames(replica):
+            return {}
         known = [self._known.get(node, {}) for node in self._awaited(replica)]
         cut: dict[Origin, Head] = {}
         for log in replica.logs.values():
@@ -167,7 +174,7 @@ class Reports:
         logs = [log for log in replica.logs.values() if log.saved.seq > log.floor.seq]
         awaited = self._awaited(replica)
         can_fold = all(self._quorum.is_present(node) or self._allows(node, logs) for node in awaited)
-        if can_fold and logs:
+        if can_fold and logs and not self._keeps_frames(replica):
             fresh = now - self._every_ns()
             for node in awaited:
                 heard = self._heard.get((node, replica.name))

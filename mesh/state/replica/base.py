@@ -18,6 +18,8 @@ from functools import partial
 from itertools import chain
 from typing import NamedTuple
 
+from crdt.core.blocks import unshared
+from crdt.engine.holes import with_lost
 from crdt.engine.paging import Maps, blocks_in, maps_in
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
@@ -28,6 +30,7 @@ from mesh.state.replica.actions import (
     Bridge,
     Deciding,
     Feed,
+    Pause,
     Rebuild,
     RunOnThread,
     Save,
@@ -41,10 +44,11 @@ from mesh.state.replica.log import BOTTOM, UNKNOWN_HASH, Log
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.state.replica.stored_blocks import BlockDamaged
-from mesh.transport.base import Cut, Put, StorageFault
+from mesh.transport.base import SECOND, Cut, Put, StorageFault
 from mesh.transport.identity import SIGNATURE_BYTES, Origin
 from mesh.transport.spool import Bytes
 
+AGAIN_NS = SECOND // 4  # the pause between attempts while a fold or a rebuild is running
 PAGED_COMMIT_BYTES = 4 << 20  # large, since each commit waits for a turn of the loop, and a bulk load leaves few
 SWEPT_BLOCKS = 2048  # the most blocks that one commit deletes
 
@@ -77,20 +81,45 @@ def read(state: SpaceState) -> Snapshot | None:
     return snapshot
 
 
-def salvaged(state: SpaceState, snapshot: Snapshot) -> Snapshot | None:
-    """Return the usable part of a base that may have damaged blocks. Raises ``StorageFault``.
-
-    Without a block it would look as if those records were deleted, and other members would delete them too. So only a
-    node that knows no other member with a disk keeps the rest. Any other one fetches the space again.
-    """
+def salvaged(state: SpaceState, snapshot: Snapshot) -> Snapshot:
+    """Return ``snapshot`` with holes in place of its damaged blocks (``salvage.py``). Raises ``StorageFault``."""
     blocks = state.base.blocks
     if blocks.has_damage(snapshot.maps) or (snapshot.maps and (records.BLOCKS, b"") in state.disk.damaged()):
         blocks.scrub(snapshot.maps)  # a bad sector or a salvaged file seldom costs only one
     if not blocks.has_damage(snapshot.maps):
         return snapshot
-    has_members = any(value[0] & records.DURABLE for _, value in state.disk.scan(records.COUNTED, b""))
-    has_members |= any(table == records.COUNTED and key for table, key in state.disk.damaged())
-    return None if has_members else dataclasses.replace(snapshot, maps=blocks.without_damaged(snapshot.maps))
+    # Another thread may find further damage meanwhile, so both results come from one list.
+    lost = blocks.damaged_in(snapshot.maps)
+    kept = {path: unshared(snapshot.maps[path], lost[path]) for path in lost}
+    maps = {path: intact for path, intact in kept.items() if intact}
+    return dataclasses.replace(snapshot, maps=maps, holes=with_lost(snapshot.coverage, lost))
+
+
+def store_salvaged(state: SpaceState) -> Actions:
+    """Replace a base that has damaged blocks by the one with holes, from which the document was built.
+
+    If that fails, the next peer that asks for such a block starts another repair.
+    """
+    blocks = state.base.blocks
+    while blocks.has_damage(blocks.maps) and (state.is_stale or not state.may_replace_base):
+        yield Pause(AGAIN_NS)
+    if not blocks.has_damage(blocks.maps):
+        return
+    with contextlib.suppress(StorageFault):
+        new = yield from make(state, partial(_read_salvaged, state))
+        if new is None:
+            return
+        if new.snapshot.holes == state.base.holes:
+            yield from place(state, new)
+        else:  # the document still relies on a block that is damaged too
+            yield from drop(state, new)
+            yield from repair(state)
+
+
+def _read_salvaged(state: SpaceState) -> Snapshot | None:
+    with state.disk.reader() as disk:
+        raw = pieces.load(disk, records.BASE, state.key, state.host.spool)
+    return None if raw is None else salvaged(state, Snapshot.parse(raw))
 
 
 def repair(state: SpaceState) -> Actions:
@@ -118,7 +147,7 @@ def tidy(state: SpaceState, unswept: Iterable[Origin]) -> Actions:
     yield Sweep([*strays, *(records.cut_up_to(log.slot, log.floor.seq) for log in logs)])
     yield from pruning.forget(state)
     if state.base.blocks.has_damage(state.base.blocks.maps):
-        yield Bridge()
+        yield from store_salvaged(state)
     else:
         yield from sweep_blocks(state)
 
@@ -288,6 +317,7 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     base.trunk_size = new.trunk_size
     base.signature = bytes(new.raw[-SIGNATURE_BYTES:])
     base.blocks.maps = new.snapshot.maps
+    base.holes = new.snapshot.holes  # the document has the same gaps, so a failed commit need not restore them
     base.flat = None
     state.folds.checkpoint = None
 

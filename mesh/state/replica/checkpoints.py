@@ -25,6 +25,8 @@ TRUNK_WEIGHT_MAX = 20_000  # visible elements in the live document
 
 def are_used(state: SpaceState) -> bool:
     """Whether this space is folded by checkpoints."""
+    if state.base.holes:
+        return True  # no other way to fold the live document keeps them
     return state.folds.checkpoint is not None or state.doc.has_paged_maps or has_large_maps(state.doc)
 
 

@@ -10,9 +10,10 @@ from functools import partial
 from typing import NamedTuple
 
 from crdt.core.actors import ActorTable
+from crdt.engine.holes import Holes, as_folded
 from mesh.protocol.effects import Head
 from mesh.protocol.facts import StateRepaired
-from mesh.state.replica import base, checkpoints, retirement
+from mesh.state.replica import base, checkpoints, retirement, salvage
 from mesh.state.replica.actions import (
     Actions,
     Deciding,
@@ -36,7 +37,8 @@ AGAIN_NS = SECOND // 4  # how often ``adopt`` checks whether the document has be
 class StateVersion(NamedTuple):
     """Identifies the state of a document without reading it."""
 
-    heads: bytes  # a hash of the heads of all logs
+    heads: bytes  # a hash of the heads of all logs, and of what the holes lack of them
+    whole_heads: bytes  # the same for a member without holes
     actors: ActorTable  # a new object after each rebuild, which may apply the same changes in another order
 
 
@@ -48,14 +50,19 @@ def version_of(state: SpaceState) -> StateVersion | None:
     held = {log.actor: log.head.seq for log in logs}
     if state.doc.is_in_transaction or dict(state.doc.clock.items()) != {**state.pruned, **held}:
         return None
-    heads = ((log.slot.origin, log.head) for log in logs if not state.is_finished(log.actor))
-    return StateVersion(_hash_of(heads), state.doc.actors)
+    heads = _hash_of((log.slot.origin, log.head) for log in logs if not state.is_finished(log.actor))
+    return StateVersion(_with_holes(heads, state.base.holes), heads, state.doc.actors)
 
 
 def heads_of(snapshot: Snapshot) -> bytes:
     """Return ``StateVersion.heads`` for a replica that has exactly the changes in ``snapshot``."""
     stubs = snapshot.without(snapshot.finished()).stubs
-    return _hash_of((origin, Head(stub.last, stub.digest)) for origin, stub in stubs.items())
+    heads = _hash_of((origin, Head(stub.last, stub.digest)) for origin, stub in stubs.items())
+    return _with_holes(heads, snapshot.holes)
+
+
+def _with_holes(heads: bytes, holes: Holes) -> bytes:
+    return fingerprint(heads, salvage.digest_of(holes)) if holes else heads
 
 
 def _hash_of(heads: Iterable[tuple[Origin, Head]]) -> bytes:
@@ -82,11 +89,12 @@ def signed_state(state: SpaceState) -> Deciding[Bytes | None]:
     stubs = checkpoints.last_stubs(state)
     spool = state.host.spool()
     pruned = state.pruned
+    holes = as_folded(state.base.holes)
     if stubs is None or not (yield from read(state, spool.write, live=False)):
         return None
 
     def seal() -> Bytes:
-        snapshot = Snapshot(state.name, stubs, spool.finish()).without(pruned)
+        snapshot = Snapshot(state.name, stubs, spool.finish(), holes=holes).without(pruned)
         return snapshot.seal(state.host.identity, state.host.mesh, state.host.spool)
 
     raw: Bytes = yield RunOnThread(seal)

@@ -9,9 +9,11 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
+from crdt.engine.holes import as_folded
 from mesh.protocol.effects import Head, Slot
 from mesh.state.base import records
 from mesh.state.disk import pieces
@@ -57,8 +59,12 @@ def is_worth(state: SpaceState, members: int, frames: int, size: int) -> bool:
 
 def is_overdue(state: SpaceState) -> bool:
     """Whether the logs are too long or too many to be kept for members that are absent."""
-    config = state.config
-    return state.bytes >= config.absent_log_bytes_max or len(state.visitor_logs) >= config.origins_max // 4
+    return state.bytes >= state.config.absent_log_bytes_max or has_many_visitors(state)
+
+
+def has_many_visitors(state: SpaceState) -> bool:
+    """Whether the logs of visitors have to be pruned soon, which takes a fold."""
+    return len(state.visitor_logs) >= state.config.origins_max // 4
 
 
 def fold_stable(state: SpaceState, cut: Mapping[Origin, Head], members: int) -> Actions:
@@ -98,7 +104,8 @@ def fold_checkpoint(state: SpaceState, pending: PendingFold) -> Actions:
     if pending.checkpoint.trunk is None:
         work = partial(_fold, state, spans, sys.maxsize, dict(state.dropped), unchecked)
     else:
-        work = partial(_encode, state, pending, spans, unchecked)
+        holes = as_folded(state.base.holes) if spans else state.base.holes
+        work = partial(_encode, state, pending._replace(cut=replace(pending.cut, holes=holes)), spans, unchecked)
     with contextlib.suppress(StorageFault):  # folding can wait; nothing is lost by it
         new = yield from base.make(state, work)
         if new is None:

@@ -21,7 +21,7 @@ from crdt.engine.events import Event
 from crdt.engine.snapshot import read as read_snapshot
 from mesh.protocol.effects import Head, Held
 from mesh.protocol.reasons import DropReason
-from mesh.state.replica import backup, base, forks, own_log, retirement
+from mesh.state.replica import backup, base, forks, own_log, retirement, salvage
 from mesh.state.replica.actions import (
     Actions,
     Bridge,
@@ -38,9 +38,12 @@ from mesh.state.replica.actions import (
 )
 from mesh.state.replica.log import Log
 from mesh.state.replica.new_document import NewDocument, catch_up, notify_watches, replace
+from mesh.state.replica.replay import fold
 from mesh.state.replica.snapshot import Snapshot
+from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.state.replica.state import SpaceState
-from mesh.transport.base import SECOND, StorageFault
+from mesh.transport.base import SECOND, Records, StorageFault
+from mesh.transport.frame import span_of
 from mesh.transport.identity import NodeId, Origin
 from mesh.transport.spool import Spools
 
@@ -63,18 +66,20 @@ def join(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Actions:
         return
     try:
         grown = yield from _find_grown(state, snapshot, peer)
-        if grown and state.is_stale:  # the snapshot has caused own writes to be withdrawn
+        if grown is None:
+            return
+        if state.is_stale:  # the snapshot has caused own writes to be withdrawn
             state.incoming.waiting = snapshot, peer
-        elif grown and _is_large(state, snapshot):
+        elif _is_large(state, snapshot):
             yield from _join_large(state, snapshot, peer)
-        elif grown:
+        else:
             yield from _join_at_once(state, snapshot, peer, grown)
     except StorageFault:
         yield EmitDropped(DropReason.DISK_UNREADABLE)
 
 
 def _is_large(state: SpaceState, snapshot: Snapshot) -> bool:
-    has_blocks = state.is_paged or bool(snapshot.maps)
+    has_blocks = state.is_paged or bool(snapshot.maps or snapshot.holes)
     return has_blocks or len(snapshot.state) + state.base.size > state.config.join_inline_bytes
 
 
@@ -87,8 +92,8 @@ def join_waiting(state: SpaceState) -> Actions:
         yield from join(state, *waiting)
 
 
-def _find_grown(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Deciding[Grown]:
-    """Return the logs in which ``snapshot`` is ahead. The result is empty if it must not be joined."""
+def _find_grown(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Deciding[Grown | None]:
+    """Return the logs in which ``snapshot`` is ahead, or ``None`` if it adds nothing or must not be joined."""
     yield from backup.before_join(state, snapshot)
     logs = state.logs
     grown = {
@@ -98,18 +103,18 @@ def _find_grown(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Deciding
     }
     stubs = snapshot.without(state.pruned).stubs
     staying = {origin for origin, log in logs.items() if log.actor not in snapshot.pruned}
-    if not grown or len(staying | stubs.keys()) > state.config.origins_max:
-        return {}
+    if not (grown or salvage.is_filled_by(state, snapshot)) or len(staying | stubs.keys()) > state.config.origins_max:
+        return None
     for origin, stub in stubs.items():
         log = state.log(origin)
         if log.floor.seq < stub.last <= log.head.seq:
             held = log.frame_over(state.disk, stub.last)
             if held is None:  # the frame is damaged; fold it, and join the snapshot when it is sent again
                 yield Bridge()
-                return {}
+                return None
             if held.digest != stub.digest:  # the snapshot has another history, which a join would mix with this one
                 yield from forks.on_conflict(state, log, stub, peer)
-                return {}
+                return None
     return grown
 
 
@@ -196,8 +201,9 @@ def _build_and_replace(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> A
             yield Pause(AGAIN_NS)
         new = NewDocument(state)
         live = None if is_admitted else LiveClock(dict(state.doc.clock), state.doc.retired)
+        shared = _shared_with(state, snapshot) if snapshot.holes else {}
         try:
-            made = yield from base.make(state, partial(_join_bases, state, snapshot, new, live))
+            made = yield from base.make(state, partial(_join_bases, state, snapshot, new, live, shared))
             break
         except LogClosed as beyond:
             if (yield from _refuses(state, peer, beyond)):
@@ -205,14 +211,14 @@ def _build_and_replace(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> A
             is_admitted = True  # a writer with an open log accepted it
     if made is None:
         return
-    grown: Grown = {}
+    grown: Grown | None = None
     try:
         if (yield from catch_up(state, new)):
             grown = yield from _find_grown(state, snapshot, peer)
     except Exception:
         yield from base.drop(state, made)
         raise
-    if not grown or new.is_outdated:  # the logs have changed meanwhile; anti-entropy fetches what is still missing
+    if grown is None or new.is_outdated:  # the logs have changed meanwhile; what is still missing is fetched again
         yield from base.drop(state, made)
     elif any(new.replay.seqs.get(log.actor, 0) < log.head.seq for log in state.logs.values()):
         yield from base.drop(state, made)
@@ -223,18 +229,44 @@ def _build_and_replace(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> A
         showing = notify_watches(state, replace(state, new.replay))
         for origin, tip in new.replay.tips.items():
             state.log(origin).tip = tip.stub()
+        yield from salvage.set_holes(state, made.snapshot)
         yield from _advance_logs(state, grown, peer, [], base.place(state, made, is_joined=True))
         yield Start(showing)
 
 
-def _join_bases(state: SpaceState, snapshot: Snapshot, new: NewDocument, live: LiveClock | None) -> Snapshot | None:
-    """Return the base joined with ``snapshot``, and build ``new`` from it. Returns ``None`` if the base is damaged.
+def _shared_with(state: SpaceState, snapshot: Snapshot) -> dict[Origin, int]:
+    """Return how far ``snapshot`` has the frames above this node's floors."""
+    heads = base.heads_in(state, snapshot)
+    logs = ((origin, log) for origin, log in state.logs.items() if origin in heads)
+    return {origin: seq for origin, log in logs if (seq := min(log.head.seq, heads[origin].seq)) > log.floor.seq}
+
+
+def _folded_up_to(
+    state: SpaceState, disk: Records, old: Snapshot, new: NewDocument, cut: Mapping[Origin, int]
+) -> Snapshot | None:
+    """Return ``old`` with this node's frames up to ``cut``, or ``None`` if one of them is damaged."""
+    frames = ((origin, raw) for origin, raw in new.frames(disk, old) if span_of(raw)[1] <= cut.get(origin, 0))
+    spool = state.host.spool
+    folded = fold(old, SpooledLogs(frames, spool), new.forks, spool, state.base.blocks.read)
+    clock = folded.clock
+    return folded if all(clock.get(str(origin), 0) >= seq for origin, seq in cut.items()) else None
+
+
+def _join_bases(
+    state: SpaceState, snapshot: Snapshot, new: NewDocument, live: LiveClock | None, shared: Mapping[Origin, int]
+) -> Snapshot | None:
+    """Return the base joined with ``snapshot``, and build ``new`` from it. Returns ``None`` if a record is damaged.
+
+    The join replaces the frames that ``snapshot`` has too, although its holes lack them. So the frames up to ``shared``
+    are folded first.
 
     If ``live`` is given, raises ``LogClosed`` for a snapshot that has more of a closed log than the live document.
     """
     with state.disk.reader() as disk:
         old = new.load(disk)
-        if old is None or new.is_base_lost:
+        if old is not None and shared:
+            old = _folded_up_to(state, disk, old, new, shared)
+        if old is None:
             return None
         is_work = old.state or (live is not None and live.ends)  # a new member uses the snapshot unchanged
         if old.maps or snapshot.maps:  # another process could not read the blocks

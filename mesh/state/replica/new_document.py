@@ -49,12 +49,12 @@ class NewDocument:
 
     def __init__(self, state: SpaceState) -> None:
         self._state = state
-        self._forks = dict(state.dropped)
+        self.forks = dict(state.dropped)
         self._rebuilds = state.rebuilds
         self._unsaved = state.base.unsaved
         self._has_floors = state.has_floors
         self._logs = [(log.slot, log.saved.seq, tuple(log.unsaved.values())) for log in state.logs.values()]
-        self.is_base_lost = False  # all or a part of the base is damaged
+        self.is_base_lost = False  # the record of the base is damaged
         self.base: Snapshot
         self.replay: Replay
 
@@ -66,19 +66,17 @@ class NewDocument:
         if raw is None:
             self.is_base_lost = self._has_floors
             return None if self._has_floors else Snapshot(self._state.name, {}, b"")
-        stored = Snapshot.parse(raw)
-        usable = bases.salvaged(self._state, stored)
-        self.is_base_lost = usable is not stored
-        return usable
+        return bases.salvaged(self._state, Snapshot.parse(raw))
 
     def run(self, disk: Records, base: Snapshot) -> None:
         """Build the document from ``base`` and the frames above it. Raises ``StorageFault``."""
-        frames = SpooledLogs(self._frames(disk, base), self._state.host.spool)
+        frames = SpooledLogs(self.frames(disk, base), self._state.host.spool)
         self.base = base.bare
-        self.replay = Replay(self._state.load(base), self._forks)
+        self.replay = Replay(self._state.load(base), self.forks)
         self.replay.run(frames.read())
 
-    def _frames(self, disk: Records, base: Snapshot) -> Iterator[tuple[Origin, bytes]]:
+    def frames(self, disk: Records, base: Snapshot) -> Iterator[tuple[Origin, bytes]]:
+        """Yield the readable frames above ``base``. Raises ``StorageFault``."""
         for slot, saved, unsaved in self._logs:
             after = base.stubs[slot.origin].last if slot.origin in base.stubs else base.pruned.get(str(slot.origin), 0)
             yield from ((slot.origin, raw) for raw in read_frames(disk, slot, after, saved))
@@ -99,7 +97,7 @@ class NewDocument:
     def is_outdated(self) -> bool:
         """Whether the base was replaced, or a log has forked or was truncated, since this was created."""
         state = self._state
-        return state.base.is_outdated or self._rebuilds != state.rebuilds or self._forks != state.dropped
+        return state.base.is_outdated or self._rebuilds != state.rebuilds or self.forks != state.dropped
 
     @property
     def tips(self) -> dict[Origin, SignedFrame]:

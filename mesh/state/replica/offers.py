@@ -131,6 +131,8 @@ def _flat(state: SpaceState) -> Bytes | None:
     if raw is None:
         return None
     paged = Snapshot.parse(raw)
+    if paged.holes:
+        raise StorageFault("a member that reads no blocks would take the holes for deletions")
     document = paged.document("flat", state.base.blocks.read)
     whole = state.host.spool().finish(document.state_in_steps(live=False))
     return replace(paged, state=whole, maps={}).seal(state.host.identity, state.host.mesh, state.host.spool)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from mesh.base.errors import SpaceReadOnly, SpaceRestoring
 from mesh.protocol.effects import Head, Held
 from mesh.protocol.facts import StateDamaged
-from mesh.state.replica import joining
+from mesh.state.replica import base, joining, salvage
 from mesh.state.replica.actions import (
     Actions,
     Bridge,
@@ -29,7 +29,6 @@ from mesh.state.replica.actions import (
     Seal,
     Start,
 )
-from mesh.state.replica.base import heads_in
 from mesh.state.replica.log import BOTTOM
 from mesh.state.replica.new_document import NewDocument, catch_up, notify_watches, replace
 from mesh.state.replica.own_log import on_damaged
@@ -118,7 +117,7 @@ def _place(state: SpaceState, new: NewDocument) -> Actions:
         yield EmitFact(StateDamaged(damaged))
     tips = new.tips
     state.pruned = new.base.pruned  # none, if the base was lost
-    floors = heads_in(state, new.base)
+    floors = base.heads_in(state, new.base)
     for log in truncated:  # once the lower head is announced, anti-entropy fetches the damaged frames again
         tip = tips.get(log.slot.origin)
         log.truncate(floors.get(log.slot.origin, BOTTOM) if tip is None else Head(tip.last, tip.digest))
@@ -133,6 +132,8 @@ def _place(state: SpaceState, new: NewDocument) -> Actions:
     yield EndFlushes()
     if state.own in truncated:
         yield from on_damaged(state, "a record of it is damaged on this disk")
+    yield from salvage.set_holes(state, new.base)
+    yield Start(base.store_salvaged(state))
     for frame in beyond:
         yield OfferFrame(frame, None)
     yield from report_stuck(state, beyond)

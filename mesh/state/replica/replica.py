@@ -127,7 +127,8 @@ class Replica:
         stored = base.read(state)
         assert stored is not None  # there are no floors yet that it could lack
         state.base.blocks.open(stored.maps)
-        folded = base.salvaged(state, stored) or Snapshot(self.name, {}, b"")
+        folded = base.salvaged(state, stored)
+        state.base.holes = folded.holes
         for origin, stub in folded.stubs.items():
             state.add_log(origin, Head(stub.last, stub.digest), stub.stub())
         state.pruned = folded.pruned

@@ -79,6 +79,9 @@ class StoredBlocks:
     def has_damage(self, maps: Maps) -> bool:
         return bool(self._damaged) and any(self.is_damaged(block.digest) for block in blocks_in(maps))
 
+    def damaged_in(self, maps: Maps) -> Maps:
+        return {path: [block for block in blocks if self.is_damaged(block.digest)] for path, blocks in maps.items()}
+
     def without_damaged(self, maps: Maps) -> Maps:
         kept = {path: [block for block in blocks if not self.is_damaged(block.digest)] for path, blocks in maps.items()}
         return {path: blocks for path, blocks in kept.items() if blocks}
