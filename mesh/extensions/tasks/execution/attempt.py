@@ -10,7 +10,7 @@ call. An operation with a name passes through these methods of ``RunningAttempt`
 
 The engine ends an attempt early with ``interrupt``. After a cancel of the task, or the timeout of its last attempt, the
 function may still run steps in its ``finally`` and ``except`` blocks: the *clean-up*. ``cleanup_replay`` decides where
-it begins.
+it begins, and ``Phase`` lists what the function may do before and after.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from msgspec import Raw
 from mesh.core import function_threads as threads
 from mesh.extensions.agents.fingerprints import Fingerprint
 from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
-from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, StateRecorder
+from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Phase, StateRecorder
 from mesh.extensions.tasks.execution.call_order import CallOrder
 from mesh.extensions.tasks.execution.cleanup_replay import CleanupReplay
 from mesh.extensions.tasks.execution.ownership import Ownership
@@ -158,13 +158,12 @@ class RunningAttempt:
 
         # Its end.
         self.why: Interruption | None = None  # once it is interrupted, what the function returns is no result
-        self.is_closed = False  # it has ended, or its time after an interruption is over
         self.end = AttemptEnd(status)
         self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
         first_replay = None if first is None else first.cleanup_replay
         self.cleanup_replay: CleanupReplay = CleanupReplay(status, self._loop.time(), first_replay)
+        self.phase = Phase.RUNNING if self.cleanup_replay.since is None else Phase.REPLAYING
         self._is_last = status.tries >= retries  # no attempt follows if this one takes too long
-        self._is_skipping = False  # a forced cancel has interrupted it
         self._must_replay = False  # see ``_replay_soon``
         self._over: asyncio.Future[None] = self._loop.create_future()
         self._end_timer: asyncio.TimerHandle | None = None  # limits a clean-up, a replay, or the wait for a ``once``
@@ -198,9 +197,18 @@ class RunningAttempt:
         return self.journal.status
 
     @property
+    def is_ending(self) -> bool:
+        """Whether the function has been interrupted, or has ended."""
+        return self.phase not in (Phase.RUNNING, Phase.REPLAYING)
+
+    @property
+    def is_closed(self) -> bool:
+        return self.phase is Phase.CLOSED
+
+    @property
     def only_waits(self) -> bool:
         """Whether all of the function is in waits that the journal shows."""
-        if self.why is not None or self.is_closed or not self.activity.is_suspended or self.has_own_work:
+        if self.is_ending or not self.activity.is_suspended or self.has_own_work:
             return False
         # Outside of a call it may be waiting for anything, such as a socket.
         is_in_call = self.is_plain or self.main in self.branches.values()
@@ -309,15 +317,9 @@ class RunningAttempt:
         has_time = self.why in WITH_CLEANUP and not self.end.is_out_of_time
         return has_time and any(operation.is_cleanup and operation.name for operation in self.branches)
 
-    @property
-    def _may_clean_up(self) -> bool:
-        """If another attempt or owner continues the task, a clean-up would undo work that its replay takes for done."""
-        is_task_ending = self.why == "canceled" or (self.why == "timeout" and self._is_last)
-        return is_task_ending and not self._is_skipping
-
     def _time_cleanup(self) -> None:
         """Count the time outside of calls. A wait for an answer or a signal counts too: an ended task takes none."""
-        if not self._may_clean_up or self.is_closed:
+        if self.phase is not Phase.CLEANING_UP:
             return
         status = self.status
         calls = (operation.name for operation in self.branches if operation.is_cleanup)
@@ -347,7 +349,7 @@ class RunningAttempt:
             self._stop_waiting()
 
     def _close(self) -> None:
-        self.is_closed = True
+        self.phase = Phase.CLOSED
         self.limits.pause()
         for timer in (self._end_timer, self._update_timer, self._once_timer, self._force_timer):
             if timer is not None:
@@ -407,14 +409,26 @@ class RunningAttempt:
         # A second cancel would end the clean-up. Only a change of owner may do that, since the next one continues it.
         if self.why is not None and why in WITH_CLEANUP:
             return
+        if why == "canceled" or (why == "timeout" and self._is_last):
+            self._interrupt(why, Phase.CLEANING_UP, CLEANUP_S)
+        else:
+            self._interrupt(why, Phase.UNWINDING, CLEANUP_S if why == "timeout" else UNWIND_S)
+
+    def fence(self) -> None:
+        """Record no further call or cancel. Unlike ``interrupt``, this leaves it to the caller to cancel the run."""
+        self.why = "fenced"
+        if not self.is_closed:
+            self.phase = Phase.UNWINDING
+
+    def _interrupt(self, why: Interruption, phase: Phase, seconds: float) -> None:
         self.why = why
+        self.phase = phase
         if self._end_timer is not None:
             self._end_timer.cancel()
         self.limits.pause()
         # The function now leaves its recorded path, so an outcome would wait in vain for the calls on that path.
         for order in self._open_orders():
             order.release_all()
-        seconds = CLEANUP_S if why in WITH_CLEANUP and not self._is_skipping else UNWIND_S
         if self.is_plain:
             # A thread can be interrupted only in its calls of the context. If it is in none, only a canceled task
             # waits for the next one.
@@ -427,7 +441,7 @@ class RunningAttempt:
             # The function itself may be the caller, and its context cannot be entered while it runs.
             self._loop.call_soon(self._cancel_main)
             self.scheduler.on_callback()
-        if self._may_clean_up and seconds:
+        if phase is Phase.CLEANING_UP and seconds:
             self.limits = TimeLimits(seconds, None, lambda _: self._on_time_over())
             self.limits.resume()
             seconds = CLEANUP_MAX_S
@@ -505,7 +519,7 @@ class RunningAttempt:
 
     async def _block_until_end(self, operation: Operation) -> None:
         """Return when the end of the attempt has cancelled ``operation``. Cancels by the function are ignored."""
-        while self.why is None and not self.is_closed:
+        while not self.is_ending:
             with self.waiting(operation), suppress(asyncio.CancelledError):
                 await self._loop.create_future()
 
@@ -528,14 +542,14 @@ class RunningAttempt:
     @property
     def is_catching_up(self) -> bool:
         """Whether the task is canceled or overdue, and the function has not yet come back to where it stood."""
-        return self.cleanup_replay.since is not None and self.why is None and bool(self.cleanup_replay.unreached)
+        return self.phase is Phase.REPLAYING and bool(self.cleanup_replay.unreached)
 
     def _extend_replay(self) -> None:
         """Restart the timer that ends a replay for the clean-up, if this is one.
 
         It takes a timer, since the function may have stood in code of its own, which the journal does not show.
         """
-        if self.cleanup_replay.since is None or self.why is not None:
+        if self.phase is not Phase.REPLAYING:
             return
         if self._end_timer is not None:
             self._end_timer.cancel()
@@ -582,6 +596,8 @@ class RunningAttempt:
 
     def _on_cancel(self) -> None:
         self.cleanup_replay.since = self._loop.time()
+        if self.phase is Phase.RUNNING:
+            self.phase = Phase.REPLAYING
         if self._spares_once():
             self._once_timer = self._loop.call_later(self.own.grace_s, self.interrupt, "canceled")
             if self._listener is not None:
@@ -597,16 +613,14 @@ class RunningAttempt:
         return self.why is None and any(call.has_run_once and not self._is_withheld(call) for call in self.branches)
 
     def _skip_cleanup(self) -> None:
-        if not self._is_skipping and self.why in (None, *WITH_CLEANUP):
-            self._is_skipping = True
-            # ``interrupt`` would leave a clean-up alone.
-            self.why = None
-            self.interrupt("canceled")
+        # After a move or a change of owner, the function has no clean-up here that could be skipped.
+        if self.phase is not Phase.SKIPPING_CLEANUP and self.why in (None, *WITH_CLEANUP):
+            self._interrupt("canceled", Phase.SKIPPING_CLEANUP, UNWIND_S)
 
     @property
     def _may_move(self) -> bool:
         """A short clean-up finishes here. One that outlasts the end of its task moves like other work."""
-        return self.why is None or (self._may_clean_up and self.status.is_over)
+        return self.why is None or (self.phase is Phase.CLEANING_UP and self.status.is_over)
 
     def _update(self) -> None:
         self._update_timer = None
@@ -683,7 +697,7 @@ class RunningAttempt:
             self._extend_replay()
         self.update()
         # ``notify`` tests every waiter, and only in these cases can one be waiting for the end of an operation.
-        if self.is_closed or operation.parent is not None or self.why is not None:
+        if self.is_ending or operation.parent is not None:
             self.own.notify()
         # The garbage collector may close the coroutine, in a context to which the token does not belong.
         with suppress(ValueError):
@@ -726,7 +740,7 @@ class RunningAttempt:
         if self.why is None and (not self.is_closed or operation.is_in_once):
             return
         is_admitted = self.cleanup_replay.admit(operation.name, self.status)
-        if self._may_clean_up and operation.is_cleanup and is_admitted and not self.is_closed:
+        if self.phase is Phase.CLEANING_UP and operation.is_cleanup and is_admitted:
             return
         if self.why == "canceled" and self.is_closed and operation.name:
             self.end.left_out.append(operation.name)
@@ -811,10 +825,10 @@ class RunningAttempt:
         """Return when the task has a slot, or the attempt is closed."""
         while not self.own.has_slot and not self.is_closed:
             # The time for a clean-up would run out in the queue, so it takes a slot beyond the limit.
-            self.own.request_slot(force=self.why is not None or self.cleanup_replay.since is not None)
+            self.own.request_slot(force=self.phase is not Phase.RUNNING)
             with self.waiting(operation):
                 await self.own.wait_for_slot(lambda: self.is_closed)
-        if self.why is None and not self.is_closed:
+        if not self.is_ending:
             self.limits.resume()
 
     def _is_held(self, operation: Operation | None) -> bool:
@@ -840,8 +854,7 @@ class RunningAttempt:
         """Return when new work may begin. Raises ``CancelledError`` if the attempt ends first."""
         if self.calls.replay_check.differences and not operation.is_in_once:
             await self._stop_for_differences(operation)
-        replays_for_cleanup = self.cleanup_replay.since is not None and self.why is None
-        if replays_for_cleanup and not (operation.is_detour or operation.is_in_once):
+        if self.phase is Phase.REPLAYING and not (operation.is_detour or operation.is_in_once):
             # A replay for the clean-up must do no new work. The branch stays here until it is interrupted.
             self.cleanup_replay.is_standing = True
             self._extend_replay()
@@ -924,7 +937,7 @@ class RunningAttempt:
         self.calls.leave_turnstile(operation)
         is_new = is_repeated or operation.name not in self.status.outcomes
         if is_new:
-            if self.cleanup_replay.since is not None and self.why is None and self.status.call_records.last_waits:
+            if self.phase is Phase.REPLAYING and self.status.call_records.last_waits:
                 operation.is_detour = self.calls.position.admit_detour(operation.name, operation.passable_as)
                 self._extend_replay()
             await self.safe_point(operation)
@@ -1051,7 +1064,7 @@ class RunningAttempt:
             raise
 
     def _is_cancelled_by_engine(self, operation: Operation) -> bool:
-        if self.is_closed or self._is_skipping:
+        if self.phase in (Phase.SKIPPING_CLEANUP, Phase.CLOSED):
             return True
         if self.why in WITH_CLEANUP:
             return not operation.is_cleanup

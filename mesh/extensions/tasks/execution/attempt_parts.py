@@ -1,4 +1,4 @@
-"""What an attempt knows: the calls of its function, the state that it has recorded, and how it has ended.
+"""What an attempt knows: its phase, the calls of its function, the state that it has recorded, and how it has ended.
 
 None of these parts waits, or interrupts the function. ``attempt`` does both.
 """
@@ -6,6 +6,7 @@ None of these parts waits, or interrupts the function. ``attempt`` does both.
 from __future__ import annotations
 
 import asyncio
+from enum import Enum, auto
 
 from mesh.extensions.agents.fingerprints import Fingerprint
 from mesh.extensions.tasks.execution.call_order import CallOrder, Ticket, Turnstile
@@ -24,6 +25,34 @@ from mesh.extensions.tasks.journal.entries import (
 )
 from mesh.extensions.tasks.journal.errors import TookTooLong
 from mesh.extensions.tasks.journal.status import Outcome, Status
+
+
+class Phase(Enum):
+    """What the function of an attempt may still do. An attempt moves down this list, and may skip phases.
+
+    There is one step back: a forced cancel also cuts short the ``UNWINDING`` after a timeout. An ordinary replay is no
+    phase, since the function cannot distinguish a recorded outcome from a new one.
+    """
+
+    RUNNING = auto()
+    """It may begin new work."""
+
+    REPLAYING = auto()
+    """The task is canceled or overdue, so the function begins no new work. It is not interrupted yet, since it would
+    miss the ``finally`` blocks that it has not reached again, or the result of a running ``once``."""
+
+    CLEANING_UP = auto()
+    """It is interrupted, and the task ends with this attempt. Its ``finally`` and ``except`` blocks may run steps."""
+
+    SKIPPING_CLEANUP = auto()
+    """The cancel is forced. The function is interrupted, also amid its clean-up, and its calls are refused."""
+
+    UNWINDING = auto()
+    """It is interrupted, and another attempt or owner continues the task. Its calls are refused, since a clean-up
+    would undo work that the next replay takes for done."""
+
+    CLOSED = auto()
+    """It has ended, or its time after an interruption is over. Only a ``once`` that it has left open may finish."""
 
 
 class AttemptCalls:

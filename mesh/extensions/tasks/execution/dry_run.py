@@ -151,7 +151,7 @@ class _DryAttempt(RunningAttempt):
         if is_enclosing or operation.name in self.status.operations.failed_tries:
             operation.passable_as = None
         self.calls.replay_check.pass_step(operation.name)
-        while self.why is None and not self.is_closed and operation not in self._passed:
+        while not self.is_ending and operation not in self._passed:
             with suppress(asyncio.CancelledError):
                 await self.wait(operation, lambda: self.why is not None or operation in self._passed)
         if operation in self._passed:

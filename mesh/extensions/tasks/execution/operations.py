@@ -314,7 +314,7 @@ class Step:
             # This flag refuses all further calls of the step. After an interruption its clean-up may still make some.
             operation.is_cut_short = attempt.why is None
             was_cancelled = task.cancelling() > self._stale_cancels
-            if was_cancelled or self._is_attempt_ending() or operation.is_in_ended_try:
+            if was_cancelled or self._attempt.is_ending or operation.is_in_ended_try:
                 raise
             # The cancel came from inside the function. Without an outcome, a replay could take another path.
             self._error = self._error_for_inner_cancel(cancel)
@@ -326,7 +326,7 @@ class Step:
                 CURRENT_TRY.reset(try_token)
                 OBSERVER.reset(scope_token)
         self._duration_ms = round((loop.time() - operation.try_began) * 1000)
-        if task.cancelling() > cancels_before and self._is_attempt_ending():
+        if task.cancelling() > cancels_before and self._attempt.is_ending:
             # The function has caught the engine's cancel. Its fallback or partial result must not be replayed as done.
             raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
 
@@ -336,9 +336,6 @@ class Step:
         enclosing = CURRENT_TRY.get()
         # The timeout of an enclosing step waits for a ``once``.
         return deadline if enclosing is None or self._operation.is_once else min(deadline, enclosing.deadline)
-
-    def _is_attempt_ending(self) -> bool:
-        return self._attempt.why is not None or self._attempt.is_closed
 
     def _encode(self, value: Any) -> None:
         """Encode what the function has returned. Raises ``UnfitValue``."""

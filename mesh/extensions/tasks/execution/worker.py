@@ -333,7 +333,7 @@ class Worker:
         for run in self.runs.values():
             if run.attempt is not None:
                 # Otherwise the cancel could be taken for one by the function, and be recorded as an outcome.
-                run.attempt.why = "fenced"
+                run.attempt.fence()
         for work in [*self._spawned.values()]:
             work.cancel()
 
