@@ -149,9 +149,7 @@ class TaskRun:
         HERE.set(self._node)
         self._task = asyncio.current_task()
         journal = self._journal
-        journal.on_update = self.update
-        journal.on_conflict = self._on_conflict
-        journal.on_lost = self._on_lost
+        journal.attach(self)
         # A task that kills its nodes is stopped by counting their deaths, so another node must know of each start. A
         # coordinator remembers its grant, unless it dies with this node.
         must_record_start = not is_granted or is_own_offer
@@ -630,7 +628,10 @@ class TaskRun:
         if self.attempt is not None:
             self.attempt.interrupt("moved")
 
-    def _on_conflict(self) -> None:
+    def on_unanimous(self) -> None:
+        self.own.key.settle_if_uncontested()
+
+    def on_conflict(self) -> None:
         """Release the task for a replay: the function has acted on outcomes that the majority has replaced."""
         if self.attempt is not None:
             self._is_cut_off = True
@@ -638,7 +639,7 @@ class TaskRun:
         else:
             self._journal.release(Released(MAJORITY_LOST))
 
-    def _on_lost(self, error: Exception | None) -> None:
+    def on_lost(self, error: Exception | None) -> None:
         """End the run, since the journal takes no more writes. Without ``error``, another node owns the task."""
         if error is not None and not isinstance(error, UnknownRecord | Closed):
             self.bug = error

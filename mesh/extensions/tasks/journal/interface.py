@@ -108,25 +108,35 @@ def prepare(entry: JournalEntry) -> Write:
     return Write(entry, size=size + rest)
 
 
+class JournalListener(Protocol):
+    """The run that owns a journal."""
+
+    def update(self) -> None:
+        """React to a command, or to new keepers."""
+
+    def on_unanimous(self) -> None:
+        """React to a record that every keeper has accepted, before the first write after its creation."""
+
+    def on_conflict(self) -> None:
+        """React to an outcome that the function saw in a minority, while the majority has recorded another."""
+
+    def on_lost(self, error: Exception | None) -> None:
+        """React to a journal that can write no more. Without ``error``, another node has taken the task over."""
+
+
 class TaskJournal(ABC):
     """Writes the entries of one task in order, several at once, for as long as it takes.
 
-    ``status`` has the entries that were read or sent. There are three callbacks:
-
-    - ``on_update`` is called for commands and new keepers.
-    - ``on_conflict`` is called if the function saw an outcome in a minority, and the majority has recorded another.
-    - ``on_lost`` is called when this writer can write no more, with an error unless another node has taken over. The
-      futures of its writes then stay pending.
+    ``status`` has the entries that were read or sent. Once it ``is_lost``, the futures of its writes stay pending.
     """
 
     def __init__(self, id: str) -> None:
         self.status = Status(id)
-        self.on_update: Callable[[], object] = _nothing
-        self.on_conflict: Callable[[], object] = _nothing
-        self.on_lost: Callable[[Exception | None], object] = _nothing
         self.is_exclusive = False  # every write needs a majority
         self.is_lost = False
         self.backlog = 0  # the bytes of the entries that no majority has yet
+        self._listener: JournalListener | None = None  # only the journal of a run has one
+        self._lost: asyncio.Future[Exception | None] | None = None  # see ``write_last``
         self._is_due: Callable[[], bool] = lambda: True  # the condition of ``finish``
         self._pending: list[Write] = []
         self._sending: asyncio.Task[None] | None = None
@@ -157,6 +167,10 @@ class TaskJournal(ABC):
     @abstractmethod
     async def replace_dead_keepers(self) -> None:
         """Try to replace keepers whose process has ended."""
+
+    def attach(self, listener: JournalListener) -> None:
+        """Report to ``listener`` until ``close``. A run is made from its journal, so it cannot be passed earlier."""
+        self._listener = listener
 
     def add(self, entry: JournalEntry) -> None:
         """Queue an entry, to be sent with the next write or after ``GATHER_S``. Raises ``UnfitValue``."""
@@ -193,7 +207,7 @@ class TaskJournal(ABC):
             if is_due():
                 # Another node may write first, for example a retry. The condition is then checked again.
                 self._is_due = is_due
-                return await self._write_last(entry, decision=True)
+                return await self.write_last(entry, decision=True) and not self.is_lost
             await self.update_head()
             return False
         finally:
@@ -206,19 +220,20 @@ class TaskJournal(ABC):
         repeat the same wrong decision for ever.
         """
         if self._is_head_stale():
-            await self._write_last(None, decision=False)
+            await self.write_last(None, decision=False)
 
     @abstractmethod
     def _is_head_stale(self) -> bool:
         """Return whether the head of the record lags behind its entries."""
 
-    async def _write_last(self, entry: JournalEntry | None, *, decision: bool) -> bool:
+    async def write_last(self, entry: JournalEntry | None, *, decision: bool) -> bool:
+        """``write`` and wait. If the journal is lost first, raise its error or return False, without ``on_lost``."""
         lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-        self.on_lost = lost.set_result
+        self._lost = lost
         written = self.write(entry, decision=decision)
         # If the journal is lost, ``written`` stays pending for ever.
         await asyncio.wait((written, lost), return_when=asyncio.FIRST_COMPLETED)
-        if not lost.done():
+        if written.done():
             return True
         error = lost.result()
         if error is not None:
@@ -273,25 +288,24 @@ class TaskJournal(ABC):
                 self._sending = None
 
     def _lose(self, error: Exception | None = None) -> None:
-        on_lost = self.on_lost
+        lost = self._lost
+        listener = self._listener
         self.close()
-        on_lost(error)
+        if lost is not None:
+            lost.set_result(error)
+        elif listener is not None:
+            listener.on_lost(error)
 
     def close(self) -> None:
         """Stop writing and watching, and drop the entries that were not sent."""
         self.is_lost = True
         self._pending = []
-        # The callbacks refer to the run, which refers to this journal. Only the garbage collector frees such a cycle.
-        self.on_update = _nothing
-        self.on_conflict = _nothing
-        self.on_lost = _nothing
+        self._lost = None
+        # The run refers to this journal, and only the garbage collector frees such a cycle.
+        self._listener = None
         for job in (self._timer, self._sending, self._watching, *self._jobs.values()):
             if job is not None and job is not asyncio.current_task():
                 job.cancel()
         # The traceback of the cancelled watcher refers to this journal, which would be another cycle.
         self._watching = None
         self._jobs.clear()
-
-
-def _nothing(*_: object) -> None:
-    """Do nothing. This stands for a callback that is not set."""

@@ -44,12 +44,11 @@ class KeySettlement:
         self._journal = journal
         self._journal_of = journal_of
         self._is_uncontested = False
-        journal.on_unanimous = self._settle_if_uncontested
         if journal.status.count:
             # The first ballot was granted, so the record has won its id on these keepers: see ``records.unique``.
-            self._settle_if_uncontested()
+            self.settle_if_uncontested()
 
-    def _settle_if_uncontested(self) -> None:
+    def settle_if_uncontested(self) -> None:
         """Settle the key without a search if the mesh is healthy. The entry is sent with the start of the task.
 
         No elector had a record when this one was submitted. Any other since then was offered to the same keepers, and

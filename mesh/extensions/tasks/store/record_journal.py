@@ -8,7 +8,6 @@ only if another node has started or ended the task.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from random import Random
 from typing import NamedTuple
@@ -108,15 +107,9 @@ class RecordJournal(TaskJournal):
         self._applied: set[LineId] = set()  # the entries after it that ``status`` has
         self._unconfirmed: list[Write] = []  # sent, and not known to be committed
         self._is_stale = False  # other nodes have written entries that are not read yet
-        self._has_news = False  # such entries were read, and ``on_update`` was not called yet
+        self._has_news = False  # such entries were read, and the listener was not notified yet
         self._woken: asyncio.Future[None] | None = None  # ends the current pause
         self.has_sent = False  # from then on a write may take effect, even if it seems to fail
-        # Called before the first write after the creation of the record, if every keeper has accepted that record.
-        self.on_unanimous: Callable[[], object] | None = None
-
-    def close(self) -> None:
-        super().close()
-        self.on_unanimous = None
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
@@ -185,8 +178,8 @@ class RecordJournal(TaskJournal):
         former = self._seen.config
         self._seen = header
         # The new keepers may be a majority again. No member has changed, so nothing else would wake the task.
-        if header.config != former and self._members.missing(former):
-            self.on_update()
+        if self._listener is not None and header.config != former and self._members.missing(former):
+            self._listener.update()
 
     def _is_head_stale(self) -> bool:
         return bool(self._head) and decode_head(self._head).count != self.status.count
@@ -282,8 +275,8 @@ class RecordJournal(TaskJournal):
                 writer.fork()
             else:
                 await writer.claim()
-                if self.on_unanimous is not None and writer.header.term == CREATED and writer.is_on_all_keepers:
-                    self.on_unanimous()
+                if self._listener is not None and writer.header.term == CREATED and writer.is_on_all_keepers:
+                    self._listener.on_unanimous()
         await self._catch_up()
         if self.is_lost:
             return
@@ -358,7 +351,8 @@ class RecordJournal(TaskJournal):
             else:
                 self.backlog -= write.size
         self._pending = kept
-        self.on_conflict()
+        if self._listener is not None:
+            self._listener.on_conflict()
 
     async def _send(self) -> None:
         writer = self._writer
@@ -399,7 +393,8 @@ class RecordJournal(TaskJournal):
         # A command that was read may have been on one keeper only. So it is reported after a line has followed it.
         if self._has_news:
             self._has_news = False
-            self.on_update()
+            if self._listener is not None:
+                self._listener.update()
 
     def _concerns_parent(self, former_head: bytes) -> bool:
         """Whether the last writes may change a question or a hold. The parent shows those, and wakes at a commit."""

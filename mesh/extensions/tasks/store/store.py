@@ -456,8 +456,6 @@ class TaskStore:
 
     async def _write(self, journal: RecordJournal, command: Command, snapshot: Snapshot | None) -> bool:
         """Try once. Return whether ``journal.status`` is now committed, and shows the outcome of the command."""
-        lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-        journal.on_lost = lost.set_result
         # A command is never written provisionally, or each side of a partition could act on an answer of its own.
         journal.is_exclusive = True
 
@@ -469,14 +467,8 @@ class TaskStore:
             if is_settled() and journal.is_committed:
                 return True
             # An outcome that rests on uncommitted lines could still change. An empty write commits them.
-            written = journal.write(None if is_settled() else command, decision=True)
-            await asyncio.wait((written, lost), return_when=asyncio.FIRST_COMPLETED)
-            if written.done():
-                return is_settled()
-            error = lost.result()
-            if error is not None:
-                raise error
-            return False
+            is_written = await journal.write_last(None if is_settled() else command, decision=True)
+            return is_written and is_settled()
         except KeepersUnreachable:
             with Upkeep():
                 await self.records.members.changed(AGAIN_MAX_S)
