@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from mesh.base.errors import StorageFault
+from mesh.extensions.records.departure import Departure
 from mesh.extensions.records.marks import Mark, content_sum, digest, unpack
 from mesh.extensions.records.store import RecordStore
 from mesh.extensions.records.wire import (
@@ -16,7 +17,6 @@ from mesh.extensions.records.wire import (
     Claim,
     Code,
     Commit,
-    Config,
     Fetch,
     Header,
     Kind,
@@ -35,10 +35,9 @@ TAILS_MAX = 64  # in one answer, so that it fits into a message
 class BulkAnswers:
     """Answers ``Survey`` and ``Many``. The caller holds the lock of the keeper."""
 
-    def __init__(self, store: RecordStore) -> None:
+    def __init__(self, store: RecordStore, departure: Departure) -> None:
         self._store = store
-        self.on_out_of_step: Callable[[str], object] = lambda key: None  # this copy may lack a change of keepers
-        self.abstains: Callable[[Config], bool] = lambda config: False  # see ``Departure``
+        self._departure = departure
 
     def _row(self, mark: Mark) -> Row | None:
         """Return the copy here, unless it is missing or seen to have other entries."""
@@ -75,8 +74,11 @@ class BulkAnswers:
                 lines = (line, *lines)
         return None
 
-    async def apply(self, many: Many, ask: Callable[[Question], Awaitable[Answer]]) -> Answer:
-        if many.phase is Phase.CLAIM and self.abstains(many.config):
+    async def apply(
+        self, many: Many, ask: Callable[[Question], Awaitable[Answer]], check: Callable[[str], object]
+    ) -> Answer:
+        """``check`` is called with the key of each copy that may lack a change of keepers."""
+        if many.phase is Phase.CLAIM and self._departure.abstains(many.config):
             return Answer(Code.REFUSED)
         results: list[int] = []
         for mark in unpack(many.marks):
@@ -85,7 +87,7 @@ class BulkAnswers:
                 results.append(DIFFERENT)
             elif digest(row.header, row.header.seq, row.header.term) != mark.digest:
                 results.append(OUT_OF_STEP)
-                self.on_out_of_step(row.header.key)
+                check(row.header.key)
             else:
                 answer = await ask(_question_for(row.header, many))
                 results.append(answer.code)

@@ -59,9 +59,8 @@ class Client:
         unless another member refuses. Raises ``Closed``.
         """
         raw = encode(question)
-        poll = _Poll(enough, self._is_late if with_grace else None)
-        if reserve is not None:
-            poll.on_refusal = partial(self._batcher.flush, NodeId(reserve))
+        ask_reserve = None if reserve is None else partial(self._batcher.flush, NodeId(reserve))
+        poll = _Poll(enough, self._is_late if with_grace else None, ask_reserve)
         asked = []
         for member in members:
             node = self._node_if_present(member)
@@ -134,16 +133,21 @@ def _is_conclusive(answers: Answers) -> bool:
 class _Poll:
     """One question under way to several members. Without ``is_late`` it has no grace period."""
 
-    __slots__ = ("_enough", "_is_late", "_timer", "answers", "done", "on_refusal", "pending")
+    __slots__ = ("_enough", "_is_late", "_on_refusal", "_timer", "answers", "done", "pending")
 
-    def __init__(self, enough: Callable[[Answers], object] | None, is_late: Callable[[bytes], bool] | None) -> None:
+    def __init__(
+        self,
+        enough: Callable[[Answers], object] | None,
+        is_late: Callable[[bytes], bool] | None,
+        on_refusal: Callable[[], object] | None,
+    ) -> None:
         self._enough = enough
         self._is_late = is_late
+        self._on_refusal = on_refusal
         self._timer: asyncio.TimerHandle | None = None
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.pending: list[bytes] = []
         self.answers: Answers = {}
-        self.on_refusal: Callable[[], object] | None = None
 
     def on_answer(self, member: bytes, outcome: Answer | MeshError) -> None:
         if self.done.done():
@@ -154,8 +158,8 @@ class _Poll:
         elif isinstance(outcome, NotReached | UnknownMember):
             # This member has stored nothing for certain. After another error it may have, so it gets no answer.
             self.answers[member] = NOT_SENT
-        if self.on_refusal is not None and code_of(member, self.answers) is not Code.DONE:
-            self.on_refusal()
+        if self._on_refusal is not None and code_of(member, self.answers) is not Code.DONE:
+            self._on_refusal()
         if not self.pending:
             self._end()
         elif self._timer is None and self._enough is not None and self._enough(self.answers):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
@@ -20,13 +20,29 @@ if TYPE_CHECKING:
     from mesh.extensions.records.records import Records
 
 
+class RecordUser(Protocol):
+    """What the records need of the extension for tasks, which they cannot import."""
+
+    def on_task(self, key: str) -> None:
+        """React to a change of this node's copy under ``key``."""
+
+    def has_pending_import(self) -> bool:
+        """Return whether this node has tasks that wait for their import."""
+
+    def runs_tasks(self, member: NodeId) -> bool:
+        """Return whether ``member`` has an agent with a task function."""
+
+
 class RecordsExtension(Extension):
-    """Creates the records at first use, at the first request, or at the start if this node has stored some."""
+    """Creates the records at first use, at the first request, or at the start if this node has stored some.
+
+    The extension for tasks sets ``user`` when it opens.
+    """
+
+    user: RecordUser | None = None
 
     def __init__(self) -> None:
         self._records: Records | None = None
-        self.on_change: Callable[[str], object] = lambda key: None  # the copy under that key has changed here
-        self.has_old: Callable[[], bool] = lambda: False  # this node has tasks that wait for their import
         self.on_keeper: Callable[[Keeper], object] = lambda keeper: None  # it was created, and has not run yet
 
     def open(self, context: Context) -> None:
@@ -79,11 +95,17 @@ class RecordsExtension(Extension):
         if self._records is None:
             from mesh.extensions.records.records import Records
 
-            context = self.context
-            self._records = Records(context, self.has_old)
-            self._records.on_change.add(self.on_change)
+            self._records = Records(self.context, self._has_old, self._runs_tasks)
+            if self.user is not None:
+                self._records.on_change.add(self.user.on_task)
             self.on_keeper(self._records.keeper)
         return self._records
+
+    def _has_old(self) -> bool:
+        return self.user is not None and self.user.has_pending_import()
+
+    def _runs_tasks(self, member: NodeId) -> bool:
+        return self.user is not None and self.user.runs_tasks(member)
 
     @property
     def finished_bytes(self) -> int:

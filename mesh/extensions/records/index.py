@@ -102,7 +102,7 @@ class SealedIndex:
     def __init__(self, store: Store, buffer: WriteBuffer) -> None:
         self._store = store
         self._buffer = buffer
-        self.on_added: Callable[[str, IndexEntry], object] = lambda name, entry: None
+        self._on_added: Callable[[str, IndexEntry], object] | None = None  # only during a hand-over
         self.reset()
 
     def reset(self) -> None:
@@ -135,7 +135,12 @@ class SealedIndex:
         # A later name is still ahead of ``count``, and would be counted twice.
         if name <= self._counted:
             self._add_to_totals(name, entry)
-        self.on_added(name, entry)
+        if self._on_added is not None:
+            self._on_added(name, entry)
+
+    def follow(self, on_added: Callable[[str, IndexEntry], object]) -> None:
+        """From now on call ``on_added`` with each new name and its entry, in place of an earlier function."""
+        self._on_added = on_added
 
     def _add_to_totals(self, name: str, entry: IndexEntry) -> None:
         self.by_keepers[entry.keepers] += 1

@@ -19,11 +19,13 @@ from msgspec.structs import replace
 from mesh.base.errors import StorageFault
 from mesh.core.extension import JOIN_S, Context
 from mesh.extensions.records.bulk_answers import BulkAnswers
+from mesh.extensions.records.client import Client
+from mesh.extensions.records.departure import Departure
 from mesh.extensions.records.index import FIRST
 from mesh.extensions.records.log import extended, refusal, truncated
-from mesh.extensions.records.members import Members
 from mesh.extensions.records.restored import RestoredRows
 from mesh.extensions.records.store import RecordStore
+from mesh.extensions.records.survivor import Survivor
 from mesh.extensions.records.unique import shows_unused
 from mesh.extensions.records.watches import Watches
 from mesh.extensions.records.wire import (
@@ -84,33 +86,49 @@ def bytes_max_of(context: Context) -> int:
     return limit if context.peers[context.id].has_disk else min(limit, DISKLESS_BYTES_MAX)
 
 
-class Compare(Protocol):
-    """The signature of ``Repair.compare``."""
+class CopyRepair(Protocol):
+    """What a keeper asks of ``repair.Repair``."""
 
-    def __call__(self, key: str, members: Sequence[bytes] = (), is_new: bool = False) -> None: ...
+    def compare(self, key: str, members: Sequence[bytes] = (), is_new: bool = False) -> None: ...
+    def check(self, key: str) -> None: ...
+    def keep_as_learner(self, key: str) -> None: ...
 
 
 class Keeper:
-    """The acceptor of Paxos. It answers questions in the order in which they come."""
+    """The acceptor of Paxos. It answers questions in the order in which they come.
+
+    ``on_change`` is called with the key of a copy that has changed on disk, or was removed. ``on_status`` is called
+    for one that was loaded, or may have been verified.
+    """
+
+    _repair: CopyRepair  # see ``load``
 
     def __init__(
-        self, context: Context, store: Store, members: Members, watches: Watches, has_old: Callable[[], bool]
+        self,
+        context: Context,
+        store: Store,
+        client: Client,
+        watches: Watches,
+        *,
+        has_old: Callable[[], bool],
+        on_change: Callable[[str], object],
+        on_status: Callable[[str], object],
     ) -> None:
+        members = client.members
         self._context = context
         self._members = members
         self._watches = watches
         self._has_old = has_old
+        self._on_change = on_change
+        self.on_status = on_status
         self.clock = KeeperClock(context, "mesh.records")
         restored = None
         if context.disk.restore is not None:
             restored = RestoredRows(context.disk.restore.id, sole_keeper=members.me if context.disk.is_copy else None)
         self.store = RecordStore(store, self._on_written, self._on_fault, restored)
-        self.bulk = BulkAnswers(self.store)
-        self.on_change: Callable[[str], object] = lambda key: None  # a copy changed on disk, or was removed
-        self.on_status: Callable[[str], object] = lambda key: None  # a copy was loaded, or may have been verified
-        self.on_behind: Compare = lambda key, members=(), is_new=False: None  # a copy is missing, or may lack lines
-        self.on_learner: Callable[[str], object] = lambda key: None  # this node will become a keeper of its copy
-        self.describe: Callable[[Answer, bytes], Answer] = lambda answer, asker: answer  # see ``survivor``
+        self.departure = Departure(client, self.store)
+        self.survivor = Survivor(context, client, self.store)
+        self._bulk = BulkAnswers(self.store, self.departure)
         self.unverified: set[str] = set()
         self.doubted: set[str] = set()  # see ``log.is_doubted``
         self.damaged: dict[str, int] = {}  # by key, the number of a line that cannot be read
@@ -124,8 +142,9 @@ class Keeper:
         self._lock = asyncio.Lock()
         self.loaded = asyncio.Event()
 
-    async def load(self) -> None:
-        """Read the open records, and begin to answer."""
+    async def load(self, repair: CopyRepair) -> None:
+        """Read the open records, and begin to answer. ``repair`` comes only now, since it is made from this keeper."""
+        self._repair = repair
         await self.store.load()
         self.unverified.update(self.store.open)
         with suppress(StorageFault):
@@ -205,18 +224,18 @@ class Keeper:
             case Lacks():
                 return await self._on_lacks(question)
             case Find(FIND_NOTHING.id):
-                return self.describe(await self._on_find(question.id), bytes(asker))
+                return self.survivor.describe(await self._on_find(question.id), bytes(asker))
             case Find():
                 return await self._on_find(question.id)
             case Survey():
-                return await self.bulk.survey(question.marks)
+                return await self._bulk.survey(question.marks)
             case _ if self.fault is not None:
                 # All of the remaining questions lead to a write.
                 return REFUSED
             case Create():
                 return await self._on_create(question)
             case Many():
-                return await self.bulk.apply(question, partial(self._answer, asker=asker))
+                return await self._bulk.apply(question, partial(self._answer, asker=asker), self._repair.check)
             case Offer():
                 return await self._on_offer(question, asker)
         assert not isinstance(question, Read)
@@ -240,7 +259,7 @@ class Keeper:
             case Resume():
                 if row.header.is_restored:
                     self.store.put(row, replace(row.header, is_restored=False))
-                    self.on_behind(question.key)
+                    self._repair.compare(question.key)
                 return DONE
             case Withdraw(unless_claimed=True) if row.header.promised:
                 return Answer(Code.FENCED)
@@ -334,7 +353,7 @@ class Keeper:
             if self.damaged.get(key) != seq:
                 log.warning("%s; it is fetched from another keeper", fault)
             self.damaged[key] = seq
-            self.on_behind(key)
+            self._repair.compare(key)
             raise
 
     async def _term(self, row: Row, seq: int) -> Term:
@@ -375,7 +394,7 @@ class Keeper:
             self.grantable.add(new.key)
         self.store.put(None, extended(header, new.lines, new.head), new.lines)
         if may_be_outdated:
-            self.on_behind(new.key)
+            self._repair.compare(new.key)
         return DONE
 
     def _on_claim(self, row: Row, ballot: int) -> Answer:
@@ -398,7 +417,7 @@ class Keeper:
             return Answer(Code.UNVERIFIED)
         if await self.extend(row, new.after, new.after_term, new.lines, new.head) is None:
             # Unlike a leader in Raft, a writer holds no log to send earlier lines from.
-            self.on_behind(new.key)
+            self._repair.compare(new.key)
             return Answer(Code.BEHIND)
         return DONE
 
@@ -436,7 +455,7 @@ class Keeper:
         except StorageFault:
             has_line = False
         if not has_line:
-            self.on_behind(new.key)
+            self._repair.compare(new.key)
             return Answer(Code.BEHIND)
         self.commit(row, new.seq, new.keep_ms)
         return DONE
@@ -470,9 +489,9 @@ class Keeper:
             return REFUSED
         is_verified = row is not None and fetch.key not in self.unverified
         if is_verified and fetch.is_new:
-            self.on_learner(fetch.key)
+            self._repair.keep_as_learner(fetch.key)
         else:
-            self.on_behind(fetch.key, fetch.members, fetch.is_new)
+            self._repair.compare(fetch.key, fetch.members, fetch.is_new)
         return Answer(Code.DONE if is_verified else Code.UNVERIFIED)
 
     async def _on_lacks(self, question: Lacks) -> Answer:
@@ -505,7 +524,7 @@ class Keeper:
             self.store.put(None, self.seal(offered, offer.keep_ms), offer.row.lines)
             return DONE
         # A large record comes without its lines, and an open copy here may have lines that must be replaced.
-        self.on_behind(offered.key, (bytes(asker),), is_new=True)
+        self._repair.compare(offered.key, (bytes(asker),), is_new=True)
         return Answer(Code.BEHIND)
 
     # -- the disk ----------------------------------------------------------------------------------------------------
@@ -522,7 +541,7 @@ class Keeper:
                 # Without all keepers an end may never be committed, so readers that wait for a commit are woken too.
                 has_all_keepers = row is not None and self._members.are_able(row.header.config.keepers)
                 self._watches.fire(key, Watch.CHANGE if has_all_keepers else Watch.COMMIT)
-            self.on_change(key)
+            self._on_change(key)
 
     def _on_fault(self, fault: StorageFault) -> None:
         self.fault = fault

@@ -33,21 +33,22 @@ class _Group(NamedTuple):
 
 
 class Members:
-    """The members as this node sees them. Members are plain bytes here, as in a record."""
+    """The members as this node sees them. Members are plain bytes here, as in a record.
 
-    def __init__(self, context: Context) -> None:
+    ``runs_tasks`` returns whether a member has an agent with a task function.
+    """
+
+    def __init__(self, context: Context, runs_tasks: Callable[[NodeId], bool]) -> None:
         self._context = context
+        self._runs_tasks = runs_tasks
         self.me = bytes(context.id)
         self._peers: object = None  # from which ``_usable`` was computed
         self._usable: list[NodeId] = []
-        self._machines: dict[
-            NodeId, str
-        ] = {}  # as in ``Context.members.shared_machines``, and computed with ``_usable``
+        self._machines: dict[NodeId, str] = {}  # see ``Context.members.shared_machines``; computed with ``_usable``
         self._spread_max = 0  # the number of machines that the keepers of a record can be on
         self._full_since: dict[NodeId, float] = {}
         self._waiting: dict[asyncio.Future[None], None] = {}
         self._groups: dict[tuple[bytes, ...], _Group] = {}  # a cache, since many records have the same keepers
-        self.runs_tasks: Callable[[NodeId], bool] = lambda member: False  # it has an agent with a task function
         self.close = context.on_members(self._on_members)
 
     def _on_members(self) -> None:
@@ -291,7 +292,7 @@ class Members:
         if not any(self.is_stopping(keeper) and self.has_disk(keeper) for keeper in config.keepers):
             return ()
         # Copies cost memory and delay the stop, and a script or a gateway could do nothing with them.
-        workers = [member for member in self.usable if self.runs_tasks(member) and member not in config.keepers]
+        workers = [member for member in self.usable if self._runs_tasks(member) and member not in config.keepers]
         workers = [member for member in workers if self._context.peers[member].keeping == "yes"]
         return tuple(self._by_hash(id, workers)[:COPIES])
 

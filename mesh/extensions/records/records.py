@@ -42,7 +42,6 @@ from mesh.extensions.records.members import COPIES, Members
 from mesh.extensions.records.reader import RecordReader
 from mesh.extensions.records.repair import Repair
 from mesh.extensions.records.rights import WRITE_RECORDS
-from mesh.extensions.records.survivor import Survivor
 from mesh.extensions.records.task_names import ASK, NOTICES, STORE
 from mesh.extensions.records.unique import create_in_turn
 from mesh.extensions.records.watches import Watches
@@ -131,33 +130,40 @@ class _Verdict(Enum):
 
 
 class Records:
-    """One node's access to all records. ``has_old`` returns whether this node stores records of format 2."""
+    """One node's access to all records.
 
-    def __init__(self, context: Context, has_old: Callable[[], bool]) -> None:
+    ``has_old`` returns whether this node stores records of format 2. ``runs_tasks`` is as for ``Members``.
+    """
+
+    def __init__(self, context: Context, has_old: Callable[[], bool], runs_tasks: Callable[[NodeId], bool]) -> None:
         self._context = context
         self._rng = context.rng("records")
         self._backoff_rng = context.rng("backoff")
         self.namespace = context.namespace  # the private one whose records these are
-        self.members = Members(context)
+        self.members = Members(context, runs_tasks)
         self.batcher = Batcher(context, ASK, self._ask, decode_answers, self._send_notices)
         self._client = Client(self.batcher, self.members)
         self._watches = Watches(self._client)
-        self.keeper = Keeper(context, context.store(STORE), self.members, self._watches, has_old)
-        self.repair = Repair(context, self._client, self.keeper, self._watches, self.writer)
-        self.clock = SharedClock(context, self._client)
-        self.repair.on_tick = self.clock.check
-        self.survivor = Survivor(context, self._client, self.keeper)
-        self.duplicates = DuplicateCheck(context, self._client)
         self.on_change = Callbacks[Callable[[str], object]]()  # the copy under a key changed, was verified or removed
-        self.keeper.on_change = self._on_change
-        self.keeper.on_status = self.on_change
+        self.keeper = Keeper(
+            context,
+            context.store(STORE),
+            self._client,
+            self._watches,
+            has_old=has_old,
+            on_change=self._on_change,
+            on_status=self.on_change,
+        )
+        self.clock = SharedClock(context, self._client)
+        self.repair = Repair(context, self._client, self.keeper, self._watches, self.clock, self.writer)
+        self.duplicates = DuplicateCheck(context, self._client)
         self.listing = Listing(context, self._client, self.keeper)
         self._has_record = asyncio.Event()
         self._tasks = [
             context.spawn(self.keeper.store.buffer.run(), "disk of records"),
             context.spawn(self.repair.run(), "records"),
             context.spawn(self._wait_for_successors(), "successors of records"),
-            context.spawn(self.survivor.run(), "pair of keepers"),
+            context.spawn(self.keeper.survivor.run(), "pair of keepers"),
         ]
 
     def close(self) -> None:

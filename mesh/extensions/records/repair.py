@@ -22,7 +22,7 @@ from mesh.extensions.records.batches import Batches, Job
 from mesh.extensions.records.bulk import Bulk, Outcome
 from mesh.extensions.records.bystander import SUCCESSORS_MAX
 from mesh.extensions.records.client import Client
-from mesh.extensions.records.departure import Departure
+from mesh.extensions.records.clock import SharedClock
 from mesh.extensions.records.electorate import ABSENT_S
 from mesh.extensions.records.events import MajorityOverridden
 from mesh.extensions.records.keeper import Keeper
@@ -61,12 +61,14 @@ class Repair:
         client: Client,
         keeper: Keeper,
         watches: Watches,
+        clock: SharedClock,
         writer: Callable[[Header], RecordWriter],
     ) -> None:
         self._context = context
         self._client = client
         self._keeper = keeper
         self._watches = watches
+        self._clock = clock
         self._writer = writer
         self._rng = context.rng("records")
         self._members = client.members
@@ -74,10 +76,9 @@ class Repair:
         self._reconciler = Reconciler(context, client, keeper)
         self._bulk = Bulk(context, client, keeper)
         self._batches = Batches(context, self._repair_batch)
-        self._departure = Departure(client, keeper.store)
+        self._departure = keeper.departure
         self._sealed = SealedRecords(context, client, keeper)
         self.retention = Retention(context, keeper)
-        self.on_tick: Callable[[], object] = lambda: None
 
         # By key, further members to compare with. None means no comparison, and only a change of keepers.
         self._queue: dict[str, tuple[bytes, ...] | None] = {}
@@ -96,10 +97,6 @@ class Repair:
         self._members_changed = asyncio.Event()
         self._unwatch = context.on_members(self._members_changed.set)
         self._background: list[Any] = []
-        keeper.on_behind = self.compare
-        keeper.on_learner = self._keep_as_learner
-        keeper.bulk.on_out_of_step = self._check
-        keeper.bulk.abstains = self._departure.abstains
 
     def close(self) -> None:
         """End the upkeep at once: the node's store is closed from now on, so nothing may take another step on it."""
@@ -139,7 +136,7 @@ class Repair:
             return
         if is_new:
             is_fetching = key in self._learning_until and key in self._running
-            self._keep_as_learner(key)
+            self.keep_as_learner(key)
             # The asker repeats its question until the copy is here. Each repeat would cost another comparison.
             if is_fetching:
                 return
@@ -147,7 +144,7 @@ class Repair:
         self._queue[key] = tuple(dict.fromkeys((*members, *earlier_hints)))
         self._start_workers()
 
-    def _check(self, key: str) -> None:
+    def check(self, key: str) -> None:
         """Compare an open copy that is likely to have all entries."""
         if key in self._batches:
             self._due[key] = None
@@ -159,17 +156,18 @@ class Repair:
         row = self._store.open.get(key)
         return row is not None and self._members.me in row.header.config.members
 
-    def _keep_as_learner(self, key: str) -> None:
+    def keep_as_learner(self, key: str) -> None:
+        """Keep a copy that does not name this node, since it is about to become a keeper."""
         self._learning_until[key] = self._context.clock() + LEARNING_S
 
     # -- time and members --------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Load the copies, and maintain them for as long as the node runs."""
-        await self._keeper.load()
+        await self._keeper.load(self)
         self._resumed_at = self._context.began
         for key in self._store.open:
-            self._check(key)
+            self.check(key)
         self._background = [
             self._context.spawn(self._sealed.run(), "sealed records"),
             self._context.spawn(self.retention.run(), "retention of records"),
@@ -214,7 +212,7 @@ class Repair:
             self._keeper.grantable.clear()
             self._due.update(dict.fromkeys(self._store.open))
         self._ticked_at = self._context.heartbeat_clock()
-        self.on_tick()
+        self._clock.check()
         for key, until in list(self._learning_until.items()):
             if until < now and key not in self._running:
                 # The comparison drops the copy if this node has not become a keeper after all.
@@ -230,7 +228,7 @@ class Repair:
         self._changed = {}
         for key in due:
             if key in self._store.open:
-                self._check(key)
+                self.check(key)
         if wakes_readers:
             self._watches.wake_all()
         # After a fault the keeper refuses all writes, so none would show that the disk works again.
@@ -251,11 +249,11 @@ class Repair:
                 has_keeper_returned = not returned.isdisjoint(config.members)
                 # In the other two cases the record may have moved to a member that this copy does not name.
                 if has_keeper_returned or key in self._keeper.unverified or self._members.missing(config):
-                    self._check(key)
+                    self.check(key)
         if self._context.disk.restore is not None:
             for key, row in self._store.open.items():
                 if row.header.is_restored and any(map(self._members.is_retired, row.header.config.voters)):
-                    self._check(key)
+                    self.check(key)
         self._sealed.on_members(returned)
         # A reader may have left its watch on a keeper that has failed.
         self._watches.wake_all()
@@ -589,7 +587,7 @@ class Repair:
             # It is needed after all, and would wait in vain for the changes that it has missed.
             departure.has_abstained = False
             for key in self._store.open:
-                self._check(key)
+                self.check(key)
         await self._sealed.hand_over()
         if self._sealed.should_spread:
             # One page in each round, so that a record that is sealed meanwhile is made safe first.

@@ -175,7 +175,7 @@ class SealedRecords:
             self.left = 0
             return
         index = self._index
-        index.on_added = self._on_added
+        index.follow(self._on_added)
         with suppress(StorageFault):
             while not index.is_counted:
                 index.count()

@@ -21,7 +21,7 @@ from mesh.base.errors import Closed
 from mesh.core.extension import Context
 from mesh.extensions.records.client import Client
 from mesh.extensions.records.electorate import electors, silent_max
-from mesh.extensions.records.keeper import Keeper
+from mesh.extensions.records.store import RecordStore
 from mesh.extensions.records.wire import FIND_NOTHING, Answer
 from mesh.transport.backoff import Backoff
 from mesh.transport.upkeep import Upkeep
@@ -41,13 +41,12 @@ class _Pair(NamedTuple):
 class Survivor:
     """Compares this node with the other one of a pair, and answers that one's comparisons."""
 
-    def __init__(self, context: Context, client: Client, keeper: Keeper) -> None:
+    def __init__(self, context: Context, client: Client, store: RecordStore) -> None:
         self._context = context
         self._client = client
         self._members = client.members
-        self._store = keeper.store
+        self._store = store
         self._compared: _Pair | None = None  # when this node last had all records of the other one
-        keeper.describe = self._describe
 
     def _pair(self) -> _Pair | None:
         """None unless this node is one of exactly two members with a disk, however long some have been absent."""
@@ -83,7 +82,8 @@ class Survivor:
                 answered = pair
                 self._compared = pair if answer.shares_all else None
 
-    def _describe(self, answer: Answer, asker: bytes) -> Answer:
+    def describe(self, answer: Answer, asker: bytes) -> Answer:
+        """Add to the answer to ``FIND_NOTHING`` what this node knows of its pair."""
         pair = self._pair()
         if pair is None:
             return replace(answer, shares_all=False)

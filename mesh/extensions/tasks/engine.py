@@ -294,6 +294,10 @@ class Engine(Reasons):
         agents = (agent for agent in self._directory.records() if agent.namespace == namespace)
         return {agent.name for agent in agents if any(offer.name == name for offer in agent.tasks)}
 
+    def runs_tasks(self, member: NodeId) -> bool:
+        """Return whether ``member`` has an agent with a task function."""
+        return any(agent.tasks for agent in self._directory.on_node(member))
+
     def _may_be_exclusive(self, submission: Submission) -> bool:
         agents = (agent for agent in self._directory.records() if agent.namespace == submission.namespace)
         declared = {offer.exclusive for agent in agents for offer in agent.tasks if offer.name == submission.name}

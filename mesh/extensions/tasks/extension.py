@@ -17,6 +17,7 @@ from mesh.messaging.content.received import Request
 if TYPE_CHECKING:
     from mesh.extensions.agents.runner import Runner
     from mesh.extensions.tasks.engine import Engine
+    from mesh.transport.identity import NodeId
 
 
 class TasksExtension(Extension):
@@ -38,11 +39,14 @@ class TasksExtension(Extension):
             if context.rights.guard is not None:
                 context.rights.guard.on_shut_out.add(self._on_rights)
         else:
-            context.extension(RecordsExtension).on_change = self.on_task
+            context.extension(RecordsExtension).user = self
             context.serve(FORWARD, self.on_forward)
 
     def has_pending_import(self) -> bool:
         return self._engine is not None and self._engine.store.has_pending_import
+
+    def runs_tasks(self, member: NodeId) -> bool:
+        return self._engine is not None and self._engine.runs_tasks(member)
 
     async def on_import_request(self, request: Request[bytes]) -> bytes:
         with suppress(Closed):
@@ -100,7 +104,6 @@ class TasksExtension(Extension):
             node = context.node
             directory = AgentsExtension.of(node).host.directory
             records = context.extension(RecordsExtension).records
-            records.members.runs_tasks = lambda member: any(agent.tasks for agent in directory.on_node(member))
             metrics = TasksExtension.of(node)._metrics
             self._engine = Engine(node, context, records, directory, metrics, _engine_of)
         return self._engine

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from mesh.core.node import CoreNode
     from mesh.extensions.agents.runner import Runner
     from mesh.extensions.tasks.extension import TasksExtension
+    from mesh.transport.identity import NodeId
 
 
 class TasksLoader(Extension):
@@ -45,9 +46,7 @@ class TasksLoader(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         self._node = context.node
-        records = context.extension(RecordsExtension)
-        records.on_change = lambda key: self.tasks.on_task(key)
-        records.has_old = lambda: self.tasks.has_pending_import()
+        context.extension(RecordsExtension).user = self
         context.extension(AgentsExtension).task_runner = self
         RestoreExtension.of(context.node).on_restored.append(self._notify_schedules)
         context.metrics.defer(lambda: self.tasks)
@@ -65,6 +64,15 @@ class TasksLoader(Extension):
 
     def release(self) -> None:
         self.tasks.release()
+
+    def on_task(self, key: str) -> None:
+        self.tasks.on_task(key)
+
+    def has_pending_import(self) -> bool:
+        return self.tasks.has_pending_import()
+
+    def runs_tasks(self, member: NodeId) -> bool:
+        return self.tasks.runs_tasks(member)
 
     def _notify_schedules(self, at_ms: int) -> None:
         """The nodes that submit scheduled tasks need not be the restored ones."""

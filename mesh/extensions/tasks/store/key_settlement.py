@@ -90,7 +90,7 @@ class KeySettlement:
         own = self._journal.header
         if last_disks := members.last_disks():
             return self._describe(last_disks, has_limit=False)
-        electorate = await self._records.survivor.electors()
+        electorate = await self._records.keeper.survivor.electors()
         missing = awaited(electorate, members.present())
         # Going on without the only members that can know the key would repeat every ``once`` that is submitted again.
         needs_successors = self._journal.status.task.key_search is KeySearch.WITHOUT_SUCCESSORS
@@ -104,7 +104,7 @@ class KeySettlement:
                 return "another task has the same key, and one of the two is being dropped"
         if census.missing:
             return self._describe(census.missing, has_limit=self._context.joining.may_be_alone and not needs_successors)
-        if census.copies < self._records.survivor.copies_needed(electorate):
+        if census.copies < self._records.keeper.survivor.copies_needed(electorate):
             await self._replace_unusable_keepers()
             return "too few members have a copy of the task yet"
         return ""
