@@ -82,10 +82,10 @@ class Collector:
     def watch(self, keeper: Keeper) -> None:
         """Archive the tasks of this keeper."""
         self._keeper = keeper
-        keeper.store.on_committed, keeper.store.before_forgetting = self._on_committed, self._before_forgetting
+        keeper.store.archive = self
         self._sweep_soon()
 
-    def _on_committed(self, row: Row) -> None:
+    def on_committed(self, row: Row) -> None:
         if len(self._records) < RECORDS_MAX:
             self._records.append(row)
             self._has_work.set()
@@ -303,7 +303,7 @@ class Collector:
             if is_lacking and (row := await self._keeper.store.row(key_of(name))) is not None:
                 self._records.append(row)
 
-    async def _before_forgetting(self, names: list[str]) -> None:
+    async def before_forgetting(self, names: list[str]) -> None:
         """If the archive cannot be written, the items wait in memory, and the keeper is not held up."""
         if not self._is_swept.is_set():
             await self._catch_up(names)

@@ -43,7 +43,7 @@ class RecordsExtension(Extension):
 
     def __init__(self) -> None:
         self._records: Records | None = None
-        self.on_keeper: Callable[[Keeper], object] = lambda keeper: None  # it was created, and has not run yet
+        self.on_keeper: Callable[[Keeper], object] | None = None  # the archive gets it here, before it runs
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -98,7 +98,8 @@ class RecordsExtension(Extension):
             self._records = Records(self.context, self._has_old, self._runs_tasks)
             if self.user is not None:
                 self._records.on_change.add(self.user.on_task)
-            self.on_keeper(self._records.keeper)
+            if self.on_keeper is not None:
+                self.on_keeper(self._records.keeper)
         return self._records
 
     def _has_old(self) -> bool:

@@ -61,8 +61,8 @@ class Retention:
         now_ms = self._keeper.clock.now_ms()
         while due := self._index.expired(now_ms):
             expired = [(name, until_ms) for name, until_ms in due if not await self._postpone(name, until_ms)]
-            if self._store.before_forgetting is not None:
-                await self._store.before_forgetting([name for name, _ in expired])
+            if self._store.archive is not None:
+                await self._store.archive.before_forgetting([name for name, _ in expired])
             for name, until_ms in expired:
                 await self._store.forget(name, until_ms)
             # ``expired`` reads only the disk, and would return the same page again.
@@ -87,8 +87,8 @@ class Retention:
             oldest = self._index.oldest()
             if not oldest:
                 return
-            if self._store.before_forgetting is not None:
-                await self._store.before_forgetting([name for name, _ in oldest])
+            if self._store.archive is not None:
+                await self._store.archive.before_forgetting([name for name, _ in oldest])
             for count, (name, entry) in enumerate(oldest, 1):
                 age_ms = self._context.now_ms() - ended_ms_of(name)
                 # An end far in the future comes from a wrong clock, and must not suspend the limit until then.

@@ -13,10 +13,10 @@ before its header, and removed after it.
 from __future__ import annotations
 
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 from zlib import crc32
 
 from mesh.base.errors import StorageFault
@@ -38,14 +38,23 @@ BUCKETS = 1024  # see ``was_removed``
 _stamps = struct.Struct(f">{BUCKETS}Q")
 
 
+class RecordArchive(Protocol):
+    """Saves the finished tasks of a store."""
+
+    def on_committed(self, row: Row) -> None:
+        """React to a copy whose lines are all final."""
+
+    async def before_forgetting(self, names: list[str]) -> None:
+        """Return when the sealed records under these names in the index may be removed."""
+
+
 class RecordStore:
     """Stores copies. A change can be read at once, and reaches the disk with the next write of ``buffer``.
 
     ``on_written`` is called with the keys that changed, once that is on disk. ``on_fault`` is called when a write
     failed. The store then returns to what is on disk.
 
-    For the archive: ``on_committed`` is called with each copy whose lines are all final, and ``before_forgetting`` is
-    awaited with the names in the index of sealed records whose time is over.
+    The extension for the archive sets ``archive`` if it is switched on. It reads from this store, so it comes later.
     """
 
     def __init__(
@@ -73,8 +82,7 @@ class RecordStore:
         self._removed = [0] * BUCKETS
         self._has_removed = False  # since the last write began
         self.index = SealedIndex(store, self.buffer)
-        self.on_committed: Callable[[Row], object] | None = None
-        self.before_forgetting: Callable[[list[str]], Awaitable[None]] | None = None
+        self.archive: RecordArchive | None = None
 
     async def load(self) -> None:
         """Read the open records. Damaged ones are left out, and come back from other keepers."""
@@ -189,8 +197,8 @@ class RecordStore:
         if before is not None and not before.lines:
             self._remove_lines(key, header.seq, before.header.seq)
         self._changed[key] = None
-        if self.on_committed is not None and (header.is_sealed or header.committed >= header.seq):
-            self.on_committed(row)
+        if self.archive is not None and (header.is_sealed or header.committed >= header.seq):
+            self.archive.on_committed(row)
         return row
 
     def put_lines(self, key: str, after: int, lines: Sequence[Line]) -> None:
