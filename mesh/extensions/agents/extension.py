@@ -35,7 +35,7 @@ class AgentsExtension(Extension):
         self.on_answered: Observers = []  # of the current run
         self._host: Host | None = None
         self._looking: Timer | None = None
-        self._unwatch: Callable[[], None] = lambda: None
+        self._unwatch: Callable[[], None] | None = None
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -60,7 +60,8 @@ class AgentsExtension(Extension):
             self.host.publish()
 
     def close(self) -> None:
-        self._unwatch()
+        if self._unwatch is not None:
+            self._unwatch()
         if self._looking is not None:
             self._looking.cancel()
             self._looking = None

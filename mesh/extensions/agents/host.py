@@ -133,7 +133,7 @@ class Host:
         """Publish this node's agents in the directory."""
         self.directory.publish([each.entry() for each in self.runners.values()])
         for each in self.runners.values():
-            each.on_release()  # it may have become ready
+            each.offer_slots()  # it may have become ready
 
     async def _drain(self, request: Request[bool]) -> bool:
         """Refuse new calls and answer when the running ones have ended, or accept calls again."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Literal
+from typing import Any, Literal, Protocol
 
 import msgspec
 
@@ -44,6 +44,12 @@ START_WAIT_S = 5.0  # calls wait at most this long for a plain `on_start` functi
 log = escaping_logger("gossamer.agents")
 
 
+class TaskSlots(Protocol):
+    """The slots of one task function."""
+
+    def offer(self) -> None: ...
+
+
 class Runner:
     """Runs one agent on one node.
 
@@ -68,7 +74,7 @@ class Runner:
         self.running = 0  # calls in progress
         self._running: Counter[str] = Counter()  # by function
         self._above_usual: set[str] = set()  # functions whose own limit exceeds the one that the others share
-        self.on_release: Callable[[], object] = lambda: None
+        self._task_slots: Sequence[TaskSlots] = ()
         self._idle = asyncio.Event()
         self._idle.set()
         self._started = asyncio.Event()  # the plain `on_start` functions and the first plain checks have run
@@ -122,7 +128,16 @@ class Runner:
         self._running[name] -= 1
         if not self.running:
             self._idle.set()
-        self.on_release()
+        self.offer_slots()
+
+    def share_slots(self, task_slots: Sequence[TaskSlots]) -> None:
+        """Offer free slots to these task functions from now on. They count their slots here, so they come later."""
+        self._task_slots = task_slots
+
+    def offer_slots(self) -> None:
+        """Let waiting tasks take the free slots. All functions share the limit, so any of them may have one now."""
+        for slots in self._task_slots:
+            slots.offer()
 
     # -- calls -------------------------------------------------------------------------------------------------------
 
@@ -313,7 +328,7 @@ class Runner:
                     await asyncio.wait([checked], timeout=START_WAIT_S)
             if not self._started.is_set():
                 self._started.set()
-                self.on_release()
+                self.offer_slots()
 
     async def drain(self) -> None:
         """Refuse new calls, and return when the running ones have ended."""

@@ -97,13 +97,7 @@ class Worker:
                 versions[function.version] = _Version(function, slots)
                 new_functions.append(function)
             agent_slots.append(versions[function.version].slots)
-
-        def offer_slots() -> None:
-            # The functions of an agent share its limit, so the end of one may free a slot for any other.
-            for slots in agent_slots:
-                slots.offer()
-
-        runner.on_release = offer_slots
+        runner.share_slots(agent_slots)
         return new_functions
 
     def remove(self, namespace: str) -> None:
