@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 class RecordUser(Protocol):
     """What the records need of the extension for tasks, which they cannot import."""
 
-    def on_task(self, key: str) -> None:
-        """React to a change of this node's copy under ``key``."""
+    def on_first_record(self) -> None:
+        """React to the first copy that this node stores or loads."""
 
     def has_pending_import(self) -> bool:
         """Return whether this node has tasks that wait for their import."""
@@ -96,11 +96,15 @@ class RecordsExtension(Extension):
             from mesh.extensions.records.records import Records
 
             self._records = Records(self.context, self._has_old, self._runs_tasks)
-            if self.user is not None:
-                self._records.on_change.add(self.user.on_task)
+            self._stop_following = self._records.on_change.add(self._on_first_record)
             if self.on_keeper is not None:
                 self.on_keeper(self._records.keeper)
         return self._records
+
+    def _on_first_record(self, key: str) -> None:
+        self._stop_following()
+        if self.user is not None:
+            self.user.on_first_record()
 
     def _has_old(self) -> bool:
         return self.user is not None and self.user.has_pending_import()

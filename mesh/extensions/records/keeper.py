@@ -97,8 +97,8 @@ class CopyRepair(Protocol):
 class Keeper:
     """The acceptor of Paxos. It answers questions in the order in which they come.
 
-    ``on_change`` is called with the key of a copy that has changed on disk, or was removed. ``on_status`` is called
-    for one that was loaded, or may have been verified.
+    ``on_change`` is called with the keys of the copies that one write has changed or removed. ``on_status`` is called
+    for a copy that was loaded, or may have been verified.
     """
 
     _repair: CopyRepair  # see ``load``
@@ -111,7 +111,7 @@ class Keeper:
         watches: Watches,
         *,
         has_old: Callable[[], bool],
-        on_change: Callable[[str], object],
+        on_change: Callable[[list[str]], object],
         on_status: Callable[[str], object],
     ) -> None:
         members = client.members
@@ -541,7 +541,8 @@ class Keeper:
                 # Without all keepers an end may never be committed, so readers that wait for a commit are woken too.
                 has_all_keepers = row is not None and self._members.are_able(row.header.config.keepers)
                 self._watches.fire(key, Watch.CHANGE if has_all_keepers else Watch.COMMIT)
-            self._on_change(key)
+        if keys:
+            self._on_change(keys)
 
     def _on_fault(self, fault: StorageFault) -> None:
         self.fault = fault

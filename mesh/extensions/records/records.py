@@ -176,10 +176,11 @@ class Records:
         for task in self._tasks:
             task.cancel()
 
-    def _on_change(self, key: str) -> None:
+    def _on_change(self, keys: list[str]) -> None:
         self._has_record.set()
-        self.repair.note_change(key)
-        self.on_change(key)
+        self.repair.note_changes(keys)
+        for key in keys:
+            self.on_change(key)
 
     async def answer(self, request: Request[bytes]) -> bytes:
         """Answer another node. Raises ``Closed``."""

@@ -112,18 +112,19 @@ class Repair:
         has_just_resumed = self._resumed_at > self._context.began and now - self._resumed_at < TICK_S
         return is_tick_overdue or has_just_resumed
 
-    def note_change(self, key: str) -> None:
-        """Plan a comparison for a copy that has changed on disk, or cancel it if the copy is no longer open."""
-        if key in self._store.open:
-            self._changed[key] = None
-            header = self._store.open[key].header
-            # One comparison after the last step of a change of keepers is enough.
-            if header.config.seq == header.seq and self._keeper.has_many and key not in self._keeper.unverified:
+    def note_changes(self, keys: list[str]) -> None:
+        """Plan a comparison for each copy that has changed on disk, or cancel it if the copy is no longer open."""
+        for key in keys:
+            if key in self._store.open:
+                self._changed[key] = None
+                header = self._store.open[key].header
+                # One comparison after the last step of a change of keepers is enough.
+                if header.config.seq == header.seq and self._keeper.has_many and key not in self._keeper.unverified:
+                    self._due.pop(key, None)
+            else:
+                self._changed.pop(key, None)
                 self._due.pop(key, None)
-        else:
-            self._changed.pop(key, None)
-            self._due.pop(key, None)
-            self._reconciler.forget(key)
+                self._reconciler.forget(key)
 
     def fill(self) -> tuple[int, int]:
         """Return how many records wait for a comparison, and their limit."""

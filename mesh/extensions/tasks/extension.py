@@ -108,11 +108,10 @@ class TasksExtension(Extension):
             self._engine = Engine(node, context, records, directory, metrics, _engine_of)
         return self._engine
 
-    def on_task(self, key: str) -> None:
+    def on_first_record(self) -> None:
         """Start the engine on a node that keeps a task. It may be the coordinator, which has to find an agent."""
-        if self._engine is None:
-            with suppress(Closed):
-                _ = self.engine
+        with suppress(Closed):
+            _ = self.engine
 
     async def drain(self, grace_s: float) -> None:
         if self._engine is None:

@@ -65,8 +65,8 @@ class TasksLoader(Extension):
     def release(self) -> None:
         self.tasks.release()
 
-    def on_task(self, key: str) -> None:
-        self.tasks.on_task(key)
+    def on_first_record(self) -> None:
+        self.tasks.on_first_record()
 
     def has_pending_import(self) -> bool:
         return self.tasks.has_pending_import()

@@ -197,7 +197,7 @@ class Assigner:
         self._free: dict[Agent, int] = {}  # slots as last reported, less the offers since
         self._freed = Counter[Agent]()  # slots of tasks that have ended since; other coordinators may have taken them
         self._announced: dict[NodeId, dict[Kind, Order]] = {}  # the first waiting tasks, as each node knows them
-        self._failing = NodeFailures()
+        self._failing = NodeFailures(context.clock)
 
         self._incarnations: dict[NodeId, int] = {}  # of the members that are present
         self._have_members_changed = True
@@ -269,7 +269,7 @@ class Assigner:
 
     def _note_outcome(self, key: str) -> None:
         row = self._records.keeper.store.in_memory(key)
-        has_ended = self._failing.on_head(key, b"" if row is None else row.header.head, self._context.clock())
+        has_ended = self._failing.on_head(key, b"" if row is None else row.header.head)
         if has_ended and self.queue:
             self._wake.set()  # that may have ended a node's pause
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from mesh.extensions.agents.breakers import FAILURES_MIN, Breakers
 from mesh.extensions.tasks.journal.head import ENDED, Head, decode_head
@@ -16,19 +16,20 @@ Work = tuple[str, str]  # the namespace and the name of a task
 class NodeFailures:
     """Follows all records that this node keeps. From only those that it coordinates, it would learn later."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
         self.breakers = Breakers[str](PAUSE_UNIT_S)  # by the id of a node
         self._has_retried: dict[str, bool] = {}  # by the key of each unfinished task
         self._running: dict[str, tuple[Work, str]] = {}  # the work and the owner, by key
         # A task holds no slot between its tries, so a broken node would take all tasks before the first has failed.
         self._retries: dict[tuple[Work, str], list[float]] = {}  # when the last tasks there began to retry
 
-    def on_head(self, key: str, encoded: bytes, now: float) -> bool:
+    def on_head(self, key: str, encoded: bytes) -> bool:
         """Follow a change of a record, whose head is empty if it was removed. Returns whether its task has ended."""
         head = decode_head(encoded) if encoded else None
         self._running.pop(key, None)
         if head is not None and head.state not in ENDED:
-            self._on_unfinished(key, head, now)
+            self._on_unfinished(key, head)
             return False
         is_new = self._has_retried.pop(key, None) is not None
         if head is None or not head.owner or not is_new:
@@ -38,16 +39,17 @@ class NodeFailures:
             self.breakers.succeeded(work, head.owner)
             self._retries.pop((work, head.owner), None)
         elif head.state == "failed":
-            self.breakers.failed(work, head.owner, now)
+            self.breakers.failed(work, head.owner, self._clock())
         return True
 
-    def _on_unfinished(self, key: str, head: Head, now: float) -> None:
+    def _on_unfinished(self, key: str, head: Head) -> None:
         place = (head.namespace, head.name), head.owner
         # A trial that waits for a person or a child must not keep its node idle.
         if head.state in ("processing", "retrying") and not head.is_joining:
             self._running[key] = place
         if not self._has_retried.setdefault(key, False) and (head.has_failed_try or head.state == "retrying"):
             self._has_retried[key] = True
+            now = self._clock()
             self._retries = {other: times for other, times in self._retries.items() if now < times[-1] + RETRYING_S}
             self._retries[place] = [*self._retries.get(place, ()), now][-FAILURES_MIN:]
 
