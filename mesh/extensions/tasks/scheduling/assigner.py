@@ -152,15 +152,20 @@ class OpenTask:
         """Whether all of its record is known to be final."""
         return self.header.committed >= self.header.seq
 
+    @property
+    def is_with_owner(self) -> bool:
+        """Whether its last owner has yet to run it, or to commit its end."""
+        head = self.head
+        is_settled = head.state in ENDED and self.is_committed
+        return bool(head.owner) and not head.left and not is_settled
+
     def expected_node(self) -> NodeId | None:
         """Return the node that should be running it, or committing its end."""
         if self.assignee is not None:
             return self.assignee
-        head = self.head
-        is_settled = head.state in ENDED and self.is_committed
-        if not head.owner or head.left or is_settled or self.is_parked:
+        if not self.is_with_owner or self.is_parked:
             return None
-        return node_id(head.owner)
+        return node_id(self.head.owner)
 
     def lose_assignee(self, fate: Owner) -> None:
         """Note that the assignee will not write its start."""
@@ -462,8 +467,7 @@ class Assigner:
         owner = self._fate_of(node_id(head.owner)) if head.owner else task.assignee_fate
         if owner == "alive" and task.is_owner_lost:
             owner = "lost"
-        is_running = owner == "alive" and head.state not in ENDED and not head.left
-        if is_running:
+        if owner == "alive" and task.is_with_owner:
             self.queue.discard(key)
             return
         if self._must_wait(key, task):
