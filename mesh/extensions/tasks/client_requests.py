@@ -15,7 +15,7 @@ from msgspec.structs import astuple
 
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream
 from mesh.core.node import CoreNode
-from mesh.extensions.tasks.api.handle import new_source
+from mesh.extensions.tasks.api.handle import source_of
 from mesh.extensions.tasks.control import task_need
 from mesh.extensions.tasks.engine import Engine
 from mesh.extensions.tasks.extension import TasksExtension
@@ -24,6 +24,7 @@ from mesh.extensions.tasks.journal.entries import Command, decode, encode
 from mesh.extensions.tasks.journal.history import History
 from mesh.extensions.tasks.journal.interface import Source
 from mesh.extensions.tasks.journal.submission import Plan, Submission
+from mesh.extensions.tasks.store.record_source import RecordSource
 from mesh.trust.policy import Need
 from mesh.trust.statements import Access
 
@@ -165,10 +166,14 @@ class Submit(ControlRequest, frozen=True, tag="client-submit"):
 
     async def answer(self, node: CoreNode) -> Any:
         engine = TasksExtension.of(node).engine
-        # The first page comes from the unread handle. A read from the keepers could fail after they have stored the
-        # task, and the client would get an error for a task that runs.
-        task = await engine.create(self.submission, is_first=self.is_first, unread=self.is_first)
-        reader = ClientReader(engine, task.id, new_source(task))
+        task = await engine.create(self.submission, is_first=self.is_first)
+        source = source_of(task).again()
+        if task.known.count == 1:
+            # A read from the keepers could fail after they have stored the task, and the client would get an error
+            # for a task that runs.
+            assert isinstance(source, RecordSource)
+            source.begin(task.known.task)
+        reader = ClientReader(engine, task.id, source)
         view = await reader.page(0)
         return task.id, task.copies, astuple(view)
 

@@ -184,14 +184,12 @@ class Engine(Reasons):
         is_first: bool = False,
         is_admitted: bool = False,
         keepers: tuple[bytes, ...] = (),
-        unread: bool = False,
     ) -> TaskHandle:
         """Store a task on a majority of its keepers. With a key or a given id, this may be repeated on any node.
 
         - ``is_first``: the given id was never sent before, so no member that is down can have it.
         - ``is_admitted``: the caller has already called ``admit``.
         - ``keepers``: the members that store it, instead of the usual ones.
-        - ``unread``: the handle of a new task does not read its journal, but leaves that to the caller.
 
         Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
         """
@@ -200,7 +198,7 @@ class Engine(Reasons):
             await self._context.wait_for("first member")
         engine = self.within(submission.namespace)
         if engine is not self:
-            return await engine.create(submission, returns, is_first=is_first, unread=unread)
+            return await engine.create(submission, returns, is_first=is_first)
         guard = self._context.rights.guard
         if guard is not None:
             guard.require(Need("task", submission.name, submission.namespace))
@@ -223,7 +221,7 @@ class Engine(Reasons):
         # now become due, or an id that was never sent.
         is_due_now = submission.at_ms is not None and not submission.is_made_up
         has_unused_id = is_first and key is None
-        source, copies, is_new = await self.store.create(
+        source, copies, is_new, status = await self.store.create(
             id,
             entry,
             is_unique=may_exist,
@@ -235,8 +233,8 @@ class Engine(Reasons):
         )
         if is_new:
             self._report_submitted(id, entry)
-        handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
-        if not (unread and is_new):
+        handle: TaskHandle = TaskHandle(self, id, source, copies, returns, status)
+        if status is None:
             await handle.read_on()
         if key is not None and not is_new:
             # The caller would otherwise take the result of different work for its own.

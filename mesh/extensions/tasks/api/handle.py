@@ -98,13 +98,19 @@ class TaskHandle(Generic[Result]):
     """
 
     def __init__(
-        self, tasks: TaskAccess, id: str, source: Source | None = None, copies: int = 0, returns: Any = None
+        self,
+        tasks: TaskAccess,
+        id: str,
+        source: Source | None = None,
+        copies: int = 0,
+        returns: Any = None,
+        known: Status | None = None,
     ) -> None:
         self.id = id
         self.copies = copies
         self._returns = returns
         self._tasks = tasks
-        self._history = History(tasks.store, id, source)
+        self._history = History(tasks.store, id, source, known)
         self._answered: set[str] = set()  # the questions that were answered through this handle
         self._following: Any = None  # the background task that runs ``_follow``
         self._followed_on: asyncio.AbstractEventLoop | None = None
@@ -408,7 +414,7 @@ class TaskHandle(Generic[Result]):
         pending: list[TaskEvent] = []
         source = self._history.source
         # The history of the handle keeps no events, so this one reads from the beginning.
-        history = History(self._tasks.store, self.id, source and source.again(), pending)
+        history = History(self._tasks.store, self.id, source and source.again(), Status(self.id, pending))
         history.is_firm = self._history.is_firm
         retry = _OutageRetry()
         last_seq = after
@@ -662,13 +668,6 @@ def source_of(task: TaskHandle) -> Source:
     source = task._history.source
     assert source is not None
     return source
-
-
-def new_source(task: TaskHandle) -> Source:
-    """Return a reader at the beginning of the journal of a task that was just submitted."""
-    source = source_of(task)
-    # The unread source of a new task has its entries already. A new one would ask the keepers, which can fail.
-    return source if source.is_behind else source.again()
 
 
 async def cancel_for_parent(task: TaskHandle, by: str, *, is_resumable: bool) -> None:

@@ -8,7 +8,7 @@ from typing import Protocol
 from mesh.extensions.tasks.journal.entries import Command, Ended, JournalEntry
 from mesh.extensions.tasks.journal.interface import Source
 from mesh.extensions.tasks.journal.reducer import apply_entry
-from mesh.extensions.tasks.journal.status import Status, TaskEvent
+from mesh.extensions.tasks.journal.status import Status
 
 
 class Journals(Protocol):
@@ -24,16 +24,16 @@ class History:
     An end is shown only when a majority holds it, or when a minority has stopped waiting for the others. With
     ``is_firm``, it is shown only in the first case.
 
-    If ``events`` is given, the events are appended to it. Their numbers start again from 1 if entries were replaced.
+    ``status`` has the entries that ``source`` has passed. If it collects events, their numbers start again from 1
+    after entries were replaced.
+
     The methods may run concurrently, and raise ``UnknownRecord``, ``KeepersUnreachable`` and ``Closed``.
     """
 
-    def __init__(
-        self, store: Journals, id: str, source: Source | None = None, events: list[TaskEvent] | None = None
-    ) -> None:
+    def __init__(self, store: Journals, id: str, source: Source | None = None, status: Status | None = None) -> None:
         self._store = store
         self.source = source
-        self.status = Status(id, events)
+        self.status = Status(id) if status is None else status
         self.is_firm = False
         self._end: Ended | None = None  # the last entry, while it is held back
         self._reading = asyncio.Lock()

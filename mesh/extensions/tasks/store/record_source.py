@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from msgspec import Raw
@@ -10,7 +10,7 @@ from msgspec import Raw
 from mesh.core.extension import Context
 from mesh.extensions.records.reader import RecordReader
 from mesh.extensions.records.records import Records
-from mesh.extensions.records.wire import Kind, Watch
+from mesh.extensions.records.wire import Watch
 from mesh.extensions.storage.errors import UnknownRecord
 from mesh.extensions.tasks.journal import values
 from mesh.extensions.tasks.journal.entries import Ended, JournalEntry, Submitted, decode, large_of
@@ -38,10 +38,11 @@ class RecordSource:
         self._first: list[JournalEntry | None] = []  # see ``begin``
         self.last_command: Any = None  # the ``Snapshot`` after the last command through this source
 
-    def begin(self, bodies: Sequence[tuple[Kind, bytes]]) -> None:
-        """Take the lines with which this node has just created the record as the first page, which saves a read."""
+    def begin(self, entry: Submitted) -> None:
+        """Take the only entry of the record as the first page, without asking the keepers."""
         self.reader.assume_current()
-        self._first = [decode(body) for kind, body in bodies if kind is Kind.ENTRY]
+        self._is_stale = False
+        self._first = [entry]
 
     @property
     def is_behind(self) -> bool:

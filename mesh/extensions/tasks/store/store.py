@@ -71,6 +71,7 @@ class Stored(NamedTuple):
     source: Source
     copies: int
     is_new: bool  # False if there was a task with this id already
+    status: Status | None = None  # with all entries, if this call has written them; ``source`` has passed them
 
 
 class TaskImporter(Protocol):
@@ -286,9 +287,9 @@ class TaskStore:
             tried = self._place_without_search(id, place, keepers, needs_settling=needs_settling)
         if tried is not None:
             first = prepare(replace(entry, key_search=KeySearch.COMPLETE)) if needs_settling else write
-            bodies, head = _first_lines(id, first)
-            if created := await records.create_unsearched(tried, bodies, head):
-                return self._new_task(created, bodies)
+            bodies, status = _first_lines(id, first)
+            if created := await records.create_unsearched(tried, bodies, encode(status.head())):
+                return self._new_task(created, status)
 
         deadline = self._context.clock() + CREATE_S
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._rng)
@@ -327,7 +328,8 @@ class TaskStore:
 
             if found is not None and needs_settling:
                 write = prepare(replace(entry, key_search=self._extent_of(found, is_scheduled=is_scheduled)))
-            bodies, head = _first_lines(id, write)
+            bodies, status = _first_lines(id, write)
+            head = encode(status.head())
             created = await records.create(id, bodies, head, is_unique=is_unique, place=place, keepers=keepers)
             if created is None:
                 # Another submitter was first, and the next search finds its task.
@@ -336,7 +338,7 @@ class TaskStore:
             if found is not None and found.silent:
                 # The other side of a partition may have used the key too, which must at least be reported.
                 records.duplicates.check_later(created.header.key, found.silent)
-            return self._new_task(created, bodies)
+            return self._new_task(created, status)
 
     def _place_without_search(
         self, id: str, place: Place | None, keepers: tuple[bytes, ...], *, needs_settling: bool
@@ -351,10 +353,10 @@ class TaskStore:
             return None
         return place or records.place(id, keepers)
 
-    def _new_task(self, created: Created, bodies: Bodies) -> Stored:
+    def _new_task(self, created: Created, status: Status) -> Stored:
         source = self._source(created.header)
-        source.begin(bodies)
-        return Stored(source, created.copies, is_new=True)
+        source.reader.assume_current()
+        return Stored(source, created.copies, is_new=True, status=status)
 
     async def _search_before_creating(self, id: str) -> RecordSearch:
         """Search all members."""
@@ -484,9 +486,9 @@ def _shown_head(header: Header, is_restored: bool) -> Head:
     return replace(head, state=restored_state(head.state), left=RESTORED.format(id=header.id), is_held=True)
 
 
-def _first_lines(id: str, submitted: Write) -> tuple[Bodies, bytes]:
-    """Return the lines and the head of a new record."""
+def _first_lines(id: str, submitted: Write) -> tuple[Bodies, Status]:
+    """Return the lines and the status of a new record."""
     bodies: Bodies = []
     status = Status(id)
     apply_entry(status, add_lines(bodies, submitted, 0, CREATED))
-    return bodies, encode(status.head())
+    return bodies, status
