@@ -322,11 +322,12 @@ class TaskHandle(Generic[Result]):
         return await self._result(limit, self._returns if returns is None else returns, is_firm=firm)
 
     async def _result(self, timeout: float | None, returns: Any, *, is_firm: bool) -> Any:
+        work = self.stored_result(is_firm=is_firm) if timeout is None else self._stored_or_provisional(timeout, is_firm)
         # A task that kept its slot here could wait for ever for a task that needs that slot.
-        stored = await without_slot(self._stored_or_provisional(timeout, is_firm))
+        stored = await without_slot(work)
         return as_type(values.decode(stored), returns, f"the task {self.id}")
 
-    async def _stored_or_provisional(self, timeout: float | None, is_firm: bool) -> bytes:
+    async def _stored_or_provisional(self, timeout: float, is_firm: bool) -> bytes:
         try:
             return await self._stored_within(partial(self.stored_result, is_firm=is_firm), timeout)
         except TimeoutError:
@@ -334,8 +335,8 @@ class TaskHandle(Generic[Result]):
                 raise
         return await self._within(self._load_end, POLL_S)
 
-    async def _stored_within(self, read: Callable[[], Awaitable[bytes]], timeout: float | None) -> bytes:
-        if timeout is None or timeout >= POLL_S:
+    async def _stored_within(self, read: Callable[[], Awaitable[bytes]], timeout: float) -> bytes:
+        if timeout >= POLL_S:
             return await self._within(read, timeout)
         # A timeout that is shorter than a round trip would expire even for a task that ended long ago.
         loop = asyncio.get_running_loop()
