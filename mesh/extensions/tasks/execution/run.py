@@ -61,7 +61,7 @@ from mesh.messaging.content.part import is_parts
 from mesh.transport.backoff import pause_after
 from mesh.transport.identity import NodeId
 
-WATCH_AFTER_S = 0.05  # a task that runs longer listens for commands; a shorter one saves those messages
+WATCH_AFTER_S = 0.05  # a task that runs longer sends its start and listens for commands; a shorter one saves that
 OTHER_CODE_S = 30.0  # until a task is offered again if the code does not fit it; doubled with each release
 OTHER_CODE_MAX_S = 3600.0
 REOPEN_S = 1.0  # between tries to read a journal whose keepers are unreachable
@@ -296,7 +296,7 @@ class TaskRun:
             if self.status.outcomes:
                 await self._wait_for_keepers(self.own.preload())
         else:
-            self._journal.add(started)
+            self._journal.defer(started)
             self._watch_after(WATCH_AFTER_S)
 
     def _watch_after(self, seconds: float) -> None:

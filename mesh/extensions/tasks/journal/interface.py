@@ -174,9 +174,13 @@ class TaskJournal(ABC):
 
     def add(self, entry: JournalEntry) -> None:
         """Queue an entry, to be sent with the next write or after ``GATHER_S``. Raises ``UnfitValue``."""
-        self._queue(prepare(entry))
+        self.defer(entry)
         if self._timer is None and self._sending is None and not self.is_lost:
             self._timer = asyncio.get_running_loop().call_later(GATHER_S, self.flush)
+
+    def defer(self, entry: JournalEntry) -> None:
+        """Queue an entry without a timer, to be sent with the next write or by ``watch``. Raises ``UnfitValue``."""
+        self._queue(prepare(entry))
 
     def write(
         self, entry: JournalEntry | None, *, decision: bool = False, with_grace: bool = False
@@ -269,7 +273,9 @@ class TaskJournal(ABC):
             self._sending = start_later(self._guarded(self._send_all), "entries of a task")
 
     def watch(self) -> None:
-        """From now on notice commands, and a new owner."""
+        """Send the queued entries, and from now on notice commands and a new owner."""
+        if self._pending:
+            self.flush()
         if self._watching is None and not self.is_lost:
             self._watching = start_later(self._guarded(self._watch), "commands for a task")
 
