@@ -30,6 +30,7 @@ class _Group(NamedTuple):
 
     coordinator: bytes | None
     are_all_able: bool
+    incarnations: tuple[int, ...]  # 0 for one that is absent
 
 
 class Members:
@@ -337,7 +338,9 @@ class Members:
             able = list(filter(self.is_able, members))
             candidates = able or list(filter(self.is_present, members))
             coordinator = candidates[0] if candidates else None
-            group = _Group(coordinator, are_all_able=len(able) == len(members))
+            peers = map(self.peer, members)
+            incarnations = tuple(peer.incarnation if peer is not None and peer.is_present else 0 for peer in peers)
+            group = _Group(coordinator, are_all_able=len(able) == len(members), incarnations=incarnations)
             self._groups[members] = group
         return group
 
@@ -382,10 +385,9 @@ class Members:
             return 0.0
         return max(0.0, peer.since + MINORITY_S - now)
 
-    def incarnations(self, config: Config) -> list[int]:
+    def incarnations(self, config: Config) -> tuple[int, ...]:
         """Return a value that changes when one of the keepers comes, goes, restarts or gets another status."""
-        peers = map(self.peer, config.members)
-        return [peer.incarnation if peer is not None and peer.is_present else 0 for peer in peers]
+        return self._group(config.members).incarnations
 
 
 def _has_crashed(peer: Peer) -> bool:

@@ -53,7 +53,7 @@ class RecordReader:
         self.is_held = False  # at the last ``poll``; see ``restored``
         self._sources: list[bytes] = []  # members whose copy is ``header``
         self._answers: Answers = {}  # of the last ``poll``
-        self._incarnations: list[int] | None = None  # of the keepers at the last ``poll``
+        self._incarnations: tuple[int, ...] | None = None  # of the keepers at the last ``poll``
         self._page: Answer | None = None  # the lines after ``seq``, if they came with the header
 
     @property
