@@ -45,7 +45,8 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The summary of a task, with which it can be listed and assigned without reading its journal.
 
     ``Status.head`` computes it, and most fields are as in ``Status`` or ``Submitted``. It is stored as a map, so the
-    encoded names of its fields must never change.
+    encoded names of its fields must never change. That map is flat, and so is this class: msgspec cannot flatten
+    nested structures, and every keeper decodes the head at each change of its copy.
     """
 
     name: str
