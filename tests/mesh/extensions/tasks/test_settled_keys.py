@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, MeshError, Node, NodeConfig, StateConfig, TaskContext
-from mesh.extensions.records.keeper import Keeper
+from mesh.extensions.records.keeper import CopyRepair, Keeper
 from mesh.extensions.records.wire import Find
 from sim import SimNode, World
 from sim.scenarios.split import everybody_sees_everybody
@@ -287,9 +287,9 @@ def test_a_key_waits_for_the_answer_of_the_last_member_to_stop(world: World, mon
     repeated = submit(world, others[0], key="paid")
     load = Keeper.load
 
-    async def load_slowly(keeper: Keeper) -> None:
+    async def load_slowly(keeper: Keeper, repair: CopyRepair) -> None:
         await asyncio.sleep(20.0)
-        await load(keeper)
+        await load(keeper, repair)
 
     monkeypatch.setattr(Keeper, "load", load_slowly)
     last.restart()
