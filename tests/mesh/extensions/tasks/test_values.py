@@ -547,13 +547,28 @@ def spoiled(value: Any, data) -> Any:
     return value
 
 
+def is_readable(answer: Any, wanted: Any) -> bool:
+    try:
+        encode(answer, wanted)
+    except ValueUnfit as unfit:
+        # A program must not pass text for bytes, but an answer in JSON has no other way.
+        return "by way of base64" in str(unfit) and fits(decode, encode(answer), wanted)
+    return True
+
+
 @given(types, st.data())
 def test_an_answer_is_accepted_if_and_only_if_the_task_can_read_it(typed, data) -> None:
     wanted, values = typed
     schema, value = decode(encode(answer_schema(wanted))), decode(encode(data.draw(values)))
     check_answer(schema, value)
     value = spoiled(value, data)
-    assert fits(check_answer, schema, value) == fits(encode, value, wanted)
+    assert fits(check_answer, schema, value) == is_readable(value, wanted)
+
+
+def test_an_answer_may_give_bytes_in_base64() -> None:
+    wanted = Annotated[bytes, Meta(max_length=4)]
+    for text, expected in (("0000", True), ("MTIzNDU=", False)):
+        assert fits(check_answer, answer_schema(wanted), text) == is_readable(text, wanted) == expected
 
 
 @pytest.mark.parametrize("schema_for", [answer_schema, msgspec.json.schema, schema_of])
