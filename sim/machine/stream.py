@@ -2,7 +2,8 @@
 
 A connection has two ends (``SimConduit``), and each end sends through a ``Flow``. One message is one packet. A dropped
 packet is retransmitted with exponential back-off, and later packets wait behind it. After 15 s without progress the
-sender's end closes with "timed out". The other end learns of that only when it sends, and receives a reset.
+sender's end closes with "timed out". The other end learns of that only when it sends, and receives a reset. Under a
+bandwidth limit, the receiver notices the parts of a packet that takes long.
 
 So, as on a real network, a partition causes no error at first, its end is noticed at the next retransmission, and a
 connection can stay half open. The kernel closes the connections of a killed process, but a power cut notifies no peer.
@@ -27,6 +28,8 @@ from sim.machine.network import DROPPED, HELD, Path
 
 END_BYTES: Final = 40  # of a packet that only ends a stream
 WINDOW_BYTES: Final = 256 << 10  # the kernel's send buffer; data beyond it is the sender's backlog
+SEGMENT_BYTES: Final = 1460  # the least that arrives at once
+PART_NS_MIN: Final = 50 * MILLISECOND  # between the parts of a packet; more of them would only slow the simulator
 RETRANSMIT_NS: Final = 200 * MILLISECOND  # Linux' smallest retransmission timeout; doubles each time
 RETRANSMIT_NS_MAX: Final = 120 * SECOND
 GIVE_UP_NS: Final = 15 * SECOND  # a connection that makes no progress for this time is closed
@@ -144,10 +147,26 @@ class Flow:
                 network.frames["delayed"] += 1
             arrives = now + delay
             if limit is not None:
-                self._busy_until = max(now, self._busy_until) + packet.size * SECOND // limit.bytes_per_s
+                leaves = max(now, self._busy_until)
+                self._busy_until = leaves + packet.size * SECOND // limit.bytes_per_s
                 arrives = self._busy_until + delay
                 limit.fire()
+                if not self.is_of_app:
+                    part_ns = max(PART_NS_MIN, SEGMENT_BYTES * SECOND // limit.bytes_per_s)
+                    self._expect_part(packet, leaves + delay + part_ns, part_ns, arrives)
             self._transmit(packet, arrives)
+
+    def _expect_part(self, packet: Packet, at: int, part_ns: int, arrives: int) -> None:
+        if at < arrives:
+            self._loop.at(at, partial(self._on_part, packet, part_ns, arrives), self.path.source)
+
+    def _on_part(self, packet: Packet, part_ns: int, arrives: int) -> None:
+        """Let the receiver notice a part of ``packet``, unless the path is cut or an earlier packet is late."""
+        if packet not in self.flying:
+            return  # it was recalled
+        if self.flying[0] is packet and not self.path.severed():
+            self.far.process.call(self.far.receive_part)
+        self._expect_part(packet, self._loop.now + part_ns, part_ns, arrives)
 
     def _transmit(self, packet: Packet, arrives: int) -> None:
         # TCP delivers in order, so a packet with a shorter delay must not overtake an earlier one.
@@ -316,6 +335,7 @@ class SimConduit:
         "on_close",
         "on_drained",
         "on_message",
+        "on_part",
         "process",
         "remote",
     )
@@ -327,6 +347,7 @@ class SimConduit:
         self.remote = remote
         self.binding = binding  # the channel binding, which is equal at both ends
         self.on_message: Callable[[bytes], None] = _ignore
+        self.on_part: Callable[[], None] = _ignore
         self.on_drained: Callable[[], None] = _ignore
         self.on_close: Callable[[str], None] = _ignore
         self.gone = False  # closed, lost, or its process ended
@@ -370,6 +391,10 @@ class SimConduit:
             if not end.gone:
                 end._mark_closed()
                 end.process.soon(partial(end._closed, RESET))
+
+    def receive_part(self) -> None:
+        if not self.gone:
+            self.on_part()
 
     def drained(self) -> None:
         if not self.gone:
