@@ -47,7 +47,7 @@ class Conduit(Protocol):
     """An ordered stream of messages to an unauthenticated peer: a WebSocket, a pair in memory, or a simulated one.
 
     Delivery is not guaranteed. The conduit may close at any moment, and messages in flight are then lost without
-    notice. The owner must set the three callbacks before it returns to the event loop.
+    notice. The owner must set the callbacks before it returns to the event loop.
     """
 
     remote: str  # the address of the other end
@@ -56,7 +56,8 @@ class Conduit(Protocol):
     is_client: bool
     binding: bytes  # channel binding: the 32-byte hash of the TLS certificate, which exposes a man in the middle
     on_message: Callable[[bytes], None]
-    on_drained: Callable[[], None]  # the backlog has drained, or part of a message has arrived: the peer is alive
+    on_part: Callable[[], None]  # more bytes have arrived of a message that was incomplete
+    on_drained: Callable[[], None]  # the backlog has drained
     on_close: Callable[[str], None]  # called exactly once and last, with the reason
 
     @property
@@ -82,9 +83,8 @@ class Link(Protocol):
     remote: str  # the address of the other end, for display and for the list of last-known peers
     rtt_ns: int  # the round-trip time, measured in the handshake
     on_frame: Callable[[Lane, bytes], None]
-    # Called when a lane that refused a frame has space again. CONTROL never refuses. For it, the call means that the
-    # socket's backlog has drained, which shows that the peer's machine is still receiving.
-    on_writable: Callable[[Lane], None]
+    on_part: Callable[[], None]  # a frame is arriving in parts, which shows that the peer is alive
+    on_writable: Callable[[Lane], None]  # a lane that refused a frame has space again
     on_close: Callable[[str], None]  # called exactly once and last, with a cause of ``effects.LinkClosed``
 
     def try_send(self, lane: Lane, frame: bytes, urgent: bool = False) -> bool:

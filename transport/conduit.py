@@ -8,6 +8,7 @@ messages, but its coroutines are only called when they have no reason to wait.
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import copy_context
@@ -28,12 +29,23 @@ OPENING_MESSAGES = 2  # that a dialer sends in the handshake; after the second i
 # A peer that sends expensive messages gets at most half of the loop's time, in slices of this length. Bulk transfer
 # stays far below that: 32 KiB of frames take 0.3 ms.
 SLICE_S = 0.002
+READ_BYTES = 256 << 10  # decrypted at a time; asyncio reads as much from the socket
 _REASON_BYTES_MAX = 120  # RFC 6455 5.5: a control frame carries 125 bytes, two of them the code
 
 T = TypeVar("T")
 
 
-class WebSocketConduit(asyncio.Protocol):
+class _ReadBuffer(threading.local):
+    """The conduits of a thread share one buffer, since the TLS layer fills it and hands it over in one step."""
+
+    def __init__(self) -> None:
+        self.view = memoryview(bytearray(READ_BYTES))
+
+
+_read_buffer = _ReadBuffer()
+
+
+class WebSocketConduit(asyncio.BufferedProtocol):
     """A ``transport.base.Conduit`` over a WebSocket. ``on_opened`` is called once its owner has accepted the handshake.
 
     Bytes count as backlog until the TLS layer has passed them to the socket. Behind that, asyncio's buffer (64 KiB) and
@@ -49,6 +61,7 @@ class WebSocketConduit(asyncio.Protocol):
         self.is_client = False
         self.is_far = is_public(transport.get_extra_info("peername"))
         self.on_message: Callable[[bytes], None] = _ignore
+        self.on_part: Callable[[], None] = _ignore
         self.on_drained: Callable[[], None] = _ignore
         self.on_close: Callable[[str], None] = _ignore
         self._loop = asyncio.get_running_loop()
@@ -57,6 +70,8 @@ class WebSocketConduit(asyncio.Protocol):
         self._writer = cast(Any, socket._writer)
         self._parsed: Any = socket._reader  # aiohttp's queue of messages; it stops reading the socket while it is full
         self._aiohttp = self._writer.protocol
+        self._buffer = _read_buffer.view
+        self._is_mid_message = False  # the bytes that arrived last have completed no message
         self._on_opened = on_opened
         self._opening_left = OPENING_MESSAGES
         self._context = copy_context()  # the socket's own is that of the code which last resumed it
@@ -118,7 +133,7 @@ class WebSocketConduit(asyncio.Protocol):
                 if isinstance(self._socket, ClientWebSocketResponse):
                     self._socket._response.close()  # else aiohttp warns of a leak
                 self.on_close(self._reason or reason)
-                self.on_message = self.on_drained = self.on_close = _ignore
+                self.on_message = self.on_part = self.on_drained = self.on_close = _ignore
 
     def _end(self, reason: str) -> None:
         if not self._ended.done():
@@ -141,11 +156,17 @@ class WebSocketConduit(asyncio.Protocol):
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
-    def data_received(self, data: bytes) -> None:
-        self._aiohttp.data_received(data)
-        if not self._parsed._buffer and self._reason is None:
-            # On a slow link, one message can take longer than a peer may be silent. Its parts show that it is alive.
-            self._as_owner(self.on_drained)
+    def get_buffer(self, sizehint: int) -> memoryview:
+        # The TLS layer asks for a buffer whenever bytes arrive. It hands them over only as whole records of up to
+        # 16 KiB, and on a slow network one of those can take longer than a peer may be silent.
+        if self._is_mid_message and self._reason is None:
+            self._as_owner(self.on_part)
+        self._is_mid_message = True
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._aiohttp.data_received(self._buffer[:nbytes].tobytes())
+        self._is_mid_message = not self._parsed._buffer
         self._as_owner(self._read)
 
     def connection_lost(self, error: Exception | None) -> None:

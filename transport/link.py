@@ -4,6 +4,9 @@ tasks.
 The first frame after a pause is sent at once, without a turn of the loop. Frames that follow within ``QUIET_NS``, or
 longer if sending is slow, are coalesced and sent once a turn, for as long as each turn brings more. Frames stay in
 their lanes while the conduit has a backlog, so that an urgent frame can still overtake them.
+
+On a slow network, the probes of a sender wait behind its data, in buffers that it cannot see. So an end that receives
+much and has nothing to send sends *receipts*, by which the sender knows that it is alive.
 """
 
 from __future__ import annotations
@@ -21,6 +24,8 @@ QUIET_NS = MILLISECOND // 10  # about one turn of a busy loop, and less than a r
 # The pause grows by this multiple of the time that sending took. Otherwise a slow processor would see a pause before
 # each frame of a burst, and never coalesce them.
 QUIET_SENDS = 3
+RECEIPT_BYTES = 2 << 10  # may arrive without a receipt; between the probes of an idle or quiet link, less arrives
+RECEIPT_NS = 200 * MILLISECOND  # the delay of a receipt; a peer is suspected 300 ms after an unanswered probe
 
 
 def ignore(*_: object) -> None:
@@ -48,6 +53,8 @@ class EstablishedLink:
         "_lanes",
         "_on_end",
         "_quiet_at",
+        "_receipt_timer",
+        "_unanswered",
         "boot",
         "credential",
         "dialed",
@@ -56,8 +63,10 @@ class EstablishedLink:
         "is_on_demand",
         "on_close",
         "on_frame",
+        "on_part",
         "on_writable",
         "peer",
+        "receipt",
         "remote",
         "rtt_ns",
         "traffic",
@@ -83,8 +92,10 @@ class EstablishedLink:
         self.remote = conduit.remote
         self.rtt_ns = rtt_ns
         self.on_frame: Callable[[Lane, bytes], None] = ignore
+        self.on_part: Callable[[], None] = ignore
         self.on_writable: Callable[[Lane], None] = ignore
         self.on_close: Callable[[str], None] = ignore
+        self.receipt = b""  # a control frame that the peer only takes as a sign of life; without one, none is sent
         self.fault: PeerFault | None = None  # the rule the peer broke, when the cause is "banned"
         self.traffic = Traffic()  # the dialer replaces it by that of all its links
         self._is_open = True
@@ -92,7 +103,10 @@ class EstablishedLink:
         self._closing: str | None = None  # the cause, once ``close`` was called
         self._flush_timer: Timer | None = None
         self._quiet_at = 0  # from this time on, a frame is sent at once again
+        self._unanswered = 0  # bytes that have arrived since this end last sent something
+        self._receipt_timer: Timer | None = None
         conduit.on_message = self._on_message
+        conduit.on_part = self._on_part
         conduit.on_drained = self._on_drained
         conduit.on_close = self._on_closed
         self._flush_soon()
@@ -113,6 +127,7 @@ class EstablishedLink:
                 if message is not None:  # nearly every frame of a quiet link
                     self._conduit.send(message)
                     self.traffic.sent += len(message)
+                    self._unanswered = 0
                     self._quiet_at = now + QUIET_NS + QUIET_SENDS * (self._env.mono() - now)
                     return True
         if not self._lanes.offer(lane, frame, urgent):
@@ -215,20 +230,23 @@ class EstablishedLink:
                 break
             conduit.send(message)
             self.traffic.sent += len(message)
+            self._unanswered = 0
             has_sent = True
         return has_sent
 
     def _on_drained(self) -> None:
         self._is_blocked = False
-        if self._closing is None:
-            self.on_writable(Lane.CONTROL)
         if self._flush_timer is None:
             self._flush()
 
     def _on_message(self, message: bytes) -> None:
         if not self._is_open:
             return
-        self.traffic.received += len(message)
+        size = len(message)
+        self.traffic.received += size
+        self._unanswered += size
+        if self._unanswered >= RECEIPT_BYTES and self._receipt_timer is None:
+            self._send_receipt_later()
         try:
             frames = self._lanes.receive(message)
         except PeerFault as fault:
@@ -243,6 +261,23 @@ class EstablishedLink:
         if self._flush_timer is None and not self._is_blocked and self._lanes.is_ready:
             self._flush_soon()  # credit came in
 
+    def _on_part(self) -> None:
+        self._unanswered = RECEIPT_BYTES  # its size is unknown, and the rest may take long
+        if self._receipt_timer is None:
+            self._send_receipt_later()
+        self.on_part()
+
+    def _send_receipt_later(self) -> None:
+        """Wait first, as TCP does with an acknowledgement. An answer in the meantime makes the receipt unnecessary."""
+        if self.receipt:
+            self._receipt_timer = self._env.call_at(self._env.mono() + RECEIPT_NS, self._send_receipt)
+
+    def _send_receipt(self) -> None:
+        self._receipt_timer = None
+        # Behind a backlog, receipts would only pile up.
+        if self._unanswered >= RECEIPT_BYTES and not self._is_blocked:
+            self.try_send(Lane.CONTROL, self.receipt)
+
     def _on_closed(self, reason: str) -> None:
         self._finish(self._closing or ("timeout" if reason == "timeout" else "closed"))
 
@@ -253,6 +288,8 @@ class EstablishedLink:
         if self._flush_timer is not None:
             self._flush_timer.cancel()
             self._flush_timer = None
+        if self._receipt_timer is not None:
+            self._receipt_timer.cancel()
         detach(self._conduit)
         self._conduit.close(cause)
         self.on_close(cause)
@@ -261,4 +298,4 @@ class EstablishedLink:
 
 def detach(conduit: Conduit) -> None:
     """Remove the callbacks of the conduit's owner."""
-    conduit.on_message = conduit.on_close = conduit.on_drained = ignore
+    conduit.on_message = conduit.on_part = conduit.on_close = conduit.on_drained = ignore

@@ -39,6 +39,7 @@ class MemoryConduit:
         self.remote = remote
         self.binding = binding
         self.on_message: Callable[[bytes], None] = _nothing
+        self.on_part: Callable[[], None] = _nothing  # never called, since messages arrive whole
         self.on_drained: Callable[[], None] = _nothing
         self.on_close: Callable[[str], None] = _nothing
         self.host = host

@@ -12,8 +12,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 from mesh.base.messages import Disconnect, LinkMessage, Neighbour, Probe, ProbeAck
+from mesh.base.wire import encode
 from mesh.core.node_parts import NodeParts
 from mesh.core.second_process import SecondProcesses
 from mesh.protocol import effects as do
@@ -27,6 +29,7 @@ from mesh.transport.opening import Refusal
 
 COPIES_MAX = 8  # addresses of other processes with this node's key that are remembered
 COMPARE_NS = 2 * SECOND  # after the first neighbour has listed its logs, a new node waits this long for the others
+RECEIPT = encode(ProbeAck(0))  # it answers no probe, so it only shows that its sender is alive
 
 
 class Links:
@@ -71,6 +74,8 @@ class Links:
     def add(self, link: EstablishedLink) -> None:
         """Put a new link to use."""
         peer = link.peer
+        link.receipt = RECEIPT
+        link.on_part = partial(self._on_part, peer)
         self.refusing.discard(peer)
         if not link.is_on_demand:
             self._enter_overlay(link)
@@ -195,6 +200,10 @@ class Links:
             self._heard_due[peer] = now + self._heard_interval_ns
             self._parts.feed(do.Heard(peer))
 
+    def _on_part(self, peer: NodeId) -> None:
+        self.on_demand.heard(peer, is_use=True)  # a link on demand must not be released in the middle of a message
+        self.on_heard(peer)
+
     def to_stack(self, peer: NodeId, message: LinkMessage) -> None:
         """Pass a message to the stack. That knows only neighbours, so the probes of other peers are answered here."""
         if peer in self._neighbours:
@@ -208,10 +217,6 @@ class Links:
         self.to_stack(peer, message)
 
     def on_writable(self, peer: NodeId, lane: Lane) -> None:
-        if lane is Lane.CONTROL:
-            # On a slow link, probes wait behind data. That the peer's machine accepts data shows that it is alive.
-            self.on_heard(peer)
-            return
         if lane is Lane.SYNC:
             self._parts.serving.go(peer)
         self._parts.delivery.writable(peer, lane)

@@ -191,8 +191,24 @@ def test_a_full_lane_says_so_and_calls_when_it_has_room() -> None:
     assert 4_000_000 < count * 100_000 <= 4 << 20
     assert one.try_send(Lane.DIRECT, frame)  # lanes are bounded each by itself
     pair.env.run_for(1)
-    assert [lane for lane in called if lane is not Lane.CONTROL] == [Lane.SYNC] and len(pair.frames["b"]) == count + 1
-    assert called.count(Lane.CONTROL) > 10  # each time the wire took what it had
+    assert called == [Lane.SYNC] and len(pair.frames["b"]) == count + 1
+
+
+@pytest.mark.parametrize(
+    ("size", "is_answered", "receipts"), [(10, False, 0), (10, True, 0), (10_000, True, 0), (10_000, False, 10)]
+)
+def test_receipts_go_only_where_much_arrives_and_nothing_returns(size: int, is_answered: bool, receipts: int) -> None:
+    pair = Pair().up()
+    one, other = pair.links["a"], pair.links["b"]
+    other.receipt = b"receipt"
+    for _ in range(40):
+        one.try_send(Lane.DIRECT, bytes(size))
+        pair.env.run_for(0.001)
+        if is_answered:
+            other.try_send(Lane.DIRECT, b"answer")
+        pair.env.run_for(0.059)
+    pair.env.run_for(60)
+    assert pair.frames["a"].count((Lane.CONTROL, b"receipt")) == receipts
 
 
 def test_a_receiver_that_is_not_done_holds_the_sender_back_but_never_control() -> None:

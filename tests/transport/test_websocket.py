@@ -16,7 +16,7 @@ from mesh.transport.base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed
 from mesh.transport.certificate import client_context
 from mesh.transport.conduit import WebSocketConduit
 from tests import inside
-from tests.transport.sockets import WAIT_S, End, Net
+from tests.transport.sockets import WAIT_S, End, Net, Proxy
 
 
 async def test_messages_arrive_in_order_both_ways_and_the_binding_is_the_certificate(net: Net) -> None:
@@ -109,13 +109,30 @@ async def test_a_reader_that_stands_still_shows_as_backlog_and_drained_means_emp
     await other.until(lambda: len(other.messages) == 64)
 
 
-async def test_each_part_of_a_slow_message_is_a_sign_of_life(net: Net) -> None:
-    dialer, acceptor = await net.open(await net.listen())
-    for count, part in enumerate([b"\x82\x03", b"a", b"b"], 1):  # the header of three bytes, and two of them
-        inside.transport(acceptor.conduit).write(part)
-        await dialer.until(lambda count=count: dialer.drained == count)
-    inside.transport(acceptor.conduit).write(b"c")
-    await dialer.until(lambda: dialer.messages[-1:] == [b"abc"])
+@pytest.mark.parametrize("size", [1_000, 100_000], ids=["one TLS record", "several"])
+async def test_the_parts_of_a_slow_message_are_reported(net: Net, size: int) -> None:
+    listener = await net.listen()
+    async with Proxy(listener.port) as proxy:
+        receiver, sender = await net.open(listener, proxy.address)
+        proxy.allow(0)
+        sender.conduit.send(bytes(size))
+        # Pieces that arrive together are one part, so this takes more of them on a busy machine.
+        for _ in range(900):
+            if receiver.parts < 3:
+                await proxy.pass_on(1)
+        await receiver.until(lambda: receiver.parts >= 3)
+        assert not receiver.messages
+        proxy.allow(None)
+        await receiver.until(lambda: receiver.messages == [bytes(size)])
+        assert receiver.drained == 0
+
+
+async def test_messages_that_arrive_whole_have_no_parts(net: Net) -> None:
+    one, other = await net.open(await net.listen())
+    for count in range(1, 20):
+        one.conduit.send(b"small")
+        await other.until(lambda count=count: len(other.messages) == count)
+    assert other.parts == 0
 
 
 async def _stalled(end: End) -> None:
