@@ -40,6 +40,7 @@ class LinkSession(Session):
         self._silent_max = silent_s / PING_S
         self._timer = asyncio.get_running_loop().call_later(PING_S, UpkeepCall(self._ping))
         link.on_frame = self._on_frame
+        link.on_part = self._on_part
         link.on_writable = self._flush
         link.on_close = self._end
 
@@ -80,6 +81,9 @@ class LinkSession(Session):
             return
         self.link.try_send(Lane.CONTROL, b"\0")
         self._timer = asyncio.get_running_loop().call_later(PING_S, UpkeepCall(self._ping))
+
+    def _on_part(self) -> None:
+        self._silent = 0  # on a slow network, the pings wait behind a large frame
 
     def _on_frame(self, lane: Lane, frame: bytes) -> None:
         self._silent = 0

@@ -73,6 +73,20 @@ def members(world: World):
     return start(world, 3, define)
 
 
+def test_a_large_answer_on_a_slow_network_keeps_the_session(world: World) -> None:
+    text = "x" * 200_000
+
+    def define_large(agent: Agent) -> None:
+        @agent.capability("large")
+        async def large() -> str:
+            return text
+
+    (member,) = start(world, 1, define_large)
+    user = connect(world, member)
+    with world.bandwidth(20_000):
+        assert world.run_in(user, user.node.call("large")) == text
+
+
 async def outcomes(api) -> list:
     """What a program sees, with the names of errors in place of results."""
 
