@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from aiohttp import ClientError, ClientWebSocketResponse, EofStream, WebSocketError, WSCloseCode, WSMessage, WSMsgType
 
 from .address import is_public
-from .base import MESSAGE_BYTES_MAX
+from .base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX
 from .sockets import abort
 
 if TYPE_CHECKING:
@@ -208,7 +208,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
         elif message.type is WSMsgType.CLOSE:
             if self._reason is None:
                 self._send_close(WSCloseCode.OK)
-            self._end(f"closed by the other end: {printable(message.extra or '')}")
+            self._end(CLOSED_BY_PEER + printable(message.extra or ""))
         else:
             # No node sends text, ping or pong. To answer a ping would make reading depend on writing.
             self._end(f"broke the rule: {message.type.name.lower()} is not spoken here")

@@ -200,6 +200,11 @@ class Lanes:
         return self._flows[lane].queued
 
     @property
+    def sent(self) -> tuple[int, ...]:
+        """The bytes of all frames that have left each lane."""
+        return tuple([flow.allowed - flow.credit for flow in self._flows])
+
+    @property
     def unread(self) -> int:
         """Bytes that came in and are not consumed, in the lane that has most."""
         return max(flow.held for flow in self._flows)

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .base import MILLISECOND, Conduit, Env, Lane, Timer
+from .base import CLOSED_BY_PEER, MILLISECOND, Conduit, Env, Lane, Timer
 from .errors import PeerFault
 from .handshake import CLIENT_VERSION, ON_DEMAND_VERSION, PACKED_SINCE, Proven
 from .lanes import Lanes, LanesConfig
@@ -26,6 +26,8 @@ QUIET_NS = MILLISECOND // 10  # about one turn of a busy loop, and less than a r
 QUIET_SENDS = 3
 RECEIPT_BYTES = 2 << 10  # may arrive without a receipt; between the probes of an idle or quiet link, less arrives
 RECEIPT_NS = 200 * MILLISECOND  # the delay of a receipt; a peer is suspected 300 ms after an unanswered probe
+PROBES_MAX = 8  # unanswered probes that are remembered; the answer to a later one confirms as much
+NOTHING_SENT = (0,) * len(Lane)
 
 
 def ignore(*_: object) -> None:
@@ -52,12 +54,15 @@ class EstablishedLink:
         "_is_open",
         "_lanes",
         "_on_end",
+        "_probes",
         "_quiet_at",
         "_receipt_timer",
         "_unanswered",
         "boot",
+        "confirmed",
         "credential",
         "dialed",
+        "end_cause",
         "fault",
         "is_client",
         "is_on_demand",
@@ -66,6 +71,7 @@ class EstablishedLink:
         "on_part",
         "on_writable",
         "peer",
+        "probed",
         "receipt",
         "remote",
         "rtt_ns",
@@ -98,6 +104,10 @@ class EstablishedLink:
         self.receipt = b""  # a control frame that the peer only takes as a sign of life; without one, none is sent
         self.fault: PeerFault | None = None  # the rule the peer broke, when the cause is "banned"
         self.traffic = Traffic()  # the dialer replaces it by that of all its links
+        self.end_cause = ""  # set when it has closed; if the peer has closed it in order, this is the peer's cause
+        self.probed: tuple[int, ...] = NOTHING_SENT  # ``sent`` at the last probe
+        self.confirmed: tuple[int, ...] = NOTHING_SENT  # ``sent`` at the last answered probe, so all of it has arrived
+        self._probes: dict[int, tuple[int, ...]] = {}  # ``sent`` at each unanswered probe, by its number
         self._is_open = True
         self._is_blocked = False  # waits for the conduit to drain
         self._closing: str | None = None  # the cause, once ``close`` was called
@@ -170,6 +180,22 @@ class EstablishedLink:
     def queued(self, lane: Lane) -> int:
         """Return the bytes that wait in ``lane``. This does not show whether another frame fits."""
         return self._lanes.queued(lane)
+
+    @property
+    def sent(self) -> tuple[int, ...]:
+        """The bytes of all frames that have left each lane. They may still be in the buffers of the network."""
+        return self._lanes.sent
+
+    def note_probe(self, number: int) -> None:
+        """Record that the owner is about to send a probe, which arrives behind all that was sent so far."""
+        self.probed = self.sent
+        self._probes[number] = self.probed
+        if len(self._probes) > PROBES_MAX:
+            del self._probes[next(iter(self._probes))]
+
+    def note_answer(self, number: int) -> None:
+        """Record that the peer has answered that probe."""
+        self.confirmed = self._probes.pop(number, self.confirmed)
 
     @property
     def unread(self) -> int:
@@ -279,12 +305,15 @@ class EstablishedLink:
             self.try_send(Lane.CONTROL, self.receipt)
 
     def _on_closed(self, reason: str) -> None:
+        if reason.startswith(CLOSED_BY_PEER):
+            self.end_cause = reason.removeprefix(CLOSED_BY_PEER)
         self._finish(self._closing or ("timeout" if reason == "timeout" else "closed"))
 
     def _finish(self, cause: str) -> None:
         if not self._is_open:
             return
         self._is_open = False
+        self.end_cause = self.end_cause or cause
         if self._flush_timer is not None:
             self._flush_timer.cancel()
             self._flush_timer = None

@@ -5,12 +5,14 @@ Sending only queues a message. Without this wait, a script that publishes and ex
 
 from __future__ import annotations
 
+from mesh.core.arrival_check import DATA_LANES, ArrivalCheck
 from mesh.core.node_parts import NodeParts
 from mesh.core.timers import STALL_NS, Timers
 from mesh.protocol.effects import Slot
 from mesh.protocol.members import LEFT
 from mesh.state.holders.directory import may_be_partial
 from mesh.transport.base import MILLISECOND, SECOND, Lane
+from mesh.transport.link import EstablishedLink
 
 POLL_S = 0.005  # between checks whether all has arrived
 RELINK_NS = 10 * SECOND  # a node that stops within this time after a stall checks that its neighbours have its data
@@ -100,19 +102,25 @@ class Drain:
                 return
 
     async def lanes(self) -> None:
-        """Wait until the links have sent what is queued, and report what has reached no member."""
+        """Wait until the peers have received what is queued, and report what may not have arrived."""
         runtime = self._runtime
         topics = runtime.topics
         began = self._env.mono()
-        lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # frames that a full broadcast lane has refused go by SYNC
-        while self._env.mono() < began + self._limit_ns and (
-            runtime.stack.tree.routes.is_behind
-            or (topics.is_unheard and (runtime.neighbours or runtime.joining.awaits("writes")))
+        check = ArrivalCheck()
+        while True:
+            check.ask(runtime.dialer.links.values())
+            is_serving = runtime.stack.tree.routes.is_behind or (
+                topics.is_unheard and (runtime.neighbours or runtime.joining.awaits("writes"))
+            )
             # The news that this node has left must not overtake relayed messages.
-            or runtime.delivery.out.retransmission.is_draining(began)
-            or any(link.queued(lane) for link in runtime.dialer.links.values() for lane in lanes)
-        ):
+            is_relaying = runtime.delivery.out.retransmission.is_draining(began)
+            if not (is_serving or is_relaying or self._awaits_answer(check)):
+                break
+            if self._env.mono() >= began + self._limit_ns:
+                break
             await self._env.sleep(POLL_S)
+            if is_serving:
+                check.include_more(Lane.SYNC)  # what a peer has missed, it gets in this lane
         if topics.is_unheard and len(runtime.stack.swim.table) == 1 and runtime.joining.awaits("first member"):
             runtime.left_behind.append(
                 "it has not met a member: no other node gets what it has published. "
@@ -125,17 +133,56 @@ class Drain:
                 f"it has no disk and reaches no member: writes to {', '.join(map(repr, titles))} have reached no "
                 "disk, and may be lost. Keep a member with a data directory running"
             )
-        elif self._has_unsent_messages():
+        elif unconfirmed := self._unconfirmed(check, is_relaying):
             runtime.left_behind.append(
-                f"its links were too slow to send everything within {self._limit_ns / SECOND:g} s: "
-                "its last messages may be lost. Raise the setting messaging.drain_s"
+                f"{' and '.join(unconfirmed)} within {self._limit_ns / SECOND:g} s. "
+                "If the network is slow, raise the setting messaging.drain_s"
             )
 
-    def _has_unsent_messages(self) -> bool:
+    def _message_lanes(self) -> set[Lane]:
+        """Return the lanes that may have carried messages of the program."""
+        lanes: set[Lane] = set()
+        if self._runtime.delivery.direct.messages_sent:
+            lanes |= {Lane.DIRECT, Lane.SYNC}  # the latter for low priority
+        if self._runtime.topics.published:
+            lanes |= {Lane.BROADCAST, Lane.SYNC}
+        return lanes
+
+    def _unstored_lanes(self) -> set[Lane]:
+        """Return the lanes that may have carried writes which members cannot fetch from this node's disk later."""
+        return {Lane.BROADCAST, Lane.SYNC} if self._runtime.spaces.holders.only_here() else set()
+
+    def _awaits_answer(self, check: ArrivalCheck) -> bool:
+        """Whether a peer has yet to confirm frames. A suspected one is awaited only for what could be lost."""
+        table = self._runtime.stack.swim.table
+        at_risk = check.unconfirmed(self._message_lanes() | self._unstored_lanes())
+        open_links = (link for link in check.unconfirmed(DATA_LANES) if not link.end_cause)
+        return any(
+            table.is_alive(link.peer) or link in at_risk or any(map(link.queued, DATA_LANES)) for link in open_links
+        )
+
+    def _unconfirmed(self, check: ArrivalCheck, is_relaying: bool) -> list[str]:
+        """Describe the program's data that may not have arrived."""
         runtime = self._runtime
-        # Unless the node has published, the other two lanes have writes, which members can fetch later.
-        lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC) if runtime.topics.published else (Lane.DIRECT,)
-        return any(link.queued(lane) for link in runtime.dialer.links.values() for lane in lanes)
+        unsent = [link for link in runtime.dialer.links.values() if link.queued(Lane.DIRECT)]  # such as answers
+        receivers = self._names([*check.unconfirmed(self._message_lanes()), *unsent])
+        if is_relaying and runtime.delivery.direct.messages_sent:
+            receivers.append("members without a link")
+        found = [f"its last messages may not have reached {', '.join(receivers)}"] if receivers else []
+        if receivers := self._names(check.unconfirmed(self._unstored_lanes())):
+            found.append(f"its last writes (it has no disk) may not have reached {', '.join(receivers)}")
+        return found
+
+    def _names(self, links: list[EstablishedLink]) -> list[str]:
+        """Return the names of the peers of ``links``, except for those that have left."""
+        names = set()
+        for link in links:
+            member = self._runtime.stack.swim.table.get(link.peer)
+            if member is None:
+                names.add(link.peer.short)
+            elif member.state is not LEFT:
+                names.add(repr(member.record.name))
+        return sorted(names)
 
     def _only_in_memory(self) -> list[str]:
         """The spaces that any member has written to while none with a disk was present."""

@@ -212,7 +212,14 @@ class Links:
         elif isinstance(message, Probe):
             self._send(peer, ProbeAck(message.number))
 
+    def on_probing(self, peer: NodeId, probe: Probe) -> None:
+        """Note a probe that the stack is about to send. Its answer spares a stop from asking about older frames."""
+        if (link := self._dialer.links.get(peer)) is not None:
+            link.note_probe(probe.number)
+
     def on_probe_ack(self, peer: NodeId, message: ProbeAck) -> None:
+        if (link := self._dialer.links.get(peer)) is not None:
+            link.note_answer(message.number)
         self.second_processes.on_ack(peer, message.number)
         self.to_stack(peer, message)
 

@@ -19,7 +19,7 @@ from zlib import adler32
 
 import msgspec
 
-from mesh.transport.base import MESSAGE_BYTES_MAX, MILLISECOND, SECOND
+from mesh.transport.base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX, MILLISECOND, SECOND
 from sim.base.faults import Fault
 from sim.base.occurrence import Occurrence
 from sim.base.trace import mark
@@ -366,7 +366,7 @@ class SimConduit:
         if self.gone or not self.process.alive:
             return
         self._mark_closed()
-        self.flow.put(Packet(None, END_BYTES, reason=f"closed by the other end: {reason}"))
+        self.flow.put(Packet(None, END_BYTES, reason=CLOSED_BY_PEER + reason))
         self.process.soon(partial(self._closed, reason))
 
     def abandon(self, power: bool) -> None:

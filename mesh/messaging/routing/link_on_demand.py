@@ -13,7 +13,7 @@ from typing import TypeAlias
 
 from mesh.base.callbacks import Callbacks
 from mesh.base.dispatch import Handled
-from mesh.base.messages import Release, Retain
+from mesh.base.messages import Probe, Release, Retain
 from mesh.base.wire import encode
 from mesh.protocol.effects import CloseLink, Send
 from mesh.protocol.link_cache import TICK_NS, LinkCache
@@ -177,6 +177,8 @@ class LinkOnDemand:
         for effect in effects:
             link = self._dialer.links[effect.peer]
             if isinstance(effect, Send):
+                if isinstance(effect.message, Probe):
+                    link.note_probe(effect.message.number)
                 link.try_send(effect.message.lane, encode(effect.message))
                 continue
             if effect.cause == "timeout":

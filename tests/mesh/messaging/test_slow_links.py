@@ -1,4 +1,4 @@
-"""On a slow network, a link lives for as long as bytes arrive at its other end, and no longer."""
+"""On a slow network, a link lives for as long as bytes arrive, and a stop knows what has arrived."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 
 from mesh.base.errors import AnswerLost
 from mesh.core.config import NodeConfig
+from mesh.messaging.config import MessagingConfig
 from mesh.protocol.hyparview import HyParViewConfig
 from mesh.protocol.stack import StackConfig
 from mesh.transport.config import DialerConfig
@@ -137,3 +138,144 @@ def test_a_failure_during_a_transfer_is_noticed_within_three_seconds(world: Worl
     }
     with begin[fault]():
         world.run_until(request.done, within=3.0)
+
+
+# -- a stop ------------------------------------------------------------------------------------------------------------
+
+
+def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [message for message in caplog.messages if message.startswith("this node stops")]
+
+
+def listen(receiver: SimNode) -> list[object]:
+    received: list[object] = []
+    receiver.node.on_message(lambda message: received.append(message))
+    return received
+
+
+async def send(node: Any, peer: str, way: str, count: int) -> None:
+    for number in range(count):
+        body = LARGE[:10_000]
+        if way == "broadcast":
+            await node.broadcast(body)
+        elif way == "write":
+            node.register(f"key {number}").set(body)
+        else:
+            await node.send(peer, body, priority=way)
+
+
+def timed_stop(world: World, *nodes: SimNode) -> float:
+    """Stop ``nodes`` together, and return how long that took."""
+    began = world.now
+    ends: list[float] = []
+    for node in nodes:
+        node.begin_stop().add_done_callback(lambda _: ends.append(world.now))
+    world.run_until(lambda: len(ends) == len(nodes))
+    return max(ends) - began
+
+
+any_way = pytest.mark.parametrize("way", ["normal", "high", "low", "broadcast", "write"])
+
+
+@any_way
+@pytest.mark.parametrize(("count", "drain_s"), [(1, 2.0), (15, 2.0), (23, 2.0), (60, 2.0), (60, 30.0)])
+def test_a_stop_warns_exactly_if_something_has_not_arrived(world, start, caplog, way, count, drain_s) -> None:
+    (receiver,) = start(1)
+    (sender,) = start(1, data=None, config=NodeConfig(messaging=MessagingConfig(drain_s=drain_s)))
+    received = listen(receiver)
+    world.run_for(3.0)
+    world.bandwidth(100_000)
+    world.run_in(sender, send(sender.node, receiver.name, way, count))
+    assert timed_stop(world, sender) < drain_s + 0.5
+    # Count at once, since a real network may discard what is in its buffers when the process ends.
+    arrived = len(receiver.node.space().live_keys()) if way == "write" else len(received)
+    if count * 10_000 < drain_s * 100_000:
+        assert (arrived, warnings(caplog)) == (count, [])
+    else:
+        (warning,) = warnings(caplog)
+        assert arrived < count
+        assert repr(receiver.name) in warning and "messaging.drain_s" in warning
+
+
+@pytest.mark.parametrize(("count", "warned"), [(15, 0), (23, 1)])
+def test_a_stop_waits_for_a_link_on_demand(world, caplog, count, warned) -> None:
+    sender, receiver = link_on_demand(world)
+    received = listen(receiver)
+    world.bandwidth(100_000, between=(sender, receiver))
+    world.run_in(sender, send(sender.node, receiver.name, "normal", count))
+    timed_stop(world, sender)
+    assert len(warnings(caplog)) == warned == (len(received) < count)
+
+
+@pytest.mark.parametrize(("count", "warned"), [(10, 0), (23, 1)])
+def test_a_stop_waits_for_messages_that_were_published_before_the_first_link(world, start, caplog, count, warned):
+    (receiver,) = start(1)
+    received = listen(receiver)
+    world.bandwidth(100_000)
+    (script,) = world.spawn(1, data=None)
+    world.run_in(script, send(script.node, receiver.name, "broadcast", count))
+    timed_stop(world, script)
+    assert len(warnings(caplog)) == warned == (len(received) < count)
+
+
+def test_a_stop_warns_of_relayed_messages_that_have_not_arrived(world, start, caplog) -> None:
+    sender, relay, receiver = start(3)
+    received = listen(receiver)
+    world.partition([sender], [receiver])
+    world.run_for(10.0)
+    world.bandwidth(20_000, between=(relay, receiver))
+    world.run_in(sender, send(sender.node, receiver.name, "normal", 15))
+    timed_stop(world, sender)
+    assert len(received) < 15 and len(warnings(caplog)) == 1
+
+
+def test_a_stop_warns_if_the_link_breaks_meanwhile(world, start, caplog) -> None:
+    sender, receiver = start(2)
+    received = listen(receiver)
+    world.bandwidth(100_000)
+    world.run_in(sender, send(sender.node, receiver.name, "normal", 15))
+    stop = sender.begin_stop()
+    world.run_for(0.5)
+    world.reset_connections(sender, receiver)
+    world.run_until(stop.done)
+    assert len(received) < 15 and len(warnings(caplog)) == 1
+
+
+@any_way
+@pytest.mark.parametrize("order", ["alone", "together", "after the peer"])
+def test_a_stop_on_a_fast_network_is_quick_and_silent(world, start, caplog, way, order) -> None:
+    a, b, _ = start(3)
+    world.run_for(3.0)
+    for sender, receiver in (a, b), (b, a):
+        listen(receiver)
+        world.run_in(sender, send(sender.node, receiver.name, way, 3))
+    if order == "after the peer":
+        b.stop()
+    assert timed_stop(world, *((a, b) if order == "together" else (a,))) < 0.1
+    assert not warnings(caplog)
+
+
+def test_a_whole_mesh_stops_without_a_warning(world, caplog) -> None:
+    """No neighbour is left to report that the peer of a link on demand has left."""
+    sender, receiver = link_on_demand(world)
+    world.latency(0.02, between=(sender, receiver))
+    for other in world.nodes:
+        if other not in (sender, receiver):
+            other.begin_stop()
+    world.run_in(sender, send(sender.node, receiver.name, "normal", 1))
+    assert timed_stop(world, sender, receiver) < 0.5
+    assert not warnings(caplog)
+
+
+@pytest.mark.parametrize("is_on_demand", [False, True])
+@pytest.mark.parametrize("is_recent", [False, True])
+def test_a_frozen_peer_delays_a_stop_only_if_it_may_lack_a_message(world, start, caplog, is_on_demand, is_recent):
+    sender, receiver = link_on_demand(world) if is_on_demand else start(2)
+    world.run_in(sender, sender.node.send(receiver.name, "early"))
+    world.run_for(3.0)
+    with receiver.pause():
+        if is_recent:
+            world.run_in(sender, sender.node.send(receiver.name, "late"))
+        assert (timed_stop(world, sender) > 0.5) == is_recent
+        world.run_for(1.0)
+    assert len(warnings(caplog)) == is_recent

@@ -1,0 +1,59 @@
+"""Finds out whether the frames that a stopping node has queued have arrived at its peers.
+
+An empty lane shows nothing, since frames may still be in the buffers of the kernel or of a proxy. But a link keeps its
+order, so the answer to a probe confirms all that was sent before the probe.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from itertools import count
+
+from mesh.base.messages import Probe
+from mesh.base.wire import encode
+from mesh.transport.base import Lane
+from mesh.transport.link import EstablishedLink
+
+DATA_LANES = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)
+FIRST_NUMBER = 1 << 62  # of its probes; no other probe has so high a number
+# The peer has left, and wants nothing more. Or both ends have agreed to close the link, when it had nothing under way.
+SETTLED = ("left", "evicted")
+
+
+class ArrivalCheck:
+    """Each lane of each link has a *goal*: the bytes that it had sent when it was first found empty.
+
+    Later frames do not count. A node relays for others until its end, so they would keep the check from ending.
+    """
+
+    def __init__(self) -> None:
+        self._goals: dict[EstablishedLink, dict[Lane, int]] = {}  # closed links stay, since they may have lost frames
+        self._numbers = count(FIRST_NUMBER)
+
+    def ask(self, links: Iterable[EstablishedLink]) -> None:
+        """Set the goals of the lanes that are empty now, and probe behind them unless that was done already."""
+        for link in links:
+            goals = self._goals.setdefault(link, {})
+            sent = link.sent
+            for lane in DATA_LANES:
+                if not link.queued(lane):
+                    goals.setdefault(lane, sent[lane])
+            if any(goal > link.probed[lane] for lane, goal in goals.items()):
+                number = next(self._numbers)
+                link.note_probe(number)
+                link.try_send(Lane.CONTROL, encode(Probe(number)))
+
+    def include_more(self, lane: Lane) -> None:
+        """Let the next ``ask`` set new goals for ``lane``."""
+        for link, goals in self._goals.items():
+            if not link.end_cause:
+                goals.pop(lane, None)
+
+    def unconfirmed(self, lanes: Collection[Lane]) -> list[EstablishedLink]:
+        """Return the links on which frames of ``lanes`` may not have arrived."""
+        return [
+            link
+            for link, goals in self._goals.items()
+            if link.end_cause not in SETTLED
+            and any(lane not in goals or link.confirmed[lane] < goals[lane] for lane in lanes)
+        ]
