@@ -27,6 +27,7 @@ from mesh.base.messages import (
     IHave,
     LinkMessage,
     Neighbour,
+    Probe,
     ProbeAck,
     Relayed,
     SnapshotPart,
@@ -493,6 +494,8 @@ class Runtime:
             case _ if type(effect) is do.SetTimer:
                 self._timers.set(effect.key, effect.after_ns)
             case _ if type(effect) is do.Send:
+                if type(effect.message) is Probe:
+                    self.links.on_probing(effect.peer, effect.message)
                 self._send(effect.peer, effect.message)
             case _ if type(effect) is do.Push:
                 self.serving.push(effect.held, effect.peers)

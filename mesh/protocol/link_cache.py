@@ -6,7 +6,8 @@ answer is outstanding. If the peer stays silent, the link is closed.
 A working link is closed only when both ends agree, so that no message is under way: the end that sends
 ``Release`` sends nothing more until the other has closed the link, or has answered ``Retain``.
 
-Time is counted in ticks. So the time in which this node did not run is no evidence against a peer.
+Time is counted in ticks. So the time in which this node did not run is no evidence against a peer. The tick also
+numbers a probe, so that its answer is not mistaken for that to a later one.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ class LinkCache:
             return []
         link.asked = self._now
         link.is_checking = True
-        return [Send(peer, Probe(0))]
+        return [Send(peer, Probe(self._now))]
 
     def try_use(self, peer: NodeId, *, is_answer: bool) -> bool:
         """Record a use of the link, and return whether the message may be sent now."""
@@ -119,7 +120,7 @@ class LinkCache:
             elif now - link.asked >= (CHECK_TICKS if link.is_checking else SILENT_TICKS) + link.slack:
                 out.append(CloseLink(peer, "timeout"))
             elif now - link.asked == QUIET_TICKS and self.is_ready(peer):
-                out.append(Send(peer, Probe(0)))
+                out.append(Send(peer, Probe(now)))
         staying = [(link.expires, peer) for peer, link in self.links.items() if not link.is_releasing]
         surplus = len(staying) - self._size
         for expires, peer in sorted(staying):
