@@ -53,8 +53,7 @@ class Conduit(Protocol):
 
     remote: str  # the address of the other end
     is_far: bool  # it leaves the local network, where sending a byte takes longer than compressing it
-    # Its link sets this if one end is a client. Such a conduit does not count towards the listener's limit.
-    is_client: bool
+    is_linked: bool  # its link sets this; from then on the node limits such conduits, and the listener does not
     binding: bytes  # channel binding: the 32-byte hash of the TLS certificate, which exposes a man in the middle
     on_message: Callable[[bytes], None]
     on_part: Callable[[], None]  # more bytes have arrived of a message that was incomplete

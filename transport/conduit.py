@@ -58,7 +58,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
     ) -> None:  # fmt: skip
         self.remote = remote
         self.binding = binding
-        self.is_client = False
+        self.is_linked = False
         self.is_far = is_public(transport.get_extra_info("peername"))
         self.on_message: Callable[[bytes], None] = _ignore
         self.on_part: Callable[[], None] = _ignore

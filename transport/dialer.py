@@ -33,6 +33,8 @@ from .opening import KeyCheck, Opening, Refusal, assume_unused
 from .reconnect import LIVE, DialSchedule
 from .repeated_refusals import RefusalFilter
 
+OVERLAY_LINKS_EXTRA = 96  # accepted beyond ``open_links_max``, so that links on demand cannot lock the overlay out
+
 _PERMANENT = (WrongMesh, WrongSecret, WrongVersion, Selfie, KeyCopied, Revoked)  # refusals that a retry cannot change
 
 # The host accepted the connection, and then closed it. A process that is exiting looks like this: its links close
@@ -489,6 +491,8 @@ class Dialer:
             return "copy"
         link = self._links.get(peer)
         if proven.version == ON_DEMAND_VERSION and link is None and self._is_full():
+            return "busy"
+        if link is None and len(self._links) >= self._config.open_links_max + OVERLAY_LINKS_EXTRA:
             return "busy"
         ours_wins = self._id < peer and not proven.insist
         if link is not None:

@@ -92,8 +92,6 @@ class EstablishedLink:
         self.dialed = dialed  # this node has opened the connection
         self.credential = proven.credential
         self.is_client = proven.version == CLIENT_VERSION  # one of its ends is no member
-        if self.is_client:
-            conduit.is_client = True
         self.is_on_demand = proven.version == ON_DEMAND_VERSION  # outside the overlay; its owner may change that
         self.remote = conduit.remote
         self.rtt_ns = rtt_ns
@@ -115,6 +113,7 @@ class EstablishedLink:
         self._quiet_at = 0  # from this time on, a frame is sent at once again
         self._unanswered = 0  # bytes that have arrived since this end last sent something
         self._receipt_timer: Timer | None = None
+        conduit.is_linked = True
         conduit.on_message = self._on_message
         conduit.on_part = self._on_part
         conduit.on_drained = self._on_drained

@@ -28,8 +28,8 @@ from .interfaces import Interface, Interfaces, reachable_hosts
 from .sockets import clamp_window
 
 PATH = "/gossamer/1"
-# The most accepted connections that are open at once, including authenticated links. It is sized for 16 links, 64
-# handshakes, and some that are closing. Those of clients do not count, since the node limits them itself.
+# The most accepted connections that are in their handshake (64 by default) or closing. Open links do not count, since
+# the node limits those of members and of clients itself.
 CONDUITS_MAX = 96
 OPENING_BYTES = 64 << 10  # read from a peer before it is authenticated; the rest waits in its own kernel
 WINDOW_BYTES = 4 << 20  # the receive window after that: 1 Gbit/s over 30 ms
@@ -102,7 +102,8 @@ class WebSocketListener:
         if request.path != PATH or "Origin" in request.headers or not upgrade.can_prepare(request).ok:
             self._acceptor.counts["http"] += 1
             return _refusal(404)
-        if sum(not conduit.is_client for conduit in self._open) >= CONDUITS_MAX and not self._free_slot():
+        unlinked = sum(conduit.is_closing or not conduit.is_linked for conduit in self._open)
+        if unlinked >= CONDUITS_MAX and not self._free_slot():
             self._acceptor.counts["full"] += 1
             return _refusal(503)
         transport = request.transport

@@ -33,7 +33,7 @@ class MemoryConduit:
     """A ``Conduit`` that passes its messages directly to the other end of a pair."""
 
     is_far = False
-    is_client = False
+    is_linked = False
 
     def __init__(self, network: MemoryNetwork, host: str, remote: str, binding: bytes) -> None:
         self.remote = remote

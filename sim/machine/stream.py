@@ -331,7 +331,7 @@ class SimConduit:
         "binding",
         "flow",
         "gone",
-        "is_client",
+        "is_linked",
         "on_close",
         "on_drained",
         "on_message",
@@ -342,7 +342,7 @@ class SimConduit:
     is_far = False  # far links compress frames, and compressed sizes would make traces differ between computers
 
     def __init__(self, process: Process, remote: str, binding: bytes, path: Path, label: str) -> None:
-        self.is_client = False
+        self.is_linked = False
         self.process = process
         self.remote = remote
         self.binding = binding  # the channel binding, which is equal at both ends

@@ -115,3 +115,13 @@ def test_at_most_sixteen_dials_and_wishes_go_first() -> None:
     assert net.env.run_until(net.linked, within=1) < 0.01
     net.env.run_for(900)  # 800 rounds of 4 s, 6 at a time
     assert a.dialer.counts["dials"] == 0 and len(a.dialer.explain()) == 1  # what nobody repeats is forgotten
+
+
+def test_links_for_the_overlay_have_a_limit_too(monkeypatch) -> None:
+    monkeypatch.setattr("mesh.transport.dialer.OVERLAY_LINKS_EXTRA", 3)
+    net = Net(config=DialerConfig(open_links_max=2))
+    hub = Node(net, "hub")
+    for number in range(8):
+        Node(net, f"n{number}").wish(hub)
+        net.env.run_for(1)
+    assert len(hub.dialer.links) == 5

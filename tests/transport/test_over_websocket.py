@@ -190,3 +190,13 @@ async def test_half_open_connections_keep_nobody_out(nodes: list[Node]) -> None:
     await until(lambda: one.dialer.links)
     assert one.dialer.counts["half_open"] <= 16
     await evil.close()
+
+
+async def test_established_links_do_not_count_against_the_limit_of_the_listener(nodes: list[Node], monkeypatch) -> None:
+    monkeypatch.setattr("mesh.transport.listener.CONDUITS_MAX", 2)
+    hub, _ = nodes
+    for number in range(3, 9):
+        nodes.append(caller := await Node(number).start())
+        caller.dialer.demand(hub.identity.id, (hub.address,))
+        await until(lambda caller=caller: caller.diary or caller.unreached)
+    assert len(hub.dialer.links) == 6
