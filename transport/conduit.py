@@ -8,11 +8,11 @@ messages, but its coroutines are only called when they have no reason to wait.
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 from aiohttp import ClientError, ClientWebSocketResponse, EofStream, WebSocketError, WSCloseCode, WSMessage, WSMsgType
 
@@ -34,15 +34,8 @@ _REASON_BYTES_MAX = 120  # RFC 6455 5.5: a control frame carries 125 bytes, two 
 
 T = TypeVar("T")
 
-
-class _ReadBuffer(threading.local):
-    """The conduits of a thread share one buffer, since the TLS layer fills it and hands it over in one step."""
-
-    def __init__(self) -> None:
-        self.view = memoryview(bytearray(READ_BYTES))
-
-
-_read_buffer = _ReadBuffer()
+# The conduits of a loop share one buffer, since the TLS layer fills it and hands it over in one step.
+_read_buffers = WeakKeyDictionary[asyncio.AbstractEventLoop, memoryview]()
 
 
 class WebSocketConduit(asyncio.BufferedProtocol):
@@ -70,7 +63,9 @@ class WebSocketConduit(asyncio.BufferedProtocol):
         self._writer = cast(Any, socket._writer)
         self._parsed: Any = socket._reader  # aiohttp's queue of messages; it stops reading the socket while it is full
         self._aiohttp = self._writer.protocol
-        self._buffer = _read_buffer.view
+        if self._loop not in _read_buffers:
+            _read_buffers[self._loop] = memoryview(bytearray(READ_BYTES))
+        self._buffer = _read_buffers[self._loop]
         self._is_mid_message = False  # the bytes that arrived last have completed no message
         self._on_opened = on_opened
         self._opening_left = OPENING_MESSAGES
