@@ -69,10 +69,10 @@ class EstablishedLink:
         "on_close",
         "on_frame",
         "on_part",
+        "on_receipt_due",
         "on_writable",
         "peer",
         "probed",
-        "receipt",
         "remote",
         "rtt_ns",
         "traffic",
@@ -97,9 +97,9 @@ class EstablishedLink:
         self.rtt_ns = rtt_ns
         self.on_frame: Callable[[Lane, bytes], None] = ignore
         self.on_part: Callable[[], None] = ignore
+        self.on_receipt_due: Callable[[], None] = ignore  # the owner should send the peer a sign of life
         self.on_writable: Callable[[Lane], None] = ignore
         self.on_close: Callable[[str], None] = ignore
-        self.receipt = b""  # a control frame that the peer only takes as a sign of life; without one, none is sent
         self.fault: PeerFault | None = None  # the rule the peer broke, when the cause is "banned"
         self.traffic = Traffic()  # the dialer replaces it by that of all its links
         self.end_cause = ""  # set when it has closed; if the peer has closed it in order, this is the peer's cause
@@ -294,14 +294,13 @@ class EstablishedLink:
 
     def _send_receipt_later(self) -> None:
         """Wait first, as TCP does with an acknowledgement. An answer in the meantime makes the receipt unnecessary."""
-        if self.receipt:
-            self._receipt_timer = self._env.call_at(self._env.mono() + RECEIPT_NS, self._send_receipt)
+        self._receipt_timer = self._env.call_at(self._env.mono() + RECEIPT_NS, self._send_receipt)
 
     def _send_receipt(self) -> None:
         self._receipt_timer = None
         # Behind a backlog, receipts would only pile up.
         if self._unanswered >= RECEIPT_BYTES and not self._is_blocked:
-            self.try_send(Lane.CONTROL, self.receipt)
+            self.on_receipt_due()
 
     def _on_closed(self, reason: str) -> None:
         if reason.startswith(CLOSED_BY_PEER):

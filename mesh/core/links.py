@@ -15,11 +15,11 @@ from collections.abc import Callable
 from functools import partial
 
 from mesh.base.messages import Disconnect, LinkMessage, Neighbour, Probe, ProbeAck
-from mesh.base.wire import encode
 from mesh.core.node_parts import NodeParts
 from mesh.core.second_process import SecondProcesses
 from mesh.protocol import effects as do
 from mesh.protocol.facts import MemberDown, PeerMisbehaved, PeerRefused
+from mesh.protocol.record import RECEIPTS_VERSION
 from mesh.transport.base import SECOND, Env, Lane
 from mesh.transport.dialer import Dialer
 from mesh.transport.errors import KeyCopied, WrongVersion
@@ -29,7 +29,7 @@ from mesh.transport.opening import Refusal
 
 COPIES_MAX = 8  # addresses of other processes with this node's key that are remembered
 COMPARE_NS = 2 * SECOND  # after the first neighbour has listed its logs, a new node waits this long for the others
-RECEIPT = encode(ProbeAck(0))  # it answers no probe, so it only shows that its sender is alive
+RECEIPT = ProbeAck(0)  # it answers no probe, so it only shows that its sender is alive
 
 
 class Links:
@@ -74,7 +74,7 @@ class Links:
     def add(self, link: EstablishedLink) -> None:
         """Put a new link to use."""
         peer = link.peer
-        link.receipt = RECEIPT
+        link.on_receipt_due = partial(self._send_receipt, peer)
         link.on_part = partial(self._on_part, peer)
         self.refusing.discard(peer)
         if not link.is_on_demand:
@@ -203,6 +203,13 @@ class Links:
     def _on_part(self, peer: NodeId) -> None:
         self.on_demand.heard(peer, is_use=True)  # a link on demand must not be released in the middle of a message
         self.on_heard(peer)
+
+    def _send_receipt(self, peer: NodeId) -> None:
+        # An older member may stop while its messages are under way. Its machine would answer a receipt with a reset,
+        # upon which a proxy drops the messages that it still has.
+        member = self._parts.stack.swim.table.get(peer)
+        if member is None or member.record.version >= RECEIPTS_VERSION:
+            self._send(peer, RECEIPT)
 
     def to_stack(self, peer: NodeId, message: LinkMessage) -> None:
         """Pass a message to the stack. That knows only neighbours, so the probes of other peers are answered here."""

@@ -30,6 +30,7 @@ BLOCKS_VERSION = 4  # from here on, the member reads snapshots whose large maps 
 MACHINES_VERSION = 4  # from here on, it reads ``machine`` and ``keeping``
 CREDIT_VERSION = 4  # from here on, it answers ``TopicCreditAsk``
 LARGE_BOXES_VERSION = 4  # from here on, it accepts a relayed message of any size that a link carries
+RECEIPTS_VERSION = 4  # from here on, its stop waits until its messages have arrived, so it may get receipts
 OLDEST_VERSION = 3  # a node with an earlier one is outdated, and is refused
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised

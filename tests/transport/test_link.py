@@ -200,7 +200,7 @@ def test_a_full_lane_says_so_and_calls_when_it_has_room() -> None:
 def test_receipts_go_only_where_much_arrives_and_nothing_returns(size: int, is_answered: bool, receipts: int) -> None:
     pair = Pair().up()
     one, other = pair.links["a"], pair.links["b"]
-    other.receipt = b"receipt"
+    other.on_receipt_due = lambda: other.try_send(Lane.CONTROL, b"receipt")
     for _ in range(40):
         one.try_send(Lane.DIRECT, bytes(size))
         pair.env.run_for(0.001)
