@@ -4,12 +4,14 @@ A removal leaves no tombstone: a side that has seen an operation and lacks its e
 state without one of its blocks would thus remove those entries on every replica. So it has a *hole* there, which means
 that for this range of keys it has not seen the operations in the hole's *gaps*.
 
-Law    for each key, a join lacks exactly the operations that both sides lack. A hole without gaps is closed.
-Exact  while each side has a prefix of every log for that key, or one side has all that the other has.
+For each key, the result of a join lacks exactly the operations that both sides lack. A hole without gaps is closed. The
+result is *exact* if it equals what applying all of its operations would give. That is certain while each side has a
+prefix of every log for that key, or one side has all that the other has.
 
-The rest is the case of a *folded* hole, into which later operations were folded. Those that referred to the lost
-entries have left no trace, or a wrong one, and no join of states can repeat them. What the other side has then stays:
-a deletion is undone, and so are later edits by a writer whose earlier ones were lost, except those of a register.
+A hole is *folded* once later operations were applied to the damaged state and saved as part of it. Those that referred
+to the lost entries have left no trace, or a wrong one, and a join of states cannot repeat them. The join then keeps the
+other side's version, and may be inexact in two ways. An entry that was deleted after the damage comes back. And if a
+writer's earlier edits of an object were lost, its later edits of that object are dropped, unless it is a register.
 """
 
 from __future__ import annotations
@@ -124,7 +126,9 @@ class _Side:
 
     def __init__(self, clock: Counts, hole: Hole) -> None:
         self.is_folded = hole.is_folded
-        self.clock = dict(clock)  # up to here, what it lacks of the other side's entries was removed
+        # The clock for the join, which takes an entry that this side lacks for removed if this clock covers it.
+        # ``compare`` lowers it to just before the first lost operation that the other side supplies.
+        self.clock = dict(clock)
         self.filled: list[str] = []  # the actors of which the other side has operations in the gaps
         self.partial: set[str] = set()  # those of them whose later operations may have been folded into the hole
         self.is_behind = False  # the other side has an operation that this one lacks
@@ -163,7 +167,8 @@ class _RangeJoin:
         if our_hole.is_folded:
             self.ours.partial = set(self.ours.filled)
         if their_hole.is_folded:
-            self.theirs.partial = set(self.theirs.filled) - self.ours.partial  # one side must keep what an actor wrote
+            # ``_drop_partial`` removes the edits of these actors. If one were on both sides, none would be left.
+            self.theirs.partial = set(self.theirs.filled) - self.ours.partial
         self._names = names
         self._pager = Pager(names, [])
         self._encoder = EntryEncoder(names)

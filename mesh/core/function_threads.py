@@ -1,7 +1,7 @@
 """Calls the functions of an application: async ones on the loop, and plain ones each in a thread of its own.
 
-The loop's default pool has a few threads, so functions that wait for each other would deadlock in it. Here the slots of
-the agents bound the number of threads.
+The loop's default pool has a few threads, so functions that wait for each other would deadlock in it. The pool here has
+no limit, so its callers must bound the number of threads. An agent does that with its ``max_concurrency``.
 """
 
 from __future__ import annotations
@@ -36,7 +36,11 @@ _Outcome = tuple[Any, BaseException | None]
 
 
 class WaitingThread(NamedTuple):
-    """A thread waits for the asyncio task ``task``. ``handled``: the exception that the thread is handling."""
+    """The thread of a function that waits in ``run_on`` for the asyncio task ``task``.
+
+    ``handled`` is the exception that the thread is handling, which ``sys.exception`` cannot see from the loop. The task
+    engine needs it to recognise the calls that a cancelled function makes while it cleans up.
+    """
 
     task: object
     handled: BaseException | None

@@ -35,14 +35,16 @@ from mesh.protocol.effects import Slot
 
 JoinState = Literal["searching", "syncing", "joined", "alone", "unreached"]
 
-# What a call may need. These are not the steps of one sequence: each has its own time limit, and a call that waited for
-# more than it needs would delay every script and every node that starts offline.
+# What a call may need. These are not the steps of one sequence: each ends under its own condition, and some have no
+# time limit unless the caller sets one. A call that waited for more than it needs would delay every script and every
+# node that starts offline.
 Awaited = Literal[
     # The usual course of a join, in the order of arrival.
     #
     # A member of its mesh. This ends after ``JOIN_S`` at most. Needed to choose the members that keep new data.
     "first member",
-    # The list of members and the directory, unless there is no member to ask. Needed to know where a space is.
+    # The list of members and the directory. This has no time limit. It ends without them only if the node may be alone,
+    # and has neither a present member nor a neighbour. Needed to know where a space is.
     "directory",
     # The directory, and the announced writes of one stream. This ends ``CATCH_UP_S`` after the node has met its mesh,
     # and at once if it is no longer ``searching`` and reaches no member. Needed to report that a value does not exist.

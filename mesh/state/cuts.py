@@ -1,7 +1,8 @@
 """Computes the cut of a statement that ends a right: how far the logs that were written under it still count.
 
 A cut that is too low undoes confirmed writes, and one that is too high lets the writer continue. So the node asks the
-other members for their positions first. The methods receive the answers, by member, as ``heard``.
+other members for their positions first (``mesh/control/log_positions.py``). The methods receive the answers, by member,
+as ``heard``, which includes this node's own positions.
 """
 
 from __future__ import annotations
@@ -111,9 +112,10 @@ class Cuts:
     ) -> tuple[str, list[NodeId]] | None:
         """Return a partial space whose cut might undo confirmed writes of ``keys``, and its silent holders.
 
-        A member is *silent* if it has not answered, or if it reports more than the cut will have. ``confirm`` ignores
-        offline holders only while ``replicas`` keepers are online. So a confirmed write can be missing from all answers
-        only if the silent members and the authors are that many, or if no complete copy was reported.
+        A member is *silent* if it has not answered, or if it reports more than the cut will have. Each partial space
+        has a wanted number of keepers. ``confirm`` skips offline holders only while that many keepers are online, so a
+        confirmed write is on at least that many nodes. It can be missing from all answers only if the silent holders
+        and the authors together reach that number, or if no complete copy was reported.
 
         If most of the mesh is absent, it may have chosen keepers that this node's directory does not list. Every absent
         member is then treated as a possible holder.
@@ -192,6 +194,7 @@ class Cuts:
 
     def _ends_in(self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]) -> dict[tuple[str, Origin], int]:
         prefix = f"{namespace}/"
+        # The prefix stands for any space in the namespace, so only members that may write to all of them are believed.
         believed = (heard[member] for member in heard if member == self._me or self._rights.vouches(member, prefix))
         return {(stream, origin): seq for (stream, origin), seq in _ends(believed).items() if stream.startswith(prefix)}
 

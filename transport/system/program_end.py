@@ -75,7 +75,11 @@ def _working_thread() -> threading.Thread | None:
 
 
 def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool]) -> None:
-    """Call ``callback`` once at the end of the program, if it ``is_needed`` when the main thread ends."""
+    """Call ``callback`` once at the end of the program, if it ``is_needed`` when the main thread ends.
+
+    After Ctrl-C it is called in any case, because another thread may still be starting a node, and that node would keep
+    the program alive.
+    """
     once = threading.Lock()
 
     def call() -> None:

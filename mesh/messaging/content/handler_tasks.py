@@ -5,7 +5,8 @@ often come together, since a caller times out when the handler does. asyncio rai
 ``await``, so a second one would interrupt the ``finally`` block that the first has started.
 
 So the first reason cancels the handler, and later ones take effect when it has ended. A handler that hangs in its
-clean-up, or ignores the cancellation, is cancelled again after ``CLEAN_UP_NS``, or sooner if its node stops.
+clean-up, or ignores the cancellation, is cancelled again ``CLEAN_UP_NS`` after the first ``HandlerTask.cancel``, or
+sooner if its node stops. Its deadline alone does not start that timer.
 """
 
 from __future__ import annotations

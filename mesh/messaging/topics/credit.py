@@ -11,7 +11,9 @@ delays no other topic and no write, and a program can publish what it reads with
 Like TCP with a closed window, the publisher asks again until it has credit. So a member remembers nothing about its
 publishers, and a lost question or answer needs no repair.
 
-``publish`` never waits for subscribers, and uses no credit.
+Only ``publish_many`` with ``on_full="wait"`` uses credit. It does not wait for a subscription whose reader has stalled,
+for a member that is too old to grant credit or has received nothing for ``PATIENCE_NS``, or for more than
+``AUDIENCE_MAX`` other members. Such subscriptions may overflow, and then drop their oldest messages.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from collections import deque
 from contextlib import suppress
 
 from mesh.base.messages import TopicCredit, TopicCreditAsk
-from mesh.messaging.topics.direct_sender import DIRECT_ABOVE, FOLLOWERS_MAX, Reach
+from mesh.messaging.topics.direct_sender import DIRECT_ABOVE, Reach
 from mesh.messaging.topics.pattern import Pattern
 from mesh.messaging.topics.publisher import Publisher
 from mesh.messaging.topics.readers import TopicReaders
@@ -32,6 +34,7 @@ from mesh.protocol.record import CREDIT_VERSION
 from mesh.transport.base import MILLISECOND, SECOND, Env
 from mesh.transport.identity import NodeId
 
+AUDIENCE_MAX = 32  # other members that are asked for credit, since each may need a link on demand
 VALID_NS = SECOND  # an older answer may lack a subscription that has opened since
 REFRESH_NS = VALID_NS // 2  # after this time an answer is renewed, and an unanswered question is repeated
 ASK_GAP_NS = 5 * MILLISECOND  # the least time between two questions to one member
@@ -148,7 +151,7 @@ class Credit:
         return has_credit
 
     def _audience(self, topic: str) -> list[NodeId]:
-        """Return this node, and the members that may subscribe to ``topic`` and can grant credit."""
+        """Return this node, and up to ``AUDIENCE_MAX`` members that may subscribe to ``topic`` and grant credit."""
         table = self._table
         if table.others < DIRECT_ABOVE:  # the directory may list no subscriptions
             members = [member for member in table if member.record.node != table.me]
@@ -156,7 +159,7 @@ class Credit:
             members = [member for member in map(table.get, self._subscribers.of(topic)) if member is not None]
         online = [member.record for member in members if member.state.is_present]
         others = [record.node for record in online if record.version >= CREDIT_VERSION]
-        return [table.me, *others[:FOLLOWERS_MAX]]
+        return [table.me, *others[:AUDIENCE_MAX]]
 
     def on_ask(self, peer: NodeId, ask: TopicCreditAsk) -> None:
         slot = slot_of(TOPICS, ask.origin)

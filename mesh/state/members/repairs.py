@@ -116,7 +116,8 @@ class Repairs:
         if member is None or not self._comparisons.allows(peer, replica.name):
             return
         if member.record.version < BLOCKS_VERSION:
-            # It sends its base as it is, if it has folded the beginning of this gap.
+            # Such a member does not know ``RepairAsk``, so it is asked for the frames of a random gap. If it has folded
+            # them, it answers with its base as it is.
             actor, bounds = self._rng.choice(sorted(self._rng.choice(holes).gaps))
             self._services.send(peer, Want(replica.name, Origin.parse(actor), bounds[0]))
             return
@@ -138,7 +139,8 @@ class Repairs:
             replica.perform(self._answer(replica, peer, ask))
 
     def _answer(self, replica: Replica, peer: NodeId, ask: RepairAsk) -> Actions:
-        # Folded writes cannot be revoked. A writer could cause this fold with its snapshot too, but a reader must not.
+        # When a right ends, the writes beyond its cut are undone, which is impossible once they are folded. So a reader
+        # must not be able to force a fold. A writer may, since its snapshot could cause the same fold.
         if self._comparisons.writes(peer, replica):
             yield from salvage.fold_for_repair(replica.state, {Origin(origin): seq for origin, seq in ask.floors})
         if self._comparisons.allows(peer, replica.name) and not backup.is_base_doubted(replica.state):

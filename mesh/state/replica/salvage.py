@@ -65,6 +65,8 @@ def set_holes(state: SpaceState, base: Snapshot) -> Actions:
         return
     state.base.lacking_alike.clear()
     state.base.on_gaps_changed()
+    # ``blocks.maps`` still describes the former base. Holes can also arrive in a peer's snapshot, so damage is reported
+    # only if a block on this disk is affected.
     if state.base.blocks.has_damage(state.base.blocks.maps):
         yield EmitFact(StateDamaged(max(1, len(state.disk.damaged()))))
     yield from on_holes(state)
@@ -84,7 +86,11 @@ def on_holes(state: SpaceState) -> Actions:
 
 
 def fold_for_repair(state: SpaceState, floors: Mapping[Origin, int]) -> Actions:
-    """Fold up to the ``floors`` of a member with holes, since it can take nothing below them from frames."""
+    """Fold this node's logs up to ``floors``, which are those of a member that has asked for a repair.
+
+    That member has folded the frames below its floors, and cannot apply them again. So their effect reaches its holes
+    only if it is in the base that this node sends.
+    """
     spans: dict[Origin, LogSpan] = {}
     while state.may_replace_base and not state.is_stale and not state.backup.doubted:
         before = spans
