@@ -12,6 +12,7 @@ from crdt.table_files.problems import BadCell, BadFile, Problem, Problems
 from crdt.table_files.sheet import MISSING, Sheet, SheetRow
 
 KEYS_MAX = 1000  # each row gets a cell for each key of the file
+CELLS_MAX = 1 << 27  # as many as the largest CSV file can fill; their rows take 1 GB
 FORM_REMEDY = "write an array of objects, or one object on each line"
 
 _BEGINNING = re.compile(r'\s*(\{\s*["}]|\[\s*[\]{])')
@@ -41,6 +42,10 @@ def read_json(text: str) -> Sheet:
             first_rows.setdefault(key, number)
     if len(first_rows) > KEYS_MAX or (objects and not first_rows):
         problems.add(Problem(f"the objects have {len(first_rows)} different keys", FORM_REMEDY))
+    elif len(objects) * len(first_rows) > CELLS_MAX:
+        problems.add(
+            Problem(f"{len(objects):,} objects with {len(first_rows)} different keys are too many", "split it")
+        )
     problems.check()
     rows = [SheetRow(number, [value.get(key, MISSING) for key in first_rows]) for number, value in objects]
     return Sheet([*first_rows], [*first_rows.values()], rows, problems)

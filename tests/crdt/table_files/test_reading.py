@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 import pytest
 
+from crdt.table_files.json_rows import read_json
 from crdt.table_files.problems import BadFile
 from crdt.table_files.reading import read_table
 from crdt.tables.model import model_of
@@ -149,6 +150,12 @@ def test_a_file_is_refused(content: bytes, id_name: str | None, text: str) -> No
     with pytest.raises(BadFile) as refused:
         read_table(content, Item, id_name)
     assert text in str(refused.value)
+
+
+def test_a_small_file_with_many_keys_and_objects_is_refused_before_it_fills_the_memory() -> None:
+    wide = msgspec.json.encode({f"key{number}": 1 for number in range(1000)})
+    with pytest.raises(BadFile, match="too many"):
+        read_json(wide.decode() + "\n{}" * 140_000)
 
 
 def test_one_wrong_column_does_not_hide_another_problem() -> None:
