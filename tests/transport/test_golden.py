@@ -19,7 +19,7 @@ from mesh.transport.identity import Identity
 from mesh.transport.lanes import Lanes, LanesConfig
 from mesh.transport.mesh_keys import admission
 
-PAGE = Path(__file__).parents[2] / "docs" / "wire.md"
+PAGE = Path(__file__).with_name("golden_vectors.md")
 ALICE, BOB = Identity(b"\x01" * 32), Identity(b"\x02" * 32)  # of these seeds
 
 
@@ -66,7 +66,7 @@ def vectors() -> dict[str, str]:
 
 def written() -> dict[str, str]:
     """The vectors on the page: ``name`` on a line, its bytes in hex on the lines below it."""
-    section = PAGE.read_text().partition("## Golden vectors")[2]
+    section = PAGE.read_text(encoding="utf-8")
     return {
         name: re.sub(r"\s", "", hexed)
         for name, hexed in re.findall(r"^    ([a-z.]+)\n((?:      [0-9a-f]+\n)+)", section, re.M)
