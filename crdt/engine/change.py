@@ -200,7 +200,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
                     _checked(Change(actor, seq, hlc, item))
                     raise
                 # Snapshots hold no greater timestamp, but a later absolute step hides one from the check at the end.
-                # Members of 0.4 store such a frame, so refusing it would cut off all changes that depend on it.
+                # Such a frame may be stored already, so refusing it would cut off all changes that depend on it.
                 stamp = hlc if hlc <= HLC_MAX else HLC_MAX
                 changes.append(Change(actor, seq, stamp, item, NO_NEEDS, source, at))
                 seq += 1

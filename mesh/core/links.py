@@ -205,8 +205,8 @@ class Links:
         self.on_heard(peer)
 
     def _send_receipt(self, peer: NodeId) -> None:
-        # An older member may stop while its messages are under way. Its machine would answer a receipt with a reset,
-        # upon which a proxy drops the messages that it still has.
+        # Below that version, a member may stop while its messages are under way. Its machine would answer a receipt
+        # with a reset, upon which a proxy drops the messages that it still has.
         member = self._parts.stack.swim.table.get(peer)
         if member is None or member.record.version >= RECEIPTS_VERSION:
             self._send(peer, RECEIPT)

@@ -239,6 +239,8 @@ REFUSED: dict[str, type[Exception]] = {
 # Called by the node, not by programs.
 INTERNAL = {
     "Subscription.put",
+    "Subscription.queued_bytes_from",
+    "Subscription.is_stalled",
     "Watch.feed",
     "TableWatch.feed",
     "Quota.share",

@@ -17,7 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.base.errors import HandlerFailed
-from mesh.messaging.content.handler import Request
+from mesh.messaging.content.received import Request
 from sim import World, scenario
 from sim.base.plan import Plan
 from sim.scenario import find

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from mesh.base.errors import MeshError
-from mesh.messaging.content.handler import Request
+from mesh.messaging.content.received import Request
 from sim import World, scenario
 from sim.base.errors import SimError
 from sim.scenario import UnknownScenario, find, shipped
