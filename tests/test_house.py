@@ -88,7 +88,7 @@ CORES = (
     "mesh/state/base/visitors.py", "mesh/state/replica/pruning.py", "mesh/state/replica/provenance.py",
     *(f"mesh/state/replica/{each}.py" for each in ("state", "actions", "log", "fork_proof", "snapshot", "replay")),
     *(f"mesh/state/replica/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
-    *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge", "spooled_logs")),
+    *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge", "spooled_logs", "owner")),
     *(f"mesh/state/replica/{each}.py" for each in ("bundle", "stored_blocks", "checkpoints", "offers")),
     *(f"mesh/state/replica/{each}.py" for each in ("new_document", "joining", "rebuilding", "divergence", "salvage")),
     "mesh/core/diagnosis.py", "mesh/cli/output/values.py", "mesh/base/escaping.py", "mesh/base/error_texts.py",

@@ -25,9 +25,9 @@ class DiskStatus:
         self._timer: Timer | None = None
         self._has_recurred = False  # another commit has failed in the present period
         self._is_announced = False
-        services.journal.on_fault = self._on_fault
 
-    def _on_fault(self) -> None:
+    def on_fault(self) -> None:
+        """Note that a commit has failed."""
         if self._timer is not None:
             self._has_recurred = True
         else:

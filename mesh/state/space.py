@@ -343,7 +343,7 @@ class Space(Objects):
     def _name_of(self, actor: str) -> str:
         """Return the name of the member that writes as ``actor``."""
         try:
-            return self._replica.services.name_of(Origin.parse(actor).node)
+            return self._replica.owner.name_of(Origin.parse(actor).node)
         except ValueError:  # the content of a space from before it had a log
             return actor
 

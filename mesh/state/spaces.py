@@ -44,6 +44,7 @@ from mesh.state.positions import LogPositions
 from mesh.state.replica import forks, revocation, salvage
 from mesh.state.replica.held_logs import HeldLogs
 from mesh.state.replica.joining import join
+from mesh.state.replica.owner import ReplicaOwner
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.retirement import retire
 from mesh.state.replica.shrinking import shrink
@@ -142,20 +143,22 @@ class Spaces:
         # The disk.
         self.batch = Batch(services.env, self.journal, self._seal_all)  # commits other records with the spaces' writes
         self._disk_status = DiskStatus(services)
-        self._set_callbacks()
-
-    def _set_callbacks(self) -> None:
-        """Let the services and the journal call the parts. They are created first, because every part needs them."""
-        services = self._services
-        services.on_durable = self._on_durable
-        services.spread = self._spread
-        services.name_of = self.quorum.name_of
-        services.holders = self._count_holders
-        services.has_ended = self.writers.has_ended
-        services.before_seal = self.batch.commit
+        # Every part above needs the journal, so it exists before its listeners.
+        self.journal.on_fault = self._disk_status.on_fault
         self.journal.on_recovered = self._on_recovered
         self.journal.on_capacity = self._on_backlog_drained
         self.journal.on_volume_full = self._on_volume_full
+
+        self._owner = ReplicaOwner(
+            before_seal=self.batch.commit,
+            on_durable=self._on_durable,
+            on_transaction_end=self.reception.verifier.wake,
+            spread=self._spread,
+            awaited=self.confirmations.awaited,
+            count_holders=self._count_holders,
+            has_ended=self.writers.has_ended,
+            name_of=self.quorum.name_of,
+        )
 
     def early_fill(self) -> tuple[int, int]:
         """Return the bytes of frames that wait for earlier ones, and their limit."""
@@ -172,7 +175,7 @@ class Spaces:
     def read(self) -> None:
         """Load all stored spaces. It may run on a thread, while no other reads the disk. Raises ``StorageFault``."""
         for name in records.streams(self._services.storage):
-            self._preloaded[name] = Replica.load(self._services, name)
+            self._preloaded[name] = Replica.load(self._services, self._owner, name)
 
     def open(self) -> None:
         """Activate the spaces that ``read`` has loaded, and announce their logs. Raises ``StorageFault``."""
@@ -340,12 +343,12 @@ class Spaces:
     def _new_replica(self, name: str) -> Replica:
         replica = self._preloaded.pop(name, None)
         if replica is None:
-            replica = Replica.load(self._services, name, MemoryStorage() if name in self._deleting else None)
+            disk = MemoryStorage() if name in self._deleting else None
+            replica = Replica.load(self._services, self._owner, name, disk)
         self._replicas[name] = replica
         self.holders.add(replica)
         replica.activate()
         self._repairs.add(replica)
-        replica.writer.on_transaction_end = self.reception.verifier.wake
         return replica
 
     def _decisions_replica(self) -> Replica:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from crdt.core.blocks import BlockCache
 from mesh.base.dangers import Dangers
 from mesh.base.messages import LinkMessage
 from mesh.base.state_config import StateConfig
-from mesh.protocol.effects import Event, Slot
+from mesh.protocol.effects import Event
 from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.joining import Joining
 from mesh.protocol.members import MemberTable
@@ -22,7 +22,7 @@ from mesh.state.disk.restore_mark import RestoreMark
 from mesh.state.disk.sweeper import Sweeper
 from mesh.state.disk.volume import disk_space
 from mesh.transport.base import SECOND, Env, Storage
-from mesh.transport.identity import Identity, Mesh, NodeId, Origin
+from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.trust.trust import Trust
 
 DROP_REPORT_EVERY_NS = 60 * SECOND
@@ -76,13 +76,6 @@ class Services:
 
     # Set once during start-up, by parts that need the services themselves.
     network: Network = field(init=False)
-    has_ended: Callable[[Origin], bool] = field(init=False)  # whether the writer is a visitor that has ended
-    on_durable: Callable[[str, list[Origin]], None] = field(init=False)  # more of these logs of a stream is on disk
-    before_seal: Callable[[], None] = field(init=False)  # a frame is about to be signed
-    spread: Callable[[str, LinkMessage], None] = field(init=False)  # sends to the peers that hold a stream
-    awaited: Container[Slot] = field(default=(), init=False)  # logs that a member wants confirmed
-    holders: Callable[[str], int] = field(init=False)  # how many members hold a stream, including this node
-    name_of: Callable[[NodeId], str] = field(init=False)  # also of a member that is known only from disk
 
     _next_drop_report: int = field(default=0, init=False)  # monotonic ns
 

@@ -148,7 +148,6 @@ class Journal:
         self.backlog = 0  # the bytes that are not on disk yet
         self._deferred_bytes = 0  # the deferred part of the backlog
         self._deferred_bytes_max = min(DEFERRED_BYTES_MAX, config.backlog_bytes_max // 2)
-        self.on_capacity: Callable[[], None] = nothing  # ``has_spare_capacity`` may have become true
 
         # When to commit.
         self.commit_delay_ns = GROUP_COMMIT_DELAY_NS
@@ -164,6 +163,9 @@ class Journal:
         self._retry: Timer | None = None
         self._backoff = Backoff(config.retry_min_s, config.retry_max_s, env.rng("backoff"))
         self._is_hurried = False  # the next retry was brought forward
+
+        # ``Spaces`` sets these four, once it has created the parts that write to this journal.
+        self.on_capacity: Callable[[], None] = nothing  # ``has_spare_capacity`` may have become true
         self.on_fault: Callable[[], None] = nothing
         self.on_recovered: Callable[[], None] = nothing
         self.on_volume_full: Callable[[], None] = nothing  # called before each retry, and may append deletes

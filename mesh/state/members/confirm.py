@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 
 from mesh.base.errors import MeshError, NotConfirmed
 from mesh.base.messages import ConfirmAsk
@@ -71,7 +71,7 @@ class Confirmations:
         self._links: dict[NodeId, None] = {}
         # Requests of others that wait for a commit: the sequence number, by log, and by sender and request number.
         self._asks: dict[Slot, dict[tuple[NodeId, int], int]] = {}
-        services.awaited = self._asks
+        self.awaited: Container[Slot] = self._asks  # the logs of those requests
         self._asks_count = 0
         self._confirms: dict[int, _Confirm] = {}  # this node's requests, by number
         self._last_number = 0

@@ -53,6 +53,7 @@ from mesh.state.replica.actions import Action, Actions
 from mesh.state.replica.fork_proof import Proof
 from mesh.state.replica.indexes import Indexes
 from mesh.state.replica.log import Log, follows
+from mesh.state.replica.owner import ReplicaOwner
 from mesh.state.replica.replay import Replay, changes_of, missing_cause
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
@@ -82,22 +83,23 @@ class Replica:
 
     __slots__ = (  # the dict lets the simulator replace methods to inject faults
         "__dict__", "_is_new", "_is_retry_due", "_loose", "_resumed_ns", "_skipped", "_stalled", "_to_retry",
-        "_unswept", "doc", "early", "fold_after", "indexes", "logs", "name", "services", "state", "title", "watches",
-        "writer",
+        "_unswept", "doc", "early", "fold_after", "indexes", "logs", "name", "owner", "services", "state", "title",
+        "watches", "writer",
     )  # fmt: skip
 
-    def __init__(self, services: Services, name: str, disk: Storage | None = None) -> None:
+    def __init__(self, services: Services, owner: ReplicaOwner, name: str, disk: Storage | None = None) -> None:
         self.services = services
+        self.owner = owner
         self.name = name  # of the stream
         self.has_been_ready = False  # for the requests of clients
         self.watches = Readers[Watch](lambda: self.writer.check_home())  # they receive local and remote changes
         self.state = SpaceState(
-            name, services, self.load_document, self.watches, services.storage if disk is None else disk
+            name, services, owner, self.load_document, self.watches, services.storage if disk is None else disk
         )
         self.title = self.state.title
         self.logs = self.state.logs
         self.early = self.state.early
-        self.writer = LogWriter(services, self.state, self.perform)
+        self.writer = LogWriter(services, owner, self.state, self.perform)
         self.indexes = Indexes(services, self.state, self.writer)
         self.fold_after = 0  # monotonic ns of the next attempt to fold
         self._resumed_ns = 0  # when a generator of actions was last resumed after a wait
@@ -114,10 +116,10 @@ class Replica:
     # -- opening -----------------------------------------------------------------------------------------------------
 
     @classmethod
-    def load(cls, services: Services, name: str, disk: Storage | None = None) -> Replica:
+    def load(cls, services: Services, owner: ReplicaOwner, name: str, disk: Storage | None = None) -> Replica:
         """Read a replica from disk. It changes nothing else. No other thread may read the disk meanwhile."""
         while True:
-            replica = cls(services, name, disk)
+            replica = cls(services, owner, name, disk)
             with suppress(BlockDamaged):  # the next attempt does without that block
                 replica._read()
                 return replica
@@ -380,7 +382,8 @@ class Replica:
         state.seqs[log.actor] = head.seq
         _, key = frame.place
         services.journal.add((records.FRAMES, key, frame.raw), self._on_saved, (log, frame))
-        if services.awaited and log.slot in services.awaited:  # a request to confirm it arrived before the frame
+        awaited = self.owner.awaited
+        if awaited and log.slot in awaited:  # a request to confirm it arrived before the frame
             services.journal.hasten()
         # Unlike an own frame, it may be relayed before it is on this disk: its writer has stored it.
         services.feed(Held(log.slot, frame.first, head, peer, len(frame.raw)))
@@ -419,7 +422,7 @@ class Replica:
                 del log.unsaved[frame.first]
                 log.saved, _ = frame.place
                 grown.append(log.slot.origin)
-        self.services.on_durable(self.name, grown)
+        self.owner.on_durable(self.name, grown)
 
     def emit(self, events: list[Changed]) -> None:
         """Pass ``events`` to all watches."""
@@ -477,7 +480,7 @@ class Replica:
             case do.SendToPeer(peer, message):
                 services.send(peer, message)
             case do.SendToHolders(message):
-                services.spread(self.name, message)
+                self.owner.spread(self.name, message)
             case do.Seal():
                 writer.seal()
             case do.Discard():
@@ -491,7 +494,7 @@ class Replica:
             case do.EndFlushes():
                 writer.end_flushes()
             case do.LogSaved(slot):
-                services.on_durable(slot.stream, [slot.origin])
+                self.owner.on_durable(slot.stream, [slot.origin])
             case do.Reindex():
                 self.indexes.wake()
             case do.Rebuild(is_forced):
@@ -541,7 +544,7 @@ class Replica:
     def may_fold(self) -> bool:
         """Whether a fold is worth it now."""
         state = self.state
-        is_long = folding.is_worth(state, self.services.holders(self.name), state.frames, state.bytes)
+        is_long = folding.is_worth(state, self.owner.count_holders(self.name), state.frames, state.bytes)
         return (is_long or state.folds.checkpoint is not None or pruning.is_worth(state)) and state.may_replace_base
 
     def fold(self, cut: Mapping[Origin, Head]) -> None:
@@ -558,7 +561,7 @@ class Replica:
         if pruning.is_worth(self.state, cut):
             self.perform(folding.fold(self.state, folding.spans_of(self.state, cut)))
         else:
-            self.perform(folding.fold_stable(self.state, cut, self.services.holders(self.name)))
+            self.perform(folding.fold_stable(self.state, cut, self.owner.count_holders(self.name)))
 
     async def end_of_fold(self, deadline_ns: int) -> None:
         """Wait until no fold is running or writing to disk has failed, but not beyond ``deadline_ns``."""

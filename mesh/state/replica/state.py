@@ -23,6 +23,7 @@ from mesh.state.base.early_frames import EarlyFrames
 from mesh.state.base.visitors import is_visitor, visitor_origin
 from mesh.state.replica.fork_proof import unpack
 from mesh.state.replica.log import BOTTOM, UNKNOWN_HASH, Log, follows
+from mesh.state.replica.owner import ReplicaOwner
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.state.replica.stored_blocks import StoredBlocks
@@ -49,7 +50,7 @@ class Watcher(Protocol):
 class NodeResources:
     """The part of the node's services that this folder's functions use directly. It has no clock and no network."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services, owner: ReplicaOwner) -> None:
         self.identity = services.identity
         self.mesh = services.mesh
         self.entropy = services.env.entropy
@@ -60,7 +61,7 @@ class NodeResources:
         self.restore = services.restore
         self.in_place_bytes_max = services.in_place_bytes_max
         self.visitor_numbers = services.visitor_numbers
-        self.has_ended = services.has_ended
+        self.has_ended = owner.has_ended
 
 
 class OfferedBase(NamedTuple):
@@ -204,6 +205,7 @@ class SpaceState:
         self,
         name: str,
         services: Services,
+        owner: ReplicaOwner,
         load: Callable[[Snapshot], Document],
         watches: Iterable[Watcher],
         disk: Storage,
@@ -214,7 +216,7 @@ class SpaceState:
         self.node = services.identity.id
         self.config = services.config
         self.rights = services.rights
-        self.host = NodeResources(services)
+        self.host = NodeResources(services, owner)
         self.disk = disk
         self.load = load  # builds a document of this space from a snapshot
         self.watches = watches  # false while there are none

@@ -33,6 +33,7 @@ from mesh.state.disk.journal import nothing
 from mesh.state.replica.actions import Actions
 from mesh.state.replica.log import Log
 from mesh.state.replica.own_log import take_back
+from mesh.state.replica.owner import ReplicaOwner
 from mesh.state.replica.rebuilding import rebuild_if_stale
 from mesh.state.replica.signer import Sealer
 from mesh.state.replica.state import SpaceState
@@ -54,13 +55,16 @@ class LogWriter:
     """Decides whether a space accepts local writes, and lets callers wait until they are on disk."""
 
     __slots__ = (  # the dict lets the simulator replace methods to inject faults
-        "__dict__", "_bundling", "_deferred", "_flushes", "_kept", "_over", "_perform", "_sealer", "_services",
-        "_state", "_unflushed_bytes", "aborted", "is_closed", "is_stopping", "is_suspended", "on_transaction_end",
+        "__dict__", "_bundling", "_deferred", "_flushes", "_kept", "_over", "_owner", "_perform", "_sealer",
+        "_services", "_state", "_unflushed_bytes", "aborted", "is_closed", "is_stopping", "is_suspended",
         "open_transaction", "undone",
     )  # fmt: skip
 
-    def __init__(self, services: Services, state: SpaceState, perform: Callable[[Actions], None]) -> None:
+    def __init__(
+        self, services: Services, owner: ReplicaOwner, state: SpaceState, perform: Callable[[Actions], None]
+    ) -> None:
         self._services = services
+        self._owner = owner
         self._state = state
         self._perform = perform
         self._sealer = Sealer(services.env, services.journal, services.config, self.seal)
@@ -76,7 +80,6 @@ class LogWriter:
         self._over: SpaceDropped | Closed | None = None  # the error for any use after ``end``
         self.open_transaction: object | None = None
         self.aborted: set[object] = set()  # tasks that are still inside the block of an aborted transaction
-        self.on_transaction_end: Callable[[], None] = nothing
 
     @property
     def own(self) -> Log:
@@ -185,7 +188,7 @@ class LogWriter:
         """
         self.open_transaction = None
         if has_turned:
-            self.on_transaction_end()
+            self._owner.on_transaction_end()
         deferred = self._deferred
         self._deferred = {}
         for call in deferred.values():
@@ -195,7 +198,7 @@ class LogWriter:
         """Sign the pending changes as one frame, and queue it for the disk. It is pushed only once it is durable."""
         if not self._sealer.items:
             return
-        self._services.before_seal()
+        self._owner.before_seal()
         items, first, count, hlc = self._sealer.take()
         if not items:
             return  # ``before_seal`` has signed them, in one commit with other records
@@ -248,7 +251,7 @@ class LogWriter:
         log.saved = Head(frame.last, frame.digest)
         self._services.feed(Held(log.slot, frame.first, log.saved, None, len(frame.raw)))
         log.unsaved.pop(frame.first, None)
-        self._services.on_durable(log.slot.stream, [log.slot.origin])
+        self._owner.on_durable(log.slot.stream, [log.slot.origin])
         if log is self.own:
             self.end_flushes()
 
