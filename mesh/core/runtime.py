@@ -64,6 +64,7 @@ from mesh.protocol.reasons import DropReason
 from mesh.protocol.record import Keeping
 from mesh.protocol.stack import Stack
 from mesh.protocol.swim import TICK
+from mesh.state.base.rights import WriteRights
 from mesh.state.base.services import Network, Services
 from mesh.state.disk.restore_mark import RestoreMark
 from mesh.state.replica.fork_proof import hear
@@ -256,7 +257,10 @@ class Runtime:
 
     def _create_services(self, config: NodeConfig, has_disk: bool) -> Services:
         guard = self.guard
-        services = Services(
+        rights = None
+        if self.trust is not None and guard is not None:
+            rights = WriteRights(self.trust, on_denied=guard.report)
+        return Services(
             env=self.env,
             identity=self.identity,
             mesh=self.mesh,
@@ -268,14 +272,12 @@ class Runtime:
             reach=self._send_or_relay,
             on_fault=self._on_fault,
             trust=self.trust,
+            rights=rights,
             has_disk=has_disk,
             restore=self.restore,
             is_clone=lambda: self.dialer.is_clone,
             is_shut_out=lambda: guard is not None and guard.is_shut_out,
         )
-        if services.rights is not None and guard is not None:
-            services.rights.on_denied = guard.report
-        return services
 
     def _create_delivery(self, config: NodeConfig, registry: Registry, has_disk: bool, incarnation: int) -> Delivery:
         delivery = Delivery(

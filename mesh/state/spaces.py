@@ -55,7 +55,6 @@ from mesh.state.store import Store
 from mesh.transport.base import Cut, Put, StorageFault, Thread
 from mesh.transport.identity import NodeId, Origin
 from mesh.transport.offload import offloaded
-from mesh.trust.privacy import Insiders
 from mesh.trust.statements import Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal, is_own_space
 
 INTERNAL = (DECISIONS, DIRECTORY)  # these do not count towards ``spaces_max``
@@ -96,9 +95,6 @@ class Spaces:
         self.quorum = Quorum(services, is_retired=self._is_removed, recount=self._recount)
         self.holders = Holders(services, replicas, self, Directory(self._directory_replica), self.quorum)
         audience = self.holders.audience
-        if services.rights is not None:
-            audience.may_keep = services.rights.vouches
-            audience.members = Insiders(services.rights.trust).of_space
 
         # What these members have, and what may therefore be confirmed or compacted.
         counted_for = self.holders.counted_for

@@ -58,11 +58,14 @@ def is_own_entry(title: str, op: Op, key: NodeId) -> bool:
 
 
 class WriteRights:
-    """Computes rights to streams and logs from the statements in ``trust``."""
+    """Computes rights to streams and logs from the statements in ``trust``.
 
-    def __init__(self, trust: Trust) -> None:
+    ``on_denied`` receives the caller and the action of each denial.
+    """
+
+    def __init__(self, trust: Trust, on_denied: Callable[[str, str], object]) -> None:
         self.trust = trust
-        self.on_denied: Callable[[str, str], object] = lambda caller, action: None
+        self._on_denied = on_denied
         self._limits: dict[tuple[str, Origin], int] = {}  # caches ``limit``
         self._version = trust.version  # for which that cache is valid
 
@@ -194,7 +197,7 @@ class WriteRights:
     def denial(self, key: NodeId, title: str) -> AccessDenied:
         """Report a denied write of ``key``, and return its error."""
         denial = space_need(title).denial(key, self.trust.standing(key), self.trust)
-        self.on_denied(denial.caller, denial.action)
+        self._on_denied(denial.caller, denial.action)
         return denial
 
     def vouches(self, key: NodeId, title: str) -> bool:

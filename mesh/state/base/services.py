@@ -59,6 +59,7 @@ class Services:
     reach: Callable[[NodeId, LinkMessage], bool]  # to any member, over its link or relayed by others
     on_fault: Callable[[NodeId, str], None]  # a peer has sent what no correct node sends
     trust: Trust | None = None  # in a mesh by invitation
+    rights: WriteRights | None = None  # likewise
     is_shut_out: Callable[[], bool] = lambda: False  # members refuse this node as revoked; it may lack the statement
     is_clone: Callable[[], bool] = lambda: False  # it is refused, since another process had its key first
     has_disk: bool = True
@@ -67,7 +68,6 @@ class Services:
 
     # Created by ``__post_init__``.
     visitor_numbers: Iterator[int] = field(init=False)  # for the ids of this node's logs; empty if it has a disk
-    rights: WriteRights | None = field(init=False)
     journal: Journal = field(init=False)
     sweeper: Sweeper = field(init=False)
     early: Allowance = field(init=False)  # the memory for early frames, of all spaces together
@@ -80,7 +80,6 @@ class Services:
     _next_drop_report: int = field(default=0, init=False)  # monotonic ns
 
     def __post_init__(self) -> None:
-        self.rights = None if self.trust is None else WriteRights(self.trust)
         self.visitor_numbers = iter(range(0 if self.has_disk else visitors.LOGS_MAX))
         self.journal = Journal(self.env, self.storage, self.config)
         self.sweeper = Sweeper(self.env, self.storage, self.journal)

@@ -15,14 +15,16 @@ class Audience:
     - Spaces in a private namespace. Their holders are ``fixed``: they are the set that ``members`` returns for the
       name of the space. The directory does not list them.
 
-    ``may_keep`` returns whether a member may be a keeper of a partial space. After a change of either function, call
-    ``Holders.audience_changed``.
+    ``may_keep`` returns whether a member may be a keeper of a partial space. When either function changes its answers,
+    call ``Holders.audience_changed``.
     """
 
-    def __init__(self) -> None:
+    def __init__(
+        self, *, members: Callable[[str], frozenset[NodeId] | None] | None, may_keep: Callable[[NodeId, str], bool]
+    ) -> None:
         self.partial: set[str] = set()  # a stream stays partial until it is dropped
-        self.members: Callable[[str], frozenset[NodeId] | None] | None = None
-        self.may_keep: Callable[[NodeId, str], bool] = lambda member, name: True
+        self.members = members  # None in a mesh without invitations
+        self.may_keep = may_keep
 
     def fixed(self, stream: str) -> frozenset[NodeId] | None:
         """Return the only members that may hold ``stream``, or ``None`` if any member may."""

@@ -33,6 +33,7 @@ from mesh.state.members.quorum import Quorum
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import MILLISECOND, SECOND, StorageFault
 from mesh.transport.identity import NodeId, Origin
+from mesh.trust.privacy import Insiders
 
 STAY_NS = 10 * SECOND  # an unused copy is kept this long after a start, an invitation or a command
 LAST_WRITES_NS = 5 * SECOND  # holders that stop together wait this long for each other
@@ -70,7 +71,11 @@ class Holders:
         self._env = services.env
         self._me = services.identity.id
         self.directory = directory
-        self.audience = Audience()
+        rights = services.rights
+        if rights is None:
+            self.audience = Audience(members=None, may_keep=lambda member, name: True)
+        else:
+            self.audience = Audience(members=Insiders(rights.trust).of_space, may_keep=rights.vouches)
         self.holdings: dict[str, Holding] = {}  # by stream
         self._waiting: dict[asyncio.Event, None] = {}  # wakes each call of ``until``
         self._early: dict[tuple[str, NodeId], Compare] = {}  # invitations that arrived before the directory's entry

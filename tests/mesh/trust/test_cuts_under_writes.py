@@ -18,6 +18,7 @@ from mesh.control.trust_requests import Cut, Publish
 from mesh.core.control_request import NotSo
 from mesh.state.base.rights import WriteRights
 from mesh.transport.identity import Origin
+from mesh.transport.link import ignore
 from mesh.trust.admin_key import AdminKey
 from mesh.trust.notice import Notice
 from mesh.trust.statements import Closure, Grant, Privacy, Withdrawal, parse
@@ -199,7 +200,7 @@ def test_a_member_that_keeps_the_right_keeps_its_writes_and_units(role, grants, 
         late = [each for each in held if isinstance(parse(each).statement, Grant | Withdrawal | Privacy)]
         for seed in range(10):
             (trust := Trust(held[0], world.suite)).add(each for each in held if each not in late)
-            rights = WriteRights(trust)
+            rights = WriteRights(trust, ignore)
             for each in Random(seed).sample(late, len(late)):
                 trust.add([each])
                 limit = rights.limit("hr/s", log)

@@ -16,6 +16,7 @@ from mesh.control.trust_requests import Cut
 from mesh.core.control_request import NotSo
 from mesh.state.base.rights import UNLIMITED, WriteRights
 from mesh.transport.identity import NodeId, Origin
+from mesh.transport.link import ignore
 from mesh.trust import cut
 from mesh.trust.statements import Closure, Grant, Privacy, Revocation, Withdrawal, parse
 from mesh.trust.trust import Trust
@@ -94,7 +95,10 @@ def test_a_grant_for_all_spaces_leaves_out_those_of_the_mesh(world: World) -> No
             write()
     node.group("cooks").join()
     world.run_until(lambda: counts(a, reader) == {1} and len(a.node.group("cooks").members()) == 2)
-    rights, log = WriteRights(a.inside.trust), Origin.of(node.id, granted[:4] + bytes(4))  # as altered code names it
+    rights, log = (
+        WriteRights(a.inside.trust, ignore),
+        Origin.of(node.id, granted[:4] + bytes(4)),
+    )  # as altered code names it
     titles = ("main", "team/groups", "gossamer.decisions", "groups", "mesh.voters", "hr/mesh.agents")
     assert [each for each in titles if rights.limit(each, log)] == ["main", "team/groups"]
 
@@ -209,7 +213,7 @@ def test_a_log_ends_at_the_first_gap_between_grants_in_any_order(others, is_priv
             statements.append(ADMIN.sign(Withdrawal(given.id, cut.pack([HALL.id], [("hr/p", log, end)]), end)))
     for seed in range(3):
         (trust := Trust(ADMIN.charter)).add(MEMBERS)
-        rights = WriteRights(trust)
+        rights = WriteRights(trust, ignore)
         for each in Random(seed).sample(statements, len(statements)):
             trust.add([each])
             found = rights.limit("hr/p", log)
@@ -229,7 +233,7 @@ def test_a_change_of_name_keeps_what_was_written_under_a_grant(world: World) -> 
     publish(world, a, lambda: Withdrawal(granted, a.inside.spaces.cuts.of_keys(a.inside.trust.keys("guest"))))
     agree(world, nodes)
     (log,) = map(Origin.parse, a.node.space().clock)
-    assert counts(*nodes) == {2} and WriteRights(a.inside.trust).limit("main", log) == 2
+    assert counts(*nodes) == {2} and WriteRights(a.inside.trust, ignore).limit("main", log) == 2
 
 
 def test_a_flush_that_a_withdrawal_overtakes_names_the_grant(world: World) -> None:
