@@ -59,6 +59,7 @@ from mesh.protocol.antientropy import ROUND, SWEEP
 from mesh.protocol.facts import Dropped, EventLoopBlocked, Fact, MemberDown, PeerMisbehaved
 from mesh.protocol.hyparview import DUTY, SHUFFLE
 from mesh.protocol.joining import Joining
+from mesh.protocol.local_state import LocalState
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.record import Keeping
@@ -197,6 +198,8 @@ class Runtime:
         self._recount_timer: Timer | None = None  # members have changed, and the spaces have not been notified yet
 
         boot = env.entropy(BOOT_BYTES)
+        services = self._create_services(config, durable)
+        self.spaces = Spaces(services, on_recount=self._on_recounted)
         self.stack = Stack(
             identity,
             mesh,
@@ -209,20 +212,20 @@ class Runtime:
             boot=boot,
             machine=machine,
             keeping=keeping,
+            local=self._create_local_state(services),
         )
         self.dialer = self._create_dialer(config, boot)
-        services = self._create_services(config, durable)
-        self.spaces = Spaces(services, on_recount=self._on_recounted)
         self.delivery = self._create_delivery(config, registry, durable, incarnation)
         self.tunnel = Tunnel(
             env, self.delivery.out, self.dialer.links, deliver=self._on_tunnelled, on_space=self._on_tunnel_space
         )
-        self._connect_spaces(services)
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
         self.topics = self._create_topics(config, incarnation)
         self.serving = Serving(
             env, links=self.dialer.links, spaces=self.spaces, topics=self.topics, feed=self.feed, send=self.tunnel.send
         )
+        # The spaces send through the parts above, which all need the spaces. So no constructor can pass this.
+        services.network = self._create_network()
         self._drain = Drain(self, self._timers, config.messaging.drain_s)
         self.links = self._create_links(config, boot)
         self._handlers = self._collect_handlers()  # by the class of the message
@@ -279,6 +282,16 @@ class Runtime:
             is_shut_out=lambda: guard is not None and guard.is_shut_out,
         )
 
+    def _create_local_state(self, services: Services) -> LocalState:
+        return LocalState(
+            is_withheld=self.spaces.holders.audience.is_limited,
+            finished=self.spaces.logs.finished,
+            pruned_end=self.spaces.logs.pruned_end,
+            awaits_directory=partial(self.joining.awaits, "directory"),
+            unfinished=load_unfinished(services.storage) if services.has_disk else (),
+            on_unfinished=partial(store_unfinished, services.journal) if services.has_disk else ignore,
+        )
+
     def _create_delivery(self, config: NodeConfig, registry: Registry, has_disk: bool, incarnation: int) -> Delivery:
         delivery = Delivery(
             self.env,
@@ -307,14 +320,14 @@ class Runtime:
         delivery.out.link_soon.holders.append(self.spaces.holders.partners)
         return delivery
 
-    def _connect_spaces(self, services: Services) -> None:
-        """Connect the spaces with the stack and the tunnel. Each side needs the other, so no constructor can."""
+    def _create_network(self) -> Network:
         logs = self.stack.logs
         first_fetches = logs.first_fetches
-        services.network = Network(
+        return Network(
             table=self.stack.swim.table,
             post=self.tunnel.post,
             push=self.tunnel.push,
+            send_snapshot=self.serving.send_snapshot,
             arriving=self._report_arriving,
             withhold=self.stack.withhold,
             lacks=self.lacks,
@@ -323,13 +336,6 @@ class Runtime:
             has_fetched=first_fetches.is_over,
             is_unfinished=lambda stream: stream in first_fetches.unfinished,
         )
-        logs.is_withheld = self.spaces.holders.audience.is_limited
-        logs.finished = self.spaces.logs.finished
-        logs.pruned_end = self.spaces.logs.pruned_end
-        first_fetches.awaits_directory = partial(self.joining.awaits, "directory")
-        if services.has_disk:
-            first_fetches.unfinished = load_unfinished(services.storage)
-            first_fetches.on_unfinished = partial(store_unfinished, services.journal)
 
     def _create_topics(self, config: NodeConfig, incarnation: int) -> Topics:
         reach = Reach(

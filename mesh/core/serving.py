@@ -54,7 +54,6 @@ class Serving:
         self._queues: dict[NodeId, _PeerQueue] = {}
         self._transfers = 0  # the number of the latest one
         self.handles: Handled = {SnapshotPull: self._on_pull, BlocksWant: self._on_blocks_wanted}
-        spaces.comparisons.send_snapshot = self._send_snapshot
 
     @property
     def waiting(self) -> int:
@@ -84,7 +83,7 @@ class Serving:
         queue.wanted[slot] = after
         self.go(peer)
 
-    def _send_snapshot(self, peer: NodeId, stream: str, whole: Whole) -> None:
+    def send_snapshot(self, peer: NodeId, stream: str, whole: Whole) -> None:
         """Send a snapshot that answers no ``Want``. During another transfer it is dropped, and the peer retries."""
         queue = self._queues.setdefault(peer, _PeerQueue())
         if queue.sending is None:

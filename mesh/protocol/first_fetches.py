@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from mesh.protocol.effects import TRANSIENT, Slot
+from mesh.protocol.local_state import LocalState
 from mesh.transport.identity import NodeId
 
 
@@ -24,10 +25,10 @@ class FirstFetches:
     It remembers at most ``logs_max`` logs. Further ones are awaited only while their neighbour is linked.
     """
 
-    def __init__(self, me: NodeId | None, logs_max: int) -> None:
+    def __init__(self, me: NodeId | None, logs_max: int, local: LocalState) -> None:
         self._me = me
         self._logs_max = logs_max
-        self.awaits_directory: Callable[[], bool] = lambda: True  # asks ``Joining``
+        self._awaits_directory = local.awaits_directory
         self.has_met = False  # whether a neighbour was met; all logs before that are from the disk
         self._stored: set[str] = set()  # streams with writes of other nodes from the disk
         self._received: set[str] = set()  # streams with such writes from neighbours
@@ -36,15 +37,15 @@ class FirstFetches:
         self._count = 0  # the number of logs in ``awaited``
         # The streams of which only a part has arrived. The runtime stores this set through ``on_unfinished``, or a
         # restarted node would take the part on its disk for a completed fetch.
-        self.unfinished: set[str] = set()
-        self.on_unfinished: Callable[[str, bool], None] = lambda stream, is_unfinished: None
+        self.unfinished = set(local.unfinished)
+        self._on_unfinished = local.on_unfinished
 
     def is_over(self, stream: str) -> bool:
         """Whether this node has fetched ``stream`` before."""
         if stream in self.awaited or stream in self.unfinished:
             return False
         # The neighbour that answers first may be new itself, and have only its own writes.
-        return stream in self._stored or (stream in self._received and not self.awaits_directory())
+        return stream in self._stored or (stream in self._received and not self._awaits_directory())
 
     def on_new_log(self, slot: Slot) -> None:
         """Note that this node now holds the beginning of a log."""
@@ -72,7 +73,7 @@ class FirstFetches:
     def _set_unfinished(self, stream: str, is_unfinished: bool) -> None:
         if is_unfinished != (stream in self.unfinished):
             self.unfinished ^= {stream}
-            self.on_unfinished(stream, is_unfinished)
+            self._on_unfinished(stream, is_unfinished)
 
     def retain(self, slot: Slot, is_awaited: Callable[[NodeId, int], bool]) -> None:
         """Keep only the claims to ``slot`` for which ``is_awaited(peer, seq)`` holds."""

@@ -19,6 +19,7 @@ from mesh.base.messages import Have
 from mesh.protocol.effects import TRANSIENT, Head, Slot, slot_of
 from mesh.protocol.first_fetches import FirstFetches
 from mesh.protocol.generations import Generations
+from mesh.protocol.local_state import NO_SPACES, LocalState
 from mesh.transport.identity import NodeId, Origin, fingerprint, framed
 
 NOTHING = Head(0, bytes(16))  # the head of a log of which this node has no frame
@@ -67,15 +68,14 @@ class Logs:
         "version",
     )  # fmt: skip
 
-    def __init__(self, claims_max: int, me: NodeId | None = None) -> None:
+    def __init__(self, claims_max: int, me: NodeId | None = None, local: LocalState = NO_SPACES) -> None:
         self._claims_max = claims_max
         self.heads: dict[Slot, Head] = {}
         self.forked: dict[Origin, None] = {}  # the origins that have signed two histories
         self._generations = Generations()
-        # The runtime replaces these three functions with those of the spaces.
-        self.is_withheld: Callable[[str], bool] = lambda stream: False
-        self.finished: Callable[[], Iterable[Slot]] = tuple
-        self.pruned_end: Callable[[Slot], int] = lambda slot: 0  # a pruned log's last sequence number, or else 0
+        self.is_withheld = local.is_withheld
+        self.finished = local.finished
+        self.pruned_end = local.pruned_end
         self.version = 0  # counts changes of ``heads``
         self._touched: dict[Slot, int] = {}  # the ``version`` of the last change of each log that is compared
         self._order: dict[Slot, bytes] = {}  # a cache for ``digest``: those logs sorted, with their encoded names
@@ -87,7 +87,7 @@ class Logs:
         self._repaired: dict[Slot, int] = {}  # how far the last request brought each log; 0 after a graft
         self.loads: dict[NodeId, int] = {}  # the number of each neighbour's entries in ``asked``
         self.overflowed = 0  # claims that were dropped since the last report
-        self.first_fetches = FirstFetches(me, claims_max)
+        self.first_fetches = FirstFetches(me, claims_max, local)
 
     def head(self, slot: Slot) -> Head:
         """Return how far this node holds ``slot``. The sequence number is 0 for an unknown log."""

@@ -46,6 +46,7 @@ from mesh.protocol.effects import (
     Wanted,
 )  # fmt: skip
 from mesh.protocol.hyparview import HyParView, HyParViewConfig
+from mesh.protocol.local_state import NO_SPACES, LocalState
 from mesh.protocol.logs import Logs
 from mesh.protocol.members import MemberChanged, MemberForgotten, MemberView
 from mesh.protocol.plumtree import Plumtree, PlumtreeConfig
@@ -83,6 +84,7 @@ class Stack:
     def __init__(
         self, identity: Identity, mesh: Mesh, config: StackConfig, rng: Random, *, name: str, incarnation: int = 1,
         durable: bool = False, is_guest: bool = False, boot: bytes = b"", machine: str = "", keeping: Keeping = "yes",
+        local: LocalState = NO_SPACES,
     ) -> None:  # fmt: skip
         self.me = identity.id
         self.swim = Swim(
@@ -99,7 +101,7 @@ class Stack:
             keeping=keeping,
         )
         self.overlay = HyParView(self.me, config.hyparview, rng)
-        self.logs = Logs(config.antientropy.claims_max, self.me)
+        self.logs = Logs(config.antientropy.claims_max, self.me, local)
         self.tree = Plumtree(self.me, config.plumtree, self.logs, self.overlay, rtt_ns=self.swim.rtt_ns)
         self._has_left = False
         self.members_version = 0  # counts changes of the member table, also those that are no news to observers

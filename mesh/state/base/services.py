@@ -18,6 +18,7 @@ from mesh.state.base import records, visitors
 from mesh.state.base.early_frames import Allowance
 from mesh.state.base.rights import WriteRights
 from mesh.state.disk.journal import Journal
+from mesh.state.disk.pieces import Whole
 from mesh.state.disk.restore_mark import RestoreMark
 from mesh.state.disk.sweeper import Sweeper
 from mesh.state.disk.volume import disk_space
@@ -35,6 +36,7 @@ class Network:
     table: MemberTable
     post: Callable[[NodeId, LinkMessage], None]  # to any member; it may be lost
     push: Callable[[NodeId, bytes], bool]  # sends a new frame, and returns False if it may not arrive
+    send_snapshot: Callable[[NodeId, str, Whole], None]  # of a stream, without a request; it may be lost
     arriving: Callable[[], list[NodeId]]  # the members whose frames or snapshot are received and not applied yet
     withhold: Callable[[str], None]  # removes this stream from the overlay
     lacks: Callable[[str], bool]  # whether a neighbour has more of this ordinary space
@@ -74,7 +76,7 @@ class Services:
     cache: BlockCache = field(init=False)  # shared by all spaces
     damaged_blocks: set[bytes] = field(init=False)  # the keys of their records
 
-    # Set once during start-up, by parts that need the services themselves.
+    # ``Runtime`` sets it before the node starts. The parts that send need the spaces, so they are created later.
     network: Network = field(init=False)
 
     _next_drop_report: int = field(default=0, init=False)  # monotonic ns

@@ -72,7 +72,6 @@ class Comparisons:
         self._due: deque[str] = deque()  # the streams that are left in this round
         self._salt = b""  # orders the members in this round, so that most spaces go to the same one
         self._timer: Timer | None = None
-        self.send_snapshot: Callable[[NodeId, str, Whole], None] = lambda peer, stream, whole: None
         self.handles: Handled = {StateHash: self._on_hash, StateAsk: self._on_ask}
 
     def open(self) -> None:
@@ -227,7 +226,7 @@ class Comparisons:
             known.snapshot = yield from divergence.signed_state(replica.state)
             known.is_signing = False
         if known.snapshot is not None and self.allows(peer, replica.name):
-            self.send_snapshot(peer, replica.name, Whole(known.snapshot))
+            self._services.network.send_snapshot(peer, replica.name, Whole(known.snapshot))
 
     def has_asked(self, replica: Replica, peer: NodeId) -> bool:
         """Whether ``peer`` was asked for its state."""

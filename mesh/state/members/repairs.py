@@ -144,4 +144,4 @@ class Repairs:
         if self._comparisons.writes(peer, replica):
             yield from salvage.fold_for_repair(replica.state, {Origin(origin): seq for origin, seq in ask.floors})
         if self._comparisons.allows(peer, replica.name) and not backup.is_base_doubted(replica.state):
-            self._comparisons.send_snapshot(peer, replica.name, self._logs.snapshot(replica.name))
+            self._services.network.send_snapshot(peer, replica.name, self._logs.snapshot(replica.name))

@@ -117,9 +117,10 @@ class Peer:
             name_of=lambda node: node.short,
             left_for_good=set,
         )
-        services.network = SimpleNamespace(  # type: ignore[assignment]
+        self.network = services.network = SimpleNamespace(  # type: ignore[assignment]
             table=members,
             post=self._reach,
+            send_snapshot=partial(table.send_snapshot, self),
             joining=SimpleNamespace(
                 may_be_alone=True,
                 awaits=lambda what, stream="": False,
@@ -127,7 +128,6 @@ class Peer:
                 explained=lambda error: error,
             ),
         )
-        self.spaces.comparisons.send_snapshot = partial(table.send_snapshot, self)
         self.spaces.read()
         self.spaces.open()
         table.peers[self.id] = self

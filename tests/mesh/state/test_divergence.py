@@ -180,7 +180,7 @@ def test_a_member_that_asks_for_the_state_causes_no_fold_and_one_report() -> Non
     a.space().register("k").set("true")
     exchange([a, liar])
     sent: list[object] = []
-    a.spaces.comparisons.send_snapshot = lambda peer, stream, whole: sent.append(peer)
+    a.network.send_snapshot = lambda peer, stream, whole: sent.append(peer)
     for _ in range(3):
         inside.receive(a.spaces, liar.id, StateAsk("main", claim(a, liar, 1)))
         table.env.run_for(1.0)
