@@ -248,8 +248,8 @@ class World(TimeControl, Trouble, Generic[P]):
             raise ValueError(f"there is a node called {name} already")
         number = len(self.nodes) + 1
         self.loop.machines = number
-        machine = Machine(name, f"10.0.{number >> 8}.{number & 255}", self.loop, self.seed)
-        machine.disk.on_commit = lambda directory, text: self.note(f"{directory} {text}", name)
+        address = f"10.0.{number >> 8}.{number & 255}"
+        machine = Machine(name, address, self.loop, self.seed, trace=lambda text: self.note(text, name))
         self.network.machines[machine.address] = machine
         return machine
 

@@ -45,9 +45,8 @@ class ClientServer:
             self._refused.add()
             link.close("busy")
             return
-        session = LinkSession(link, SILENT_S, partial(self._on_request, link.peer))
+        session = LinkSession(link, SILENT_S, partial(self._on_request, link.peer), on_close=self._sessions.pop)
         self._sessions[session] = None
-        session.on_close = lambda: self._sessions.pop(session, None)
 
     def _on_request(self, client: NodeId, channel: Channel, raw: bytes) -> None:
         if self._is_leaving() and self._has_successor():

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from mesh.base.error_values import from_value
@@ -28,10 +29,17 @@ async def changed(channel: Channel) -> None:
 
 
 class LinkSession(Session):
-    """It ends after ``silent_s`` without a sign of life."""
+    """It ends after ``silent_s`` without a sign of life. ``on_close`` receives it once it has ended."""
 
-    def __init__(self, link: Link, silent_s: float, on_request: Callable[[Channel, bytes], None] | None = None) -> None:
-        super().__init__(on_request)
+    def __init__(
+        self,
+        link: Link,
+        silent_s: float,
+        on_request: Callable[[Channel, bytes], None] | None = None,
+        *,
+        on_close: Callable[[LinkSession], object],
+    ) -> None:
+        super().__init__(on_request, partial(on_close, self))
         self.link = link
         self.queued_bytes = 0
         self._outgoing: deque[bytes] = deque()

@@ -131,9 +131,8 @@ class _ServerSession(Session):
     """The node's end of a ``SocketSession``."""
 
     def __init__(self, writer: asyncio.StreamWriter, on_request: Callable[[Channel, bytes], None]) -> None:
-        super().__init__(on_request)
+        super().__init__(on_request, on_close=writer.close)
         self._has_greeted = False
-        self.on_close = writer.close
         self._writer = writer
 
     async def read(self, reader: asyncio.StreamReader) -> None:

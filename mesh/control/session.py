@@ -134,12 +134,14 @@ class Channel:
 class Session(ABC):
     """One end of a connection. A node passes ``on_request``."""
 
-    def __init__(self, on_request: Callable[[Channel, bytes], None] | None = None) -> None:
+    def __init__(
+        self, on_request: Callable[[Channel, bytes], None] | None = None, on_close: Callable[[], object] | None = None
+    ) -> None:
         self._on_request = on_request
+        self._on_close = on_close
         self.channels: dict[int, Channel] = {}
         self.is_open = True
         self.is_leaving = False
-        self.on_close: Callable[[], object] = lambda: None
         self.on_leaving: Callable[[], object] = lambda: None
         self._opened = 0
 
@@ -178,7 +180,8 @@ class Session(ABC):
             self.is_open = False
             for channel in [*self.channels.values()]:
                 channel.fail(Lost())
-            self.on_close()
+            if self._on_close is not None:
+                self._on_close()
 
 
 def pack(message: Any) -> bytes:

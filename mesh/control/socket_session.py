@@ -43,10 +43,9 @@ class SocketSession(Session):
     """
 
     def __init__(self, data: Path, timeout: float) -> None:
-        super().__init__()
         self.socket = local_socket.new_socket()
         self.socket.settimeout(timeout)
-        self.on_close = self.socket.close
+        super().__init__(on_close=self.socket.close)
         self._data = data
         self._outgoing = frame(HELLO)
 

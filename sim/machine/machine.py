@@ -75,14 +75,14 @@ class Machine:
         "step",
     )  # fmt: skip
 
-    def __init__(self, name: str, address: str, loop: SimLoop, seed: Seed) -> None:
+    def __init__(self, name: str, address: str, loop: SimLoop, seed: Seed, trace: Callable[[str], None]) -> None:
         self.name = name
         self.address = address
         self.loop = loop
         self.seed = seed
         self.clock = WallClock()
         self.readings = Readings()
-        self.disk = Disk(seed.stream(f"disk/{name}"))
+        self.disk = Disk(seed.stream(f"disk/{name}"), trace)
         self.files: FileSystem | None = None  # of a host in a world with disks
         self.powered = True
         self.epoch = 0  # processes started so far

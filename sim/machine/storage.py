@@ -80,8 +80,9 @@ Undo = list[tuple[str, bytes, bytes | None, bool]]  # table, key, record before,
 class Disk:
     """The disk of one simulated machine: directories of tables. It outlives the processes that use it."""
 
-    def __init__(self, rng: Random) -> None:
+    def __init__(self, rng: Random, trace: Callable[[str], None]) -> None:
         self._rng = rng
+        self._trace = trace  # gets a line for each commit
         self._directories: dict[str, dict[str, Table]] = {}
         self._open: dict[str, SimStorage] = {}  # by directory
         self._unsynced: list[tuple[str, Undo]] = []  # the batches in a lying disk's cache, with their directories
@@ -89,7 +90,6 @@ class Disk:
         self.lying = False
         self.on_lie: Callable[[], None] = lambda: None  # counts an effect of the fault ``lying_disk``
         self.refusal: Callable[[], str | None] = lambda: None  # why the next commit fails, if it does
-        self.on_commit: Callable[[str, str], None] = lambda directory, text: None  # adds a line to the trace
         self.fate: Fate | None = None  # set while ``settle_disk`` runs a commit that a crash has interrupted
         self.commits = 0
         self.keys: dict[str, bytes] = {}  # key files, by directory: written once, so never torn
@@ -149,7 +149,7 @@ class Disk:
             self._unsynced.append((storage.directory, undo))
         elif self.fate is None:
             self._unsynced.clear()
-        self.on_commit(storage.directory, f"commit {len(puts)} {mark(_encode((cuts, puts)))}")
+        self._trace(f"{storage.directory} commit {len(puts)} {mark(_encode((cuts, puts)))}")
 
     def power_cut(self) -> None:
         """Undo the batches that a lying disk has only cached, newest first, and close all storages."""

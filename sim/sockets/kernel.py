@@ -157,7 +157,7 @@ class Kernels:
     def __init__(self, network: Network, caller: Callable[[], Thread]) -> None:
         self.network = network
         self._caller = caller
-        self._outsider = Machine(*OUTSIDER, network.loop, network.seed)
+        self._outsider = Machine(*OUTSIDER, network.loop, network.seed, trace=lambda text: None)
         self.resolver = Resolver(network, self._outsider)
         self.descriptors = itertools.count(FIRST_DESCRIPTOR)
         self.datagram_numbers: defaultdict[Machine, Iterator[int]] = defaultdict(itertools.count)

@@ -297,9 +297,9 @@ class Failover:
         found: list[LinkSession] = []
 
         def on_link(link: Link) -> None:
-            found.append(session := LinkSession(link, SILENT_S))
+            session = LinkSession(link, SILENT_S, on_close=self._sessions.pop)
             self._sessions[session] = None
-            session.on_close = lambda: self._sessions.pop(session, None)
+            found.append(session)
 
         assert self._memory.mesh is not None
         try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
 
@@ -39,7 +39,7 @@ class AuditLog:
 
     def __init__(self, context: Context) -> None:
         self._context, self._table = context, context.disk.table(TABLE)
-        self.on_saved: Callable[[], object] = lambda: None
+        self.has_grown = asyncio.Event()  # set when ``head`` advances; ``Sharing`` clears it
         self.pending: list[tuple[int, str, Fields]] = []
         self._marks: list[bytes] = []  # of the pending entries
         self._omitted = Counter[str]()
@@ -132,7 +132,7 @@ class AuditLog:
         self.head = head
         self._idle.set()
         self._write_soon()
-        self.on_saved()
+        self.has_grown.set()
 
     async def flush(self) -> bool:
         """Wait up to ``FLUSH_S`` until all that has happened is on disk. Returns whether it is."""

@@ -41,8 +41,7 @@ class Sharing:
         self._context, self._log, self._store = context, log, context.store("mesh.audit")
         self._shared: dict[NodeId, int] = {}  # the last entry that each witness holds
         self._held: dict[str, Witnessed] | None = None
-        self._turn, self._grown = asyncio.Lock(), asyncio.Event()
-        log.on_saved = self._grown.set
+        self._turn = asyncio.Lock()
         context.serve(WITNESS, self._on_proof)
         context.serve(HEADS, self._on_heads)
         self._task = context.spawn(self._run(), "audit heads")
@@ -57,8 +56,8 @@ class Sharing:
             # Without a witness this repeats for as long as the other members are off.
             with suppress(TimeoutError), Upkeep():
                 async with asyncio.timeout(retry_s):
-                    await self._grown.wait()
-            self._grown.clear()
+                    await self._log.has_grown.wait()
+            self._log.has_grown.clear()
             if await self.share():
                 backoff.reset()
                 retry_s = None

@@ -42,10 +42,19 @@ class RecordStore:
     """
 
     def __init__(
-        self, store: Store, on_written: Callable[[Iterable[Header]], object], clock: KeeperClock, bytes_max: int
+        self,
+        store: Store,
+        on_written: Callable[[Iterable[Header]], object],
+        clock: KeeperClock,
+        bytes_max: int,
+        *,
+        on_damage: Callable[[], object],
+        on_tombstone: Callable[[], object],
     ) -> None:
         self._store = store
         self._on_written = on_written
+        self._on_damage = on_damage  # ``damaged`` has grown
+        self._on_tombstone = on_tombstone  # one was restored, which other members may lack
         self._clock = clock
         self._life = clock.now_ms()
         self._bytes_max = bytes_max
@@ -55,8 +64,6 @@ class RecordStore:
         self._resized: set[str] = set()  # since the last commit began …
         self._committing: set[str] = set()  # … and in it
         self.damaged: set[str] = set()  # records of which a part cannot be read
-        self.on_damage: Callable[[str], object] = lambda id: None
-        self.on_tombstone: Callable[[], object] = lambda: None  # one was restored, which other members may lack
         self._open: dict[str, Header] = {}
         self._small: dict[str, list[Line]] = {}  # all entries of open records that are one value …
         self._small_read: dict[str, list[Line]] = {}  # … and of closed ones that were read recently
@@ -123,7 +130,7 @@ class RecordStore:
         if id not in self.damaged:
             log.warning("the copy of %r on this disk is damaged; it is repaired from other members", id)
             self.damaged.add(id)
-            self.on_damage(id)
+            self._on_damage()
 
     async def has_damaged_header(self, id: str) -> bool:
         """Whether it was closed here, and its header cannot be read."""
@@ -289,7 +296,7 @@ class RecordStore:
         if number := last_delete(header):
             deleted = Header(BLOB, header.id, header.copies, (number, ""))
             self.put(tombstone(deleted, now_ms + TOMBSTONE_MS), 0, 0, [FIRST])
-            self.on_tombstone()
+            self._on_tombstone()
 
     def expire_tombstone(self, header: Header) -> None:
         """Remove a tombstone whose time is over, unless a step of the clock has taken that time."""

@@ -91,16 +91,17 @@ class Repair:
         keeper: Keeper,
         questions: QuestionBatcher,
         placement: Placement,
+        before_move: Callable[[str], Awaitable[None]],
     ) -> None:
         self._context = context
         self._me = context.id
         self._store, self._keeper, self._questions, self._placement = store, keeper, questions, placement
+        self._before_move = before_move  # gets the id of a surplus copy
         self._swept: set[tuple[NodeId, int]] = set()  # the members at the last sweep, with their incarnations
         self._due = self._paused_until = 0.0
         self._backoff = Backoff(*RETRY_S, context.rng("backoff"))
         self._progress = 0  # grows with each page that is known to have arrived
         self._left: dict[str, int] = {}  # the sizes of the records that a hand-over still has to move
-        self.before_move: Callable[[str], Awaitable[None]] | None = None  # gets the id of a surplus copy
 
     # -- one record --------------------------------------------------------------------------------------------------
 
@@ -279,8 +280,8 @@ class Repair:
         await self._place(walks, sweep)
         for walk in walks:
             is_surplus = walk.held == walk.wanted and walk.is_outranked
-            if is_surplus and may_drop(walk.header) and self.before_move is not None:
-                await self.before_move(walk.header.id)
+            if is_surplus and may_drop(walk.header):
+                await self._before_move(walk.header.id)
             if is_surplus and not self._placement.is_leaving and may_drop(walk.header):
                 sweep.is_settled &= await self._keeper.drop(walk.header, hand_overs)
 

@@ -33,9 +33,8 @@ class Scrubber:
         self._shard = shard
         self._context = shard.context
         self._store = shard.store
-        self._has_work = asyncio.Event()
+        self._has_work = shard.restore_due
         self._unrepairable: set[str] = set()  # damaged blobs whose failed repair was logged
-        shard.store.on_damage = lambda id: self._has_work.set()
         shard.placement.on_change.add(self._has_work.set)
         self._tasks = [
             shard.context.spawn(self._scrub(), "scrub of blobs"),

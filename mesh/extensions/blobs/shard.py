@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 
 from mesh.base.errors import Closed, MeshError, StorageFault
@@ -34,20 +34,27 @@ log = logging.getLogger("gossamer.keepers")
 
 
 class Shard:
-    """The blobs on one node."""
+    """The blobs on one node. ``before_move`` gets the id of a surplus copy before that is deleted."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, before_move: Callable[[str], Awaitable[None]]) -> None:
         self.context = context
         self.placement = Placement(context)
         self.loaded = asyncio.Event()
+        self.restore_due = asyncio.Event()  # wakes the ``Scrubber``, which restores damaged copies
         self._members_changed = asyncio.Event()
         bytes_max = context.config.state.blob_bytes_max
         self._clock = KeeperClock(context, STORE)
-        self.store = RecordStore(context.store(STORE), self._on_written, self._clock, bytes_max)
+        self.store = RecordStore(
+            context.store(STORE),
+            self._on_written,
+            self._clock,
+            bytes_max,
+            on_damage=self.restore_due.set,
+            on_tombstone=self._on_tombstone,
+        )
         self.questions = QuestionBatcher(context, ASK, self._ask)
         self.keeper = Keeper(self.store, self._clock.now_ms)
-        self.repair = Repair(context, self.store, self.keeper, self.questions, self.placement)
-        self.store.on_tombstone = self.repair.sweep_soon
+        self.repair = Repair(context, self.store, self.keeper, self.questions, self.placement, before_move)
         context.serve(LIST, self._on_list)
         self.placement.on_change.add(self._members_changed.set)
         self._writing = context.spawn(self.store.buffer.run(), "disk of kept blobs")
@@ -102,6 +109,9 @@ class Shard:
         if self.placement.is_leaving and not all(isinstance(each, Read) for each in questions):
             raise Closed("writing to this keeper", "the node stops")  # also for an offer: its copies do not count
         return await self.keeper.ask(questions, asker)
+
+    def _on_tombstone(self) -> None:
+        self.repair.sweep_soon()
 
     def _on_written(self, changed: Iterable[Header]) -> None:
         self.repair.check_changed(changed)

@@ -120,9 +120,12 @@ class ConsensusExtension(Extension):
         if self._group is None:
             from mesh.extensions.consensus.group.group import Group
 
-            self._group = Group(self.context, self.new_machine)
-            self._group.is_in_use = lambda: self.stores() <= {VOTERS}
-            self._group.voters._before_founding = self._before_founding
+            self._group = Group(
+                self.context,
+                self.new_machine,
+                is_in_use=lambda: self.stores() <= {VOTERS},
+                before_founding=self._before_founding,
+            )
         return self._group
 
     @property

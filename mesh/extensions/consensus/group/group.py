@@ -8,7 +8,7 @@ program ──▶ forwarder ──▶ replica of the leader ──▶ replicas o
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 from typing import Any, TypeVar
 
@@ -51,14 +51,22 @@ _decode_request = msgpack.Decoder(wire.Request).decode
 class Group:
     """The voters, as one run of one member uses them. ``what`` names a call in errors, such as "a write"."""
 
-    def __init__(self, context: Context, new_machine: Callable[[], StateMachine]) -> None:
-        self._context, self._new_machine = context, new_machine
+    def __init__(
+        self,
+        context: Context,
+        new_machine: Callable[[], StateMachine],
+        *,
+        is_in_use: Callable[[], bool],
+        before_founding: Callable[[float], Awaitable[None]],
+    ) -> None:
+        self._context = context
+        self._new_machine = new_machine
+        self._is_in_use = is_in_use  # false once the mesh has chosen etcd
         self.directory, self._disk = Directory(context), Disk(context)
         self.forwarder = Forwarder(context, self.directory, self._send)
-        self.voters = Voters(context, self.directory, self._ask, self._on_directory)
+        self.voters = Voters(context, self.directory, self._ask, self._on_directory, before_founding)
         self.replica: Replica | None = None
         self.leader_changes = 0
-        self.is_in_use: Callable[[], bool] = lambda: True  # false once the mesh has chosen etcd
         self._announced: object = None
         self._is_closed = False
         if (found := self._disk.load()) is not None:
@@ -179,7 +187,7 @@ class Group:
                 self._on_consensus(sender, note)
             case wire.Batch():
                 # The sender may not know of a move to etcd yet.
-                replica = self._replica_of(note.group) if self.is_in_use() else None
+                replica = self._replica_of(note.group) if self._is_in_use() else None
                 if replica is None or not replica.serve(sender, note):
                     self._send(sender, wire.Refused(note.attempt, "unavailable"))
             case wire.Results():

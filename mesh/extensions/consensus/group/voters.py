@@ -73,10 +73,17 @@ class Voters:
     has not finished after ``timeout`` seconds; repeat the call to finish it.
     """
 
-    def __init__(self, context: Context, directory: Directory, ask: Ask, on_written: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        context: Context,
+        directory: Directory,
+        ask: Ask,
+        on_written: Callable[[], None],
+        before_founding: Callable[[float], Awaitable[None]],
+    ) -> None:
         self._context, self._directory, self._ask, self._on_written = context, directory, ask, on_written
+        self._before_founding = before_founding  # gets a timeout, and may refuse
         self._recovery: Recovery | None = None
-        self._before_founding: Callable[[float], Awaitable[None]] | None = None  # gets a timeout, and may refuse
 
     async def found(self, *names: str | NodeId, force: bool = False, timeout: float | timedelta = CHANGE_S) -> None:
         """Make these members the voters, and wait for their first leader. All need a disk.
@@ -88,8 +95,7 @@ class Voters:
         if not 1 <= len(names) <= VOTERS_MAX:
             raise ValueError(f"name 1 to {VOTERS_MAX} members as voters, usually 3 or 5; got {len(names)}")
         await self._context.wait_for("first member")
-        if self._before_founding is not None:
-            await self._before_founding(until - self._context.clock())
+        await self._before_founding(until - self._context.clock())
         if force and directory.groups:
             self._check_is_lost(await self._survey(self._group()))
         if force or not directory.groups:

@@ -16,6 +16,7 @@ from mesh.extensions.blobs.keeper import Keeper
 from mesh.extensions.blobs.log import chained, rank
 from mesh.extensions.blobs.record_store import RecordStore
 from mesh.extensions.blobs.wire import DONE, FENCED, Answer, Append, Create, Extend, Question, Read
+from mesh.transport.link import ignore
 
 ME = NodeId(bytes(32))
 EPOCHS = [(number, owner) for number in range(1, 4) for owner in "ab"]
@@ -50,7 +51,7 @@ class Site:
 
     async def __aenter__(self) -> Site:
         clock = SimpleNamespace(now_ms=lambda: 1, skipped_ms=lambda began_ms: 0)
-        self.store = RecordStore(self.disk, lambda changed: None, clock, 1 << 30)  # type: ignore[arg-type]
+        self.store = RecordStore(self.disk, ignore, clock, 1 << 30, on_damage=ignore, on_tombstone=ignore)  # type: ignore[arg-type]
         self.keeper = Keeper(self.store, lambda: 1)
         self.writing = asyncio.create_task(self.store.buffer.run())
         await self.store.load()
