@@ -14,7 +14,7 @@ from mesh.messaging.config import MessagingConfig
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import MILLISECOND, Env, Lane, Timer
 from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, seal
-from mesh.transport.identity import LOG_BYTES, Identity, Mesh, NodeId
+from mesh.transport.identity import Identity, Mesh, NodeId
 
 ITEM_EXTRA = 64  # bytes of memory a waiting item costs beside its own
 STAMP_BITS = 16  # of a stamp below its milliseconds, as spaces have it
@@ -47,21 +47,20 @@ class Publisher:
     """
 
     def __init__(
-        self, env: Env, identity: Identity, mesh: Mesh, config: MessagingConfig, *, stream: str,
-        outlets: Callable[[], Iterable[Outlet]], sealed: Callable[[SignedFrame], None],
-        drop: Callable[[DropReason, int], None], prefix: bytes = b"",
+        self, env: Env, identity: Identity, mesh: Mesh, config: MessagingConfig, *, stream: str, log: bytes,
+        outlets: Callable[[], Iterable[Outlet]], route: Callable[[list[bytes], int], int],
+        sealed: Callable[[SignedFrame], None], drop: Callable[[DropReason, int], None],
     ) -> None:  # fmt: skip
-        self.route: Callable[[list[bytes], int], int] = lambda items, first: 0  # gives the low bits of a frame's stamp
         self._env = env
         self._identity = identity
         self._mesh = mesh
         self._config = config
         self._stream = stream
         self._outlets = outlets
+        self._route = route  # gives the low bits of a frame's stamp, from its items and its first sequence
         self._sealed = sealed  # receives each signed frame
         self._drop = drop
-        self._prefix = prefix  # of log ids
-        self.log = self._new_log()  # topics are not stored, so each start needs a new log
+        self.log = log  # its id
         self._next = 1  # the sequence of the next message
         self._previous = GENESIS  # the digest of the last frame
         self.published = 0  # messages that were signed
@@ -159,9 +158,9 @@ class Publisher:
         for item in batch:
             await self.publish(item, on_full, urgent)
 
-    def renew(self) -> None:
-        """Continue in a new log, from the next frame on."""
-        self.log = self._new_log()
+    def renew(self, log: bytes) -> None:
+        """Continue in the new log with the id ``log``, from the next frame on."""
+        self.log = log
         self._next = 1
         self._previous = GENESIS
 
@@ -175,9 +174,6 @@ class Publisher:
         self._wake_callers()
 
     # -- inside ------------------------------------------------------------------------------------------------------
-
-    def _new_log(self) -> bytes:
-        return self._prefix + self._env.entropy(LOG_BYTES)[len(self._prefix) :]
 
     def _on_time(self) -> None:
         self._timer = None
@@ -229,7 +225,7 @@ class Publisher:
         size = sum(map(len, items))
         del self._items[: len(items)]
         self._bytes -= size + ITEM_EXTRA * len(items)
-        stamp = max(0, self._env.now() // MILLISECOND) << STAMP_BITS | self.route(items, self._next)
+        stamp = max(0, self._env.now() // MILLISECOND) << STAMP_BITS | self._route(items, self._next)
         frame = seal(
             self._identity, self._mesh, kind=KIND_TOPIC, stream=self._stream, log=self.log, first=self._next,
             count=len(items), hlc=stamp, previous=self._previous, items=items,

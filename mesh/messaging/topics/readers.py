@@ -33,17 +33,17 @@ class TopicReaders:
     """The open subscriptions of one node. Queueing a frame costs O(1) if all its messages have the same readers."""
 
     def __init__(
-        self, bytes_max: int, *, on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops,
-        check: Callable[[], None], mono: Callable[[], int],
+        self, bytes_max: int, *, on_broadcast: Callable[[NodeId, bytes, bytes], None], on_change: Callable[[], None],
+        drop: Drops, check: Callable[[], None], mono: Callable[[], int],
         guard: Guard | None = None, envelopes: Envelopes | None = None,
     ) -> None:  # fmt: skip
         self._bytes_max = bytes_max  # of each subscription
         self._on_broadcast = on_broadcast
+        self._on_change = on_change  # a subscription was opened or closed
         self._drop = drop
         self._check = check  # raises if a reader is about to wait where this node could never wake it
         self._readers: dict[Subscription, int] = {}  # and when each was opened
         self._mono = mono
-        self.on_change: Callable[[], None] = lambda: None
         self._routes: dict[str, tuple[Subscription, ...]] = {}  # a cache, by topic
         self._is_over = False
         self._guard = guard
@@ -117,19 +117,19 @@ class TopicReaders:
             if denial := self._denial(reader):
                 self._on_closed(reader)
                 reader.end(denial)
-        self.on_change()
+        self._on_change()
 
     def _on_opened(self, reader: Subscription) -> None:
         if (denial := self._denial(reader)) or self._is_over:
             reader.end(denial)
             return
         self._readers[reader] = self._mono()
-        self.on_change()
+        self._on_change()
         self._routes.clear()
 
     def _on_closed(self, reader: Subscription) -> None:
         self._readers.pop(reader, None)
-        self.on_change()
+        self._on_change()
         self._routes.clear()
 
     def end(self) -> None:

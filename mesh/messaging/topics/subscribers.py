@@ -35,7 +35,6 @@ class Subscribers:
         self._is_listing = False  # the mesh has reached ``LISTED_ABOVE``
         self._is_closed = False
         self._timer: Timer | None = None
-        readers.on_change = self._schedule_listing
         directory.on_readers.add(self._on_directory)
 
     def of(self, topic: str) -> list[NodeId]:
@@ -55,14 +54,15 @@ class Subscribers:
         if not self._is_listing and self._table.others >= LISTED_ABOVE:
             self._is_listing = True
             if self._readers.is_any or self._directory.readers:
-                self._schedule_listing()
+                self.schedule_listing()
 
     def _on_directory(self, pattern: str) -> None:
         self._known.clear()
         if (self._table.me in self._directory.readers.get(pattern, ())) != (pattern in self._readers.patterns()):
-            self._schedule_listing()
+            self.schedule_listing()
 
-    def _schedule_listing(self, after_ns: int = 0) -> None:
+    def schedule_listing(self, after_ns: int = 0) -> None:
+        """Update this node's patterns in the directory after ``after_ns``, if the mesh is large enough."""
         if self._timer is not None:
             self._timer.cancel()
         if self._is_listing and not self._is_closed:
@@ -78,9 +78,9 @@ class Subscribers:
         for pattern in (*wanted, *unused):
             directory.set_reader(me, pattern, now - self._unused.get(pattern, now) < LINGER_NS)
         if any(me not in directory.readers.get(pattern, ()) for pattern in wanted):
-            self._schedule_listing(AGAIN_NS)
+            self.schedule_listing(AGAIN_NS)
         elif unused:
-            self._schedule_listing(LINGER_NS)
+            self.schedule_listing(LINGER_NS)
 
     def close(self) -> None:
         self._is_closed = True

@@ -68,7 +68,7 @@ from mesh.messaging.topics.topiclog import (
     TOPICS,
     TopicLog,
     TopicLogs,
-    log_prefix,
+    new_log_id,
     past_messages,
 )
 from mesh.messaging.topics.window import Window
@@ -111,6 +111,7 @@ class Topics:
         self._env = env
         self._identity = identity
         self._mesh = mesh
+        self._run = run
         self._feed = feed  # passes an event to the protocol stack
         self._emit = emit
         self._on_fault = on_fault  # reports a peer that has broken the protocol
@@ -123,24 +124,14 @@ class Topics:
         self._forget = forget  # removes an evicted log from the protocol stack
         self._lacking = lacking  # the logs of which neighbours have more, and their last sequences
         self._readers = TopicReaders(
-            config.subscription_bytes_max, on_broadcast=on_broadcast, drop=drop,
+            config.subscription_bytes_max, on_broadcast=on_broadcast, on_change=self._on_readers_changed, drop=drop,
             check=partial(check_home, env, "a subscription"), mono=env.mono, guard=guard, envelopes=envelopes,
         )  # fmt: skip
         self._verifier = Verifier(env, mesh, state, accept=self._accept, is_ready=lambda frame: True)
-        self._publisher = Publisher(
-            env,
-            identity,
-            mesh,
-            config,
-            stream=TOPICS,
-            outlets=self._paced_by,
-            sealed=self._on_sealed,
-            drop=drop,
-            prefix=log_prefix(run),
-        )
+        own_log = new_log_id(env, run)  # topics are not stored, so each start needs a new log
         self._logs = TopicLogs(
             env,
-            self.own_slot,
+            Slot(TOPICS, Origin.of(identity.id, own_log)),
             logs_max=config.logs_max,
             pending_frames_bytes_max=config.pending_frames_bytes_max,
             forget=self._evict,
@@ -156,7 +147,18 @@ class Topics:
         self._receiver = DirectReceiver(
             env, reach, self._subscribers, self._readers, self._logs, self._window, self._pass_over
         )
-        self._publisher.route = self.direct.route
+        self._publisher = Publisher(
+            env,
+            identity,
+            mesh,
+            config,
+            stream=TOPICS,
+            log=own_log,
+            outlets=self._paced_by,
+            route=self.direct.route,
+            sealed=self._on_sealed,
+            drop=drop,
+        )
         self._credit = Credit(env, reach, self._subscribers, self._readers, self._logs, self._publisher)
         self._checked: dict[str, None] = {}  # a cache of the topics on which this node may publish
         if guard is not None:
@@ -476,7 +478,7 @@ class Topics:
         for pending in self._logs.empty_buffered(log):
             self._drop(DropReason.LOG_FORKED, pending.frame.count)
         if log is self._logs.own:
-            self._publisher.renew()
+            self._publisher.renew(new_log_id(self._env, self._run))
             self.direct.renew()
             self._credit.renew()
             self._logs.renew(self.own_slot)
@@ -485,6 +487,9 @@ class Topics:
     @property
     def own_slot(self) -> Slot:
         return Slot(TOPICS, Origin.of(self._identity.id, self._publisher.log))
+
+    def _on_readers_changed(self) -> None:
+        self._subscribers.schedule_listing()
 
     def _on_sealed(self, frame: SignedFrame) -> None:
         self._grow(self._logs.own, frame, None)

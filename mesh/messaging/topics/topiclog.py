@@ -16,7 +16,7 @@ from mesh.protocol.effects import TRANSIENT, Head, Slot
 from mesh.state.intake.verifier import Pending
 from mesh.transport.base import MILLISECOND, SECOND, Env
 from mesh.transport.frame import GENESIS
-from mesh.transport.identity import NodeId
+from mesh.transport.identity import LOG_BYTES, NodeId
 
 TOPICS = TRANSIENT + "topics"
 # A node counts as new for this time after its first link. It skips older messages without counting them as missed.
@@ -32,8 +32,9 @@ ENDS_SENT_MAX = 256  # of these to a new neighbour; about 50 bytes each
 _MARK_NS = 250 * MILLISECOND  # between marks; a new node may receive messages that are this much older
 
 
-def log_prefix(run: int) -> bytes:
-    return (run % RUNS_MAX).to_bytes(RUN_BYTES, "big")
+def new_log_id(env: Env, run: int) -> bytes:
+    """Return a random id that begins with the number of the run."""
+    return (run % RUNS_MAX).to_bytes(RUN_BYTES, "big") + env.entropy(LOG_BYTES)[RUN_BYTES:]
 
 
 def run_of(slot: Slot) -> int:

@@ -10,7 +10,7 @@ from mesh.messaging.config import MessagingConfig
 from mesh.messaging.topics.publisher import Publisher
 from mesh.transport.base import Lane
 from mesh.transport.frame import SignedFrame
-from mesh.transport.identity import Identity, Mesh, NodeId
+from mesh.transport.identity import LOG_BYTES, Identity, Mesh, NodeId
 from tests.fake_env import FakeEnv, FastSuite
 
 MESH = Mesh("test", b"t" * 8, b"i" * 16, None)
@@ -38,8 +38,8 @@ class Services:
         self.neighbour = Neighbour()
         self.frames: list[SignedFrame] = []
         self.publisher = Publisher(
-            self.env, ME, MESH, CONFIG, stream="s", outlets=lambda: [self.neighbour], sealed=self.frames.append,
-            drop=lambda reason, count: None,
+            self.env, ME, MESH, CONFIG, stream="s", log=bytes(LOG_BYTES), outlets=lambda: [self.neighbour],
+            route=lambda items, first: 0, sealed=self.frames.append, drop=lambda reason, count: None,
         )  # fmt: skip
         self.env.run_for(0.01)
         self.taken = 0
