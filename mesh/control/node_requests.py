@@ -24,7 +24,7 @@ NOTICED_MAX = 64  # past events that are kept for `gossamer doctor`; the oldest 
 
 
 class Process(Extension):
-    """What the process knows that runs a node for commands.
+    """What the process knows that runs a node for commands. ``ControlServer`` sets the attributes.
 
     ``chaos`` allows the requests that inject faults. ``invitation`` has the settings to join as this node did.
     """

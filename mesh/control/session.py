@@ -53,8 +53,9 @@ class Channel:
         self.session = session
         self.number = number
         self.result: Any = None
-        self.on_cancel: Callable[[], object] = lambda: None  # the client has given up, or the session has ended
-        self.on_change: Callable[[], object] = lambda: None  # wakes the one task that waits for it
+        # Called when the client has given up, or the session has ended. The code that serves the channel sets it.
+        self.on_cancel: Callable[[], object] = lambda: None
+        self.on_change: Callable[[], object] = lambda: None  # the one task that waits sets it, to be woken
         self._items: deque[Any] = deque()
         self._credit = WINDOW
         self._read = 0
@@ -142,7 +143,7 @@ class Session(ABC):
         self.channels: dict[int, Channel] = {}
         self.is_open = True
         self.is_leaving = False
-        self.on_leaving: Callable[[], object] = lambda: None
+        self.on_leaving: Callable[[], object] = lambda: None  # a client sets it when it begins to use the session
         self._opened = 0
 
     @abstractmethod

@@ -91,7 +91,8 @@ class Roster:
         self.table = MemberTable(self._record, members_max, 0)
         self.outdated = OutdatedNodes(self.table)
         self.peers = peers  # a live view of the links to flood on
-        self.admits: Callable[[MemberRecord], bool] | None = None  # filters the records in a mesh with invitations
+        # Filters the records in a mesh with invitations. ``Admission.open`` sets it through ``Swim.admit_only``.
+        self.admits: Callable[[MemberRecord], bool] | None = None
         self._greeted: dict[NodeId, None] = {}  # new peers whose digest of the table has not arrived yet
         self._batch: dict[bytes, None] = {}  # the records that wait to be forwarded
         self._held_by: dict[NodeId, set[bytes]] = {}  # those of them that each peer has already

@@ -51,10 +51,10 @@ class Fault:
         self.began = 0  # ns of the world's time
         self.ended: int | None = None
         self.asked = True  # whether the run fails if the fault never fires
-        self.gauge: Callable[[], int] = lambda: self._fired  # returns ``fired``; some faults count elsewhere
+        self.gauge: Callable[[], int] = lambda: self._fired  # returns ``fired``; a fault that counts elsewhere sets it
         self._fired = 0
         self._undo: Callable[[], None] = lambda: None
-        self.on_end: Callable[[], None] = lambda: None  # lets the world set ``ended``
+        self.on_end: Callable[[], None] = lambda: None  # the world sets it, to record ``ended``
 
     def fire(self) -> None:
         """Record that the fault had an effect."""

@@ -18,7 +18,7 @@ class StepTimeout:
         self._steps = steps
         self._has_fired = False
         self._before: int | None = None  # the result of ``steps`` at the last check
-        self.end: Callable[[], None] = lambda: None  # stops the timer
+        self.end: Callable[[], None] = lambda: None  # stops the timer; set by ``begin``
 
     def begin(self, *, repeats_failure: bool) -> None:
         """Start the checks, if this is the main thread. They continue until ``end``.

@@ -88,6 +88,7 @@ class Machine:
         self.epoch = 0  # processes started so far
         self.process: Process | None = None  # the current one, or the last
         self.listeners: dict[int, ListeningPort] = {}  # by port
+        # The faults in ``sim/node.py`` set these two.
         self.slowness: Callable[[Random], int] = lambda rng: 0  # draws the ns that ``slow_disk`` adds to an operation
         self.step: Callable[[], int] | None = None  # draws the ns that a step takes under the fault ``busy``
         self._next_port = FIRST_FREE_PORT

@@ -87,6 +87,7 @@ class Disk:
         self._open: dict[str, SimStorage] = {}  # by directory
         self._unsynced: list[tuple[str, Undo]] = []  # the batches in a lying disk's cache, with their directories
         self._rotten: list[tuple[Table, str, bytes, bytes]] = []  # damaged records as they were, for checkers
+        # The faults in ``sim/node.py`` set these three.
         self.lying = False
         self.on_lie: Callable[[], None] = lambda: None  # counts an effect of the fault ``lying_disk``
         self.refusal: Callable[[], str | None] = lambda: None  # why the next commit fails, if it does

@@ -61,7 +61,8 @@ class Scheduler:
         self.is_closed = False
         self.unwound: Collection[Process | None] = ()  # whose code is unwound by ``close``; None is the test
         self.handed_over: WeakSet[Coroutine[Any, Any, Any]] = WeakSet()  # given to ``run_coroutine_threadsafe``
-        self.report: Callable[[str, str], None] = lambda kind, text: None  # adds a row to the report of the run
+        # Adds a row to the report of the run. ``sim/tools/taps/storage.py`` sets it while it records one.
+        self.report: Callable[[str, str], None] = lambda kind, text: None
         self._of_test: dict[object, Any] = {}  # the ``locals`` of code outside of any process
 
     @staticmethod

@@ -53,7 +53,7 @@ class Connection:
 
     def __init__(self, conduit: SimConduit) -> None:
         self.conduit = conduit
-        self.on_change: Callable[[], None] = lambda: None  # set later, since it has no socket until it is accepted
+        self.on_change: Callable[[], None] = lambda: None  # set by its socket, which exists only once it is accepted
         self.error = 0  # the pending ``errno``; the next call raises it, once
         self.is_broken = False  # whether a reset or a timeout has ended the connection
         self._kernel = conduit.process

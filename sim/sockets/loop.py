@@ -149,7 +149,7 @@ for _name in dir(BaseSelectorEventLoop):
 class KernelLoop(SocketLoop, SimLoop):
     """The loop of a world, which has the kernels of all its machines."""
 
-    caller: Callable[[], Thread]  # returns the thread that is about to block
+    caller: Callable[[], Thread]  # returns the thread that is about to block; set by ``Scheduler``
 
     @cached_property
     def kernels(self) -> Kernels:

@@ -102,7 +102,8 @@ class JsonStream(io.TextIOBase):
     """Replaces ``sys.stdout`` or ``sys.stderr``, and makes an object of each line that a task or thread prints.
 
     ``put`` writes finished lines. A running node replaces it, so that a slow reader cannot block the node.
-    ``is_repeat`` returns whether a text is a log line that is also written as an object.
+    ``is_repeat`` returns whether a text is a log line that is also written as an object. The log handler in
+    ``logs.py`` sets it.
     """
 
     def __init__(self, stream: TextIO, name: str, level: int, formatter: EcsFormatter) -> None:

@@ -30,7 +30,7 @@ class AdaptersExtension(Extension):
 
     def __init__(self) -> None:
         self._supervisors: list[Supervisor[Any]] = []
-        self.describe_routes: Callable[[], list[dict[str, Any]]] = list
+        self.describe_routes: Callable[[], list[dict[str, Any]]] = list  # set by the extension for brokers
 
     def open(self, context: Context) -> None:
         super().open(context)

@@ -37,7 +37,7 @@ class Supervisor(Generic[T]):
     """One connection, which is opened when it is needed. Several tasks may use it at once.
 
     A node gets one from ``AdaptersExtension.supervise``. A command creates its own, and closes it with ``aclosing``.
-    ``detail`` returns the owner's text for ``gossamer status``, such as "3 entries".
+    The owner may set ``detail``, which returns its text for ``gossamer status``, such as "3 entries".
     """
 
     def __init__(

@@ -80,7 +80,7 @@ class Base:
         self.signature = b""
         self.blocks = blocks
         self.holes: Holes = ()  # what the document lacks after damage, here or on another member (``salvage.py``)
-        self.on_gaps_changed: Callable[[], None] = lambda: None
+        self.on_gaps_changed: Callable[[], None] = lambda: None  # ``Repairs`` sets it once the replica is in use
         self.lacking_alike: set[NodeId] = set()  # the members that are known to have the same gaps
         self.pieces: list[Cut] = []  # the range of its keys, if it is too large for one record
         self.unsaved: Bytes | None = None  # its bytes, until they are on disk

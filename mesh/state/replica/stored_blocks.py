@@ -37,7 +37,8 @@ class StoredBlocks:
 
     def __init__(self, stream: str, disk: Callable[[], Records], damaged: set[bytes]) -> None:
         self.maps: Maps = {}  # the blocks of the base
-        self.on_damage: Callable[[], None] = lambda: None  # called on the thread that finds the damage
+        # Called on the thread that finds the damage. ``Replica.activate`` sets it, since loading handles damage itself.
+        self.on_damage: Callable[[], None] = lambda: None
         self._title, _ = read_stream(stream)
         self._key = records.stream_key(stream)
         self._disk = disk

@@ -164,9 +164,10 @@ class Claim:
         self.shared_until = 0.0  # another process may believe for this long that it holds the lock
         self.error: BaseException | None = None  # that has ended its ``with`` statement
         self.is_kept = False  # its block has ended, and its task decides when the next caller gets the lock
+        # A task sets these two for a lock that it holds (``tasks/execution/leases.py``).
         self.around_write: Callable[[Write], Awaitable[Outcome]] = lambda write: write()  # for ``if_held``
         self.before_release: Callable[[], Awaitable[None]] = _nothing
-        self.on_lost: Callable[[], None] = lambda: None
+        self.on_lost: Callable[[], None] = lambda: None  # the lock sets it while it waits in the queue
         self._service, self._ttl_s = service, ttl_s
         self._renewed = service.lease_clock()  # when the last request was sent that the voters have confirmed
         self._cause = ""  # why it was lost
