@@ -82,7 +82,8 @@ class RemoteBackend(Backend):
                 async with self._connection.open(WatchKeys(keys.start, keys.end, after, timeout)) as channel:
                     async for raw in channel:
                         changes = msgspec.msgpack.decode(raw, type=Changes)
-                        after, attempt.failures = changes.revision, 0
+                        after = changes.revision
+                        attempt.failures = 0
                         yield changes
 
     async def grant(self, lease: int, ttl_s: float, *, timeout: float) -> None:

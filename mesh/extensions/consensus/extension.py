@@ -203,7 +203,8 @@ class ConsensusExtension(Extension):
     def _lag(self) -> dict[Labels, float]:
         if (group := self._group) is None or group.replica is None:
             return {}
-        raft, name = group.replica.raft, group.directory.name
+        raft = group.replica.raft
+        name = group.directory.name
         return {(name(voter),): max(0, raft.commit - each.match) for voter, each in raft.followers.items()}
 
     def _fill(self) -> Fill:
@@ -214,7 +215,8 @@ class ConsensusExtension(Extension):
             await self._group.hand_over()
 
     def close(self) -> None:
-        group, self._group = self._group, None
+        group = self._group
+        self._group = None
         if group is not None:
             group.close()
         super().close()

@@ -56,13 +56,17 @@ def no_quorum(
     ``missing``: the names of the voters that did not answer. ``nodes``: their ids, if they are members. ``why``
     replaces the sentence that names them.
     """
-    kind, missing = OutcomeUnknown if may_take_effect else NoQuorum, tuple(missing)
+    kind = OutcomeUnknown if may_take_effect else NoQuorum
+    missing = tuple(missing)
     why = why or (f"no answer from {', '.join(missing)}" if missing else "they did not answer in time")
     outcome = "It may still take effect" if may_take_effect else "Nothing changed"
     remedy = remedy or "Try again when a majority is back; `gossamer voters list` shows them"
     error = kind.__new__(kind)
     error.args = (f"{what} needs a majority of the voters: {why}. {outcome}. {remedy}",)
-    error.record, error.nodes, error.missing, error.may_take_effect = "", tuple(nodes), missing, may_take_effect
+    error.record = ""
+    error.nodes = tuple(nodes)
+    error.missing = missing
+    error.may_take_effect = may_take_effect
     return error
 
 
@@ -86,7 +90,9 @@ class VersionMismatch(MeshError):
         found = f"has version {actual}" if actual else "does not exist"
         wanted = f"version {expected}" if expected else "that it does not exist"
         super().__init__(f"{key!r} {found}, and the write requires {wanted}. Nothing was written. Read the key again")
-        self.key, self.expected, self.actual = key, expected, actual
+        self.key = key
+        self.expected = expected
+        self.actual = actual
 
 
 class Compacted(MeshError):
@@ -100,7 +106,8 @@ class Compacted(MeshError):
         if after > oldest:
             why = f"version {after} is ahead of the keys, which are at {oldest}: they were restored, or are other ones"
         super().__init__(f"{why}. List the keys again, and watch after the version of that list")
-        self.after, self.oldest = after, oldest
+        self.after = after
+        self.oldest = oldest
 
 
 class ConsensusFull(MeshError):
@@ -121,7 +128,9 @@ class LockTimeout(TryAgain, TimeoutError):
     def __init__(self, name: str, holder: str, timeout_s: float) -> None:
         waited = f" after {timeout_s:g} s" if timeout_s else ""
         super().__init__(f"{name!r} is held by {holder!r}{waited}. Try again later, or with a longer timeout")
-        self.name, self.holder, self.timeout_s = name, holder, timeout_s
+        self.name = name
+        self.holder = holder
+        self.timeout_s = timeout_s
 
 
 class LeaseLost(MeshError):
@@ -130,4 +139,5 @@ class LeaseLost(MeshError):
     def __init__(self, name: str = "", why: str = "it has expired") -> None:
         lease = f"the lease on {name!r}" if name else "the lease"
         super().__init__(f"{lease} was lost: {why}. Another one may hold it. Stop the work, and acquire it again")
-        self.name, self.why = name, why
+        self.name = name
+        self.why = why

@@ -2,6 +2,7 @@
 
 SPACE = "mesh.voters"
 TABLE = "voters"
-NOTES, REQUESTS = "mesh/voters", "mesh/voters/request"
+NOTES = "mesh/voters"
+REQUESTS = "mesh/voters/request"
 CHOICES = "mesh.consensus"  # the space that records which etcd the mesh uses
 USED_STORE = "mesh/consensus"  # a request: the store that a member was given, or has used

@@ -28,7 +28,9 @@ class HeldCommand:
     """Create it before any thread starts, since it blocks the signals that it passes on."""
 
     def __init__(self, name: str, words: Sequence[str], ttl_s: float) -> None:
-        self._name, self._words, self._ttl_s = name, words, ttl_s
+        self._name = name
+        self._words = words
+        self._ttl_s = ttl_s
         self._waiting: asyncio.Task[object] | None = None  # until the lock is held
         self._interrupted_by = 0
         self._signals = BlockedSignals()

@@ -39,7 +39,8 @@ class _Runs(Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = [each for each in self.get_params(ctx) if isinstance(each, click.Option)]
         with_value = {name for each in options if not each.is_flag for name in each.opts}
-        at, has_name = 0, False
+        at = 0
+        has_name = False
         while at < len(args) and args[at] != "--":
             if not args[at].startswith("-"):
                 if has_name:

@@ -30,7 +30,9 @@ class History:
     """Has every change with a revision above ``oldest``. Beyond ``bytes_max`` it forgets the oldest quarter."""
 
     def __init__(self, bytes_max: int, oldest: int = 0, changes: Iterable[Change] = ()) -> None:
-        self.bytes_max, self.oldest, self.changes = bytes_max, oldest, [*changes]
+        self.bytes_max = bytes_max
+        self.oldest = oldest
+        self.changes = [*changes]
         self._size = sum(each.size for each in self.changes)
 
     def append(self, change: Change) -> None:

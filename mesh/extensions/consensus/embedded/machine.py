@@ -43,7 +43,8 @@ class KeyValueMachine:
     """
 
     def __init__(self, clock: Callable[[], float], limits: Limits | None = None) -> None:
-        self._clock, self.store = clock, Store(limits or Limits())
+        self._clock = clock
+        self.store = Store(limits or Limits())
         self._deadlines: dict[int, float] = {}
         self._next_due = math.inf  # no deadline or checkpoint is earlier
         self._searched: dict[Watch, tuple[int, int]] = {}  # up to which revision it has no event; bytes passed over
@@ -56,7 +57,8 @@ class KeyValueMachine:
             return encode_result(Refusal("unknown", "a command"))
         if isinstance(decoded, Transact):
             return self.store.apply(decoded)
-        id, leases = decoded.lease, self.store.leases
+        id = decoded.lease
+        leases = self.store.leases
         before = leases[id].renewals if id in leases else None
         result = self.store.apply(decoded)
         if id not in leases:
@@ -115,7 +117,8 @@ class KeyValueMachine:
     def _watch(self, watch: Watch) -> bytes | None:
         """A watch without events learns the revision from time to time, so that it stays within the history."""
         searched, passed = self._searched.pop(watch, (watch.after, 0))
-        changes, history = self.store.changes(watch.keys, searched), self.store.history
+        changes = self.store.changes(watch.keys, searched)
+        history = self.store.history
         if not isinstance(changes, Changes) or changes.events:
             return encode_result(changes)
         passed += sum(each.size for each in history.after(searched))
@@ -139,7 +142,8 @@ class KeyValueMachine:
         commands: list[Command] = []
         self._next_due = math.inf
         for id, deadline in self._deadlines.items():
-            renewals, at = self.store.leases[id].renewals, self._checkpoint_at(id)
+            renewals = self.store.leases[id].renewals
+            at = self._checkpoint_at(id)
             if deadline <= now:
                 commands.append(Expire(id, renewals))
                 self._deadlines[id] = now + AGAIN_S

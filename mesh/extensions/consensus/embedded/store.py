@@ -85,7 +85,8 @@ class Store:
     """See ``mesh/extensions/consensus/base/backend.py`` for what its commands and queries mean."""
 
     def __init__(self, limits: Limits) -> None:
-        self.limits, self.revision = limits, 1
+        self.limits = limits
+        self.revision = 1
         self.leases: dict[int, LeaseState] = {}
         self.history = History(limits.history_bytes_max)
         self._entries: dict[bytes, StoredKey] = {}
@@ -111,7 +112,8 @@ class Store:
             case Renew():
                 if lease is None or lease.renewals == NOT_RENEWABLE:
                     return encode_result(Refusal("lease"))
-                lease.renewals, lease.left_s = lease.renewals + 1, lease.ttl_s
+                lease.renewals += 1
+                lease.left_s = lease.ttl_s
             case Checkpoint():
                 if lease is not None and command.renewals == lease.renewals:
                     lease.left_s = min(lease.left_s, command.left_s)
@@ -146,7 +148,8 @@ class Store:
 
     def _transact(self, transaction: Transaction) -> Outcome | Refusal:
         """Plan all writes first, so that a refusal changes nothing."""
-        entries, revision = self._entries, self.revision + 1
+        entries = self._entries
+        revision = self.revision + 1
         succeeded = all(getattr(entries.get(it.key), it.field, 0) == it.revision for it in transaction.compare)
         writes: dict[bytes, StoredKey | None] = {}
         found: list[StoredKey | None] = []
@@ -206,7 +209,8 @@ class Store:
         self._results.clear()
         self._results_size = 0
         for each in self.leases.values():
-            each.renewals, each.left_s = NOT_RENEWABLE, each.ttl_s  # its last renewal may be among the missed ones
+            each.renewals = NOT_RENEWABLE
+            each.left_s = each.ttl_s  # its last renewal may be among the missed ones
 
     # -- queries -----------------------------------------------------------------------------------------------------
 
@@ -249,7 +253,8 @@ class Store:
 
     def snapshot(self) -> bytes:
         """The whole state. It includes the history, so that a watch can continue at any voter."""
-        entries, history = [*map(self._entries.__getitem__, self._keys)], self.history
+        entries = [self._entries[key] for key in self._keys]
+        history = self.history
         results = [(id, *each) for id, each in self._results.items()]
         return encode(
             _Snapshot(self.revision, entries, self.leases, history.oldest, history.changes, self._forgotten, results)
@@ -258,11 +263,15 @@ class Store:
     @classmethod
     def restored(cls, snapshot: bytes, limits: Limits) -> Self:
         """The reverse of ``snapshot``."""
-        store, state = cls(limits), msgspec.msgpack.decode(snapshot, type=_Snapshot)
-        store.revision, store.leases, store._forgotten = state.revision, state.leases, state.forgotten
+        store = cls(limits)
+        state = msgspec.msgpack.decode(snapshot, type=_Snapshot)
+        store.revision = state.revision
+        store.leases = state.leases
+        store._forgotten = state.forgotten
         store.history = History(limits.history_bytes_max, state.oldest, state.changes)
         store._entries = {each.key: each for each in state.entries}
-        store._keys, store._size = [*store._entries], sum(map(_size, state.entries))
+        store._keys = [*store._entries]
+        store._size = sum(map(_size, state.entries))
         store._results = OrderedDict((id, (revision, result)) for id, revision, result in state.results)
         store._results_size = sum(ENTRY_BYTES + len(result) for _, _, result in state.results)
         return store

@@ -52,7 +52,8 @@ class EtcdBackend(Backend):
     def __init__(self, url: str, mesh: str) -> None:
         parsed = EtcdUrl.parse(url)
         parsed = replace(parsed, prefix=f"{parsed.prefix}{quote(mesh, safe='')}/")
-        self._cluster, self._prefix = Cluster(parsed), parsed.prefix.encode()
+        self._cluster = Cluster(parsed)
+        self._prefix = parsed.prefix.encode()
         self._watches = 0
 
     async def close(self) -> None:
@@ -78,7 +79,11 @@ class EtcdBackend(Backend):
         cluster = self._cluster
 
         async def read_parts(member: Member, token: str) -> Page:
-            entries, size, at, count, start = list[StoredKey](), 0, revision, min(limit, FIRST_ENTRIES), keys.start
+            entries: list[StoredKey] = []
+            size = 0
+            at = revision
+            count = min(limit, FIRST_ENTRIES)
+            start = keys.start
             while True:
                 body = {
                     "key": self._prefix + start,
@@ -125,9 +130,11 @@ class EtcdBackend(Backend):
         only_reads = all(isinstance(each, Get) for each in (*transaction.then, *transaction.otherwise))
         if not transaction.then and not transaction.otherwise:  # etcd would compare without asking a majority
             body["success"] = [{"request_range": {"key": self._prefix, "count_only": True}}]
-        call, path = Call("a read" if only_reads else "a write", timeout), "/v3/kv/txn"
+        call = Call("a read" if only_reads else "a write", timeout)
+        path = "/v3/kv/txn"
         if not transaction.compare and len(transaction.then) == 1 and isinstance(transaction.then[0], Put):
-            path, body = "/v3/kv/put", body["success"][0]["request_put"]  # less work for etcd
+            path = "/v3/kv/put"  # less work for etcd
+            body = body["success"][0]["request_put"]
 
         async def attempt(member: Member, token: str) -> TransactionReply:
             if only_reads:
@@ -180,7 +187,8 @@ class EtcdBackend(Backend):
 
         async def attempt(member: Member, token: str) -> None:
             await self._cluster.confirm(member, token)
-            was_in_doubt, call.may_take_effect = call.may_take_effect, True
+            was_in_doubt = call.may_take_effect
+            call.may_take_effect = True
             try:
                 await self._cluster.post(member, token, path, body, Reply)
             except Failure as failed:
@@ -218,7 +226,12 @@ class EtcdBackend(Backend):
         )
 
     def _comparison(self, compare: Compare) -> dict[str, Any]:
-        target, field = ("CREATE", "create_revision") if compare.field == "created" else ("MOD", "mod_revision")
+        if compare.field == "created":
+            target = "CREATE"
+            field = "create_revision"
+        else:
+            target = "MOD"
+            field = "mod_revision"
         return {"key": self._prefix + compare.key, "target": target, field: compare.revision}
 
     def _operation(self, operation: Put | Delete | Get) -> dict[str, Any]:

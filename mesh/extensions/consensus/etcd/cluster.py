@@ -79,15 +79,18 @@ class Cluster:
     async def _repeat(self, call: Call, attempt: Callable[[Member, str], Awaitable[T]]) -> T:
         patience_s = min(PATIENCE_S, call.timeout / len(self._members))
         while True:
-            unusable, has_timed_out = set(), False
+            unusable = set()
+            has_timed_out = False
             for _ in self._members:
-                member, token = self._members[self._current], self._token
+                member = self._members[self._current]
+                token = self._token
                 try:
                     async with asyncio.timeout(patience_s) as call.patience:
                         token = await self._log_in(member) if token is None else token
                         return await attempt(member, token)
                 except TimeoutError:
-                    failure, has_timed_out = Failure(Cause.UNKNOWN, "no answer"), True
+                    failure = Failure(Cause.UNKNOWN, "no answer")
+                    has_timed_out = True
                 except Failure as failed:
                     failure = failed
                 except asyncio.CancelledError:
@@ -145,7 +148,8 @@ class Cluster:
     async def post(self, member: Member, token: str, path: str, body: Any, kind: type[R]) -> R:
         """A request that etcd answers only with a majority."""
         reply = await self.connections.post(member.address, path, body, token, kind)
-        member.confirmed_at, member.failure = asyncio.get_running_loop().time(), None
+        member.confirmed_at = asyncio.get_running_loop().time()
+        member.failure = None
         self._term = reply.header.raft_term
         return reply
 
@@ -171,7 +175,8 @@ class Cluster:
         await self.confirm(member, token)
         call.patience.reschedule(None)
         call.may_take_effect = call.is_writing = True
-        term, watchers = self._term, list[asyncio.Task[None]]()
+        term = self._term
+        watchers: list[asyncio.Task[None]] = []
 
         async def end_after_election() -> None:
             # etcd does not report a write that was lost with the old leader. The caller need not wait for its timeout.

@@ -29,7 +29,8 @@ class Certificates:
         """Raises ``ConsensusRefused`` if a file is invalid."""
         if self._context is None:
             with _as_refusal():
-                self._versions, self._context = self._stat(), self._url.tls()
+                self._versions = self._stat()
+                self._context = self._url.tls()
         assert self._context is not None
         return self._context
 
@@ -37,7 +38,8 @@ class Certificates:
         """Use the files' new content, if they have changed and are valid. A renewal may have replaced only some."""
         with suppress(AdapterError):
             if (versions := self._stat()) != self._versions:
-                self._context, self._versions = self._url.tls(), versions
+                self._context = self._url.tls()
+                self._versions = versions
 
     def _stat(self) -> list[tuple[int, int]]:
         with suppress(OSError):  # ``Url.tls`` reports it

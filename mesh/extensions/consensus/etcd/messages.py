@@ -149,7 +149,9 @@ class Failure(Exception):
 
     def __init__(self, cause: Cause, reason: str, remedy: str = "") -> None:
         super().__init__(reason)
-        self.cause, self.reason, self.remedy = cause, reason, remedy
+        self.cause = cause
+        self.reason = reason
+        self.remedy = remedy
 
     @classmethod
     def of_text(cls, text: str) -> Failure:

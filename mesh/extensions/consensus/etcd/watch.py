@@ -72,7 +72,8 @@ async def watch(
                     )
                     if revision > after:
                         complete = tuple(each for each in events if each.revision <= revision)
-                        after, events = revision, events[len(complete) :]
+                        after = revision
+                        events = events[len(complete) :]
                         yield Changes(complete, after)
         except Failure as failed:
             cluster.report(member, failed, token)

@@ -66,7 +66,8 @@ class Directory:
         return self.space is not dropped
 
     def _decoded(self, name: str, kind: type[T]) -> dict[str, T]:
-        found, values = {}, self.space.get(name)
+        found = {}
+        values = self.space.get(name)
         for key, raw in sorted(values.items()) if isinstance(values, dict) else ():
             with suppress(DecodeError, TypeError):  # no member of this version has written it
                 found[key] = msgpack.decode(raw, type=kind)
@@ -137,7 +138,8 @@ class Directory:
     def publish(self, charter: Charter, roster: Roster) -> None:
         """Write what is new of them, as one change. Raises what a write to a space raises."""
         key = short_hash(charter)
-        is_new, is_newer = key not in self.charters, roster.index > self.roster(charter.group).index
+        is_new = key not in self.charters
+        is_newer = roster.index > self.roster(charter.group).index
         if is_new or is_newer:
             with self.space.transaction():
                 if is_new:

@@ -22,7 +22,9 @@ from mesh.extensions.consensus.raft.interface import Stored, Write
 from mesh.extensions.consensus.raft.wire import HardState, LogEntry, Snapshot
 
 PART_BYTES = 1 << 20
-DAMAGED, RESTORED, LOST = "has a damaged log", "was restored from a backup", "has lost its data"
+DAMAGED = "has a damaged log"
+RESTORED = "was restored from a backup"
+LOST = "has lost its data"
 REJOINS = "was restored from a backup, and waits for the other voters"
 DISK_FAILS = "cannot write to its disk"
 
@@ -66,14 +68,16 @@ class Disk:
         parts = [value for _, value in self.table.scan(b"s", b"t")]
         if len(parts) != head.parts:
             return None
-        stored, serial = Stored(head.state, msgpack.decode(b"".join(parts), type=Snapshot)), head.first
+        stored = Stored(head.state, msgpack.decode(b"".join(parts), type=Snapshot))
+        serial = head.first
         for key, value in self.table.scan(b"r", b"s"):
             if key != _key(b"r", serial):
                 break
             stored.apply(Write(head.state, None, msgpack.decode(value, type=list[LogEntry])))
             serial += 1
         if serial != head.serial + 1:
-            head.problem, stored.state = DAMAGED, HardState(head.state.term)
+            head.problem = DAMAGED
+            stored.state = HardState(head.state.term)
         if self._restore and head.restore != self._restore:
             head.problem = REJOINS
         return head, stored
@@ -109,7 +113,8 @@ class Disk:
             raw = msgpack.encode(write.snapshot)
             starts = range(0, len(raw), PART_BYTES)
             puts += [(_key(b"s", number), raw[at : at + PART_BYTES]) for number, at in enumerate(starts)]
-            head.first, head.parts = head.serial, len(starts)
+            head.first = head.serial
+            head.parts = len(starts)
             cuts.append((b"r", b"t"))
         self.table.write([*puts, (b"h", msgpack.encode(head))], cuts, saved)
 

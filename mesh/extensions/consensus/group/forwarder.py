@@ -51,13 +51,16 @@ class Forwarder:
     """The client of a group, with one session. It has a timer only while calls wait."""
 
     def __init__(self, context: Context, directory: Directory, send: Callable[[NodeId, Note], bool]) -> None:
-        self._context, self._directory, self._send = context, directory, send
+        self._context = context
+        self._directory = directory
+        self._send = send
         self._number = context.rng("voters").getrandbits(48)  # answers to an earlier run may still arrive
         self.calls: dict[int, Call] = {}
         self._unsent: dict[int, Call] = {}
         self._group = directory.group
         self._session = 0
-        self._opening, self._opening_at = 0, 0.0  # the attempt that asks for a session
+        self._opening = 0  # the attempt that asks for a session
+        self._opening_at = 0.0
         self._leader: NodeId | None = None
         self._term = 0
         self._found_at = self._lost_at = self._probe_at = 0.0
@@ -124,7 +127,8 @@ class Forwarder:
             self.search()
             return
         items: dict[Kind, list[tuple[int, bytes]]] = {"write": [], "read": []}
-        session, needs_session = (self._group, self._session), False
+        session = (self._group, self._session)
+        needs_session = False
         free = max(0, SENT_MAX - len(self.calls) + len(self._unsent))
         for number, call in list(islice(self._unsent.items(), free)):
             if call.kind == "write" and call.is_in_doubt and call.session != session:
@@ -135,7 +139,8 @@ class Forwarder:
             else:
                 items[call.kind].append((number, call.body))
         if needs_session and not self._opening:
-            self._opening, self._opening_at = self._number + 1, self._context.clock()
+            self._opening = self._number + 1
+            self._opening_at = self._context.clock()
             self._send_batch("open", [])
         for kind, waiting in items.items():
             for each in batches(waiting):
@@ -145,11 +150,16 @@ class Forwarder:
         if (leader := self._leader) is None or not self.calls:
             return
         attempt = self._number = self._number + 1
-        now, session = self._context.clock(), (self._group, self._session)
+        now = self._context.clock()
+        session = (self._group, self._session)
         for number, _ in items:
             call = self._unsent.pop(number)
-            call.attempt, call.sent_at, call.term, call.session = attempt, now, self._term, session
-        generation, floor = self._directory.groups[self._group], next(iter(self.calls))
+            call.attempt = attempt
+            call.sent_at = now
+            call.term = self._term
+            call.session = session
+        generation = self._directory.groups[self._group]
+        floor = next(iter(self.calls))
         if not self._send(leader, Batch(self._group, generation, attempt, kind, self._session, floor, items)):
             self.on_refused(Refused(attempt, "unavailable"))
 
@@ -190,7 +200,8 @@ class Forwarder:
         """This member has a session."""
         # Also the answer to an earlier attempt counts, or a slow group would never give us one.
         if not self._session and note.group == self._group and 0 <= self._number - note.attempt < 1 << 32:
-            self._session, self._opening = note.session, 0
+            self._session = note.session
+            self._opening = 0
             self._flush_soon()
 
     def on_refused(self, note: Refused) -> None:
@@ -213,7 +224,8 @@ class Forwarder:
     def on_directory(self) -> None:
         """The valid group may be another one."""
         if self._group != self._directory.group:
-            self._group, self._reports = self._directory.group, {}
+            self._group = self._directory.group
+            self._reports = {}
             self._session = self._opening = self._term = 0
             self._lose_leader()
             for number, call in self.calls.items():
@@ -228,7 +240,8 @@ class Forwarder:
 
     def _lose_leader(self) -> None:
         if self._leader is not None:
-            self._leader, self._lost_at = None, self._context.clock()
+            self._leader = None
+            self._lost_at = self._context.clock()
 
     def search(self) -> None:
         """Ask the voters who leads, unless that was done just now."""
@@ -253,7 +266,9 @@ class Forwarder:
         now = self._found_at = self._context.clock()
         if term > self._term or now - self._opening_at > RESEND_S:
             self._opening = 0
-        self._leader, self._term, self._lost_at = leader, term, 0.0
+        self._leader = leader
+        self._term = term
+        self._lost_at = 0.0
         for number, call in self.calls.items():
             if call.attempt and (call.term != term or now - call.sent_at > RESEND_S):
                 self._requeue(number, call, is_in_doubt=True)
@@ -268,11 +283,14 @@ class Forwarder:
         self, what: str, began: float, why: str = "", remedy: str = "", may_take_effect: bool = False
     ) -> NoQuorum | AccessDenied:
         """The error for a call that has waited since ``began``. It names the voters that have not answered of late."""
-        directory, missing, words = self._directory, [], []
+        directory = self._directory
+        missing = []
+        words = []
         if denial := self.denial():
             if not may_take_effect:
                 return denial
-            why, remedy = "this node was revoked", "Ask another member"
+            why = "this node was revoked"
+            remedy = "Ask another member"
         elif not self._group:
             why, remedy = directory.obstacle()
         elif not why:

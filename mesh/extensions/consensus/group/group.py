@@ -38,7 +38,8 @@ from mesh.transport.upkeep import Upkeep
 
 T = TypeVar("T")
 TRANSFER_S = 2.0  # a node that stops waits at most this long for another leader
-QUIET_S, LINGER_S = 0.1, 0.5  # before that, it waits for such a pause between writes, but no longer than this
+QUIET_S = 0.1  # before that, it waits for such a pause between writes
+LINGER_S = 0.5  # the longest wait for that pause
 PEEK_S = 1.0  # for the answer of one voter, beyond the wait that was asked for
 INDEX_BITS = 40  # of an index in the log, where it shares a number with the term
 AGAIN_S = 0.05
@@ -62,7 +63,8 @@ class Group:
         self._context = context
         self._new_machine = new_machine
         self._is_in_use = is_in_use  # false once the mesh has chosen etcd
-        self.directory, self._disk = Directory(context), Disk(context)
+        self.directory = Directory(context)
+        self._disk = Disk(context)
         self.forwarder = Forwarder(context, self.directory, self._send)
         self.voters = Voters(context, self.directory, self._ask, self._on_directory, before_founding)
         self.replica: Replica | None = None
@@ -106,7 +108,8 @@ class Group:
 
         Raises ``NoQuorum`` if no voter could serve it for ``timeout`` seconds. To wait, a voter needs a leader.
         """
-        clock, directory = self._context.clock, self.directory
+        clock = self._context.clock
+        directory = self.directory
         called = clock()
         began: float | None = None  # since when no voter serves it
         while True:
@@ -142,7 +145,8 @@ class Group:
     async def hand_over(self) -> None:
         """If this node leads, let another voter take over. Members that stop at the same time release their locks
         first, since there may be no majority afterwards."""
-        until, index = self._context.clock() + LINGER_S, None
+        until = self._context.clock() + LINGER_S
+        index = None
         while (replica := self.replica) and replica.has_leader and self._context.clock() < until:
             if index == (index := replica.raft.log.last_index):
                 break
@@ -176,7 +180,8 @@ class Group:
         except DecodeError as wrong:
             self._context.emit(PeerMisbehaved(sender, f"a message to voters must be well formed ({wrong})"))
         else:
-            is_call, guard = isinstance(note, wire.Batch), self._context.rights.guard
+            is_call = isinstance(note, wire.Batch)
+            guard = self._context.rights.guard
             is_read = isinstance(note, wire.Probe) or (isinstance(note, wire.Batch) and note.kind == "read")
             if guard is None or is_read or not guard.denial(sender, WRITE_KEYS if is_call else VOTE):
                 self._handle(sender, note)
@@ -347,7 +352,8 @@ class Group:
 
     def _take_over(self, replica: Replica, charter: Charter) -> None:
         """Continue alone, as a new group. The whole log counts, since its end may be committed without our knowing."""
-        log, state = replica.raft.log, ReplicatedState(self._new_machine())
+        log = replica.raft.log
+        state = ReplicatedState(self._new_machine())
         state.restore(log.snapshot.data)
         for entry in log.between(log.snapshot.index, log.last_index):
             if entry.data:
@@ -395,7 +401,8 @@ class Group:
         self._disk.erase()
 
     def _announce(self) -> None:
-        directory, roster = self.directory, self.directory.roster(self.directory.group)
+        directory = self.directory
+        roster = directory.roster(directory.group)
         event: VotersChanged | VotersConflict | None = None
         if directory.group:
             event = VotersChanged(directory.names(roster.voters), directory.names(roster.learners))

@@ -63,9 +63,14 @@ class Replica:
         send: Callable[[NodeId, Note], bool],
         on_leader: Callable[[int, NodeId], None],
     ) -> None:
-        self._context, self._directory, self._disk, self._send = context, directory, disk, send
+        self._context = context
+        self._directory = directory
+        self._disk = disk
+        self._send = send
         self._on_leader = on_leader
-        self.head, self.state, self.group = head, state, head.charter.group
+        self.head = head
+        self.state = state
+        self.group = head.charter.group
         self.raft = Raft(head.voter, stored, SETTINGS, context.rng("raft"), self._now())
         self._run = context.rng("voters").getrandbits(48)
         self._serial_at_start = self._serial = head.serial
@@ -179,7 +184,8 @@ class Replica:
         self._step = None
         if not self._is_open:
             return
-        raft, now = self.raft, self._now()
+        raft = self.raft
+        now = self._now()
         self._report_problem()
         if raft.me in raft.config.servers:
             self.listed_at = raft.log.config_index
@@ -199,13 +205,15 @@ class Replica:
 
     def _report_problem(self) -> None:
         if (problem := self.problem) != self._reported:
-            self._reported, name = problem, self._context.node.name
+            self._reported = problem
+            name = self._context.node.name
             if problem and problem != REJOINS:
                 remedy = f"run `gossamer voters replace {name} {name}`" if self.head.problem else "free space on it"
                 self._context.emit(VoterFailed(problem, remedy))
 
     def _perform(self, ready: Ready) -> None:
-        raft, head = self.raft, self.head
+        raft = self.raft
+        head = self.head
         for receiver, message in ready.messages:
             seen = head.seen.get(receiver, (0, 0))
             note = Consensus(self.group, head.voter, receiver, (self._run, self._serial), seen, message)
@@ -222,7 +230,8 @@ class Replica:
                 self._answer(*waiting, entry.index, results)
         self._follow_role()
         for sender, batch in cast("list[tuple[NodeId, Batch]]", ready.reads):
-            read, now = self.state.machine.read, self._context.heartbeat_clock()
+            read = self.state.machine.read
+            now = self._context.heartbeat_clock()
             self._answer(sender, batch, 0, [(number, read(query, now)) for number, query in batch.items])
         for sender, batch in cast("list[tuple[NodeId, Batch]]", ready.failed_reads):
             self._send(sender, Refused(batch.attempt, "unavailable"))
@@ -252,9 +261,11 @@ class Replica:
 
     def _lead(self) -> None:
         """What the leader does by itself, at each tick."""
-        raft, directory = self.raft, self._directory
+        raft = self.raft
+        directory = self._directory
         if raft.log.config_index <= raft.commit and raft.log.config_index > directory.roster(self.group).index:
-            known, roster = directory.roster(self.group), self._roster()
+            known = directory.roster(self.group)
+            roster = self._roster()
             if (known.voters, known.learners) != (roster.voters, roster.learners):
                 directory.try_publish(self.head.charter, roster)
         self._due = self._due or [(0, each) for each in self.state.machine.due(self._context.heartbeat_clock())]
@@ -268,7 +279,10 @@ class Replica:
                 self._work_soon()
 
     def _resign(self) -> None:
-        proposed, self._proposed, self._due, self._term_led = self._proposed, {}, [], 0
+        proposed = self._proposed
+        self._proposed = {}
+        self._due = []
+        self._term_led = 0
         for sender, batch in proposed.values():
             self._send(sender, Refused(batch.attempt, "deposed"))
 
@@ -300,7 +314,8 @@ class Replica:
 
     def change(self, request: Change) -> None:
         """Begin one step of a change if that is possible now. The caller looks at the result, and repeats it."""
-        raft, voter = self.raft, request.voter
+        raft = self.raft
+        voter = request.voter
         if not self.is_leader or request.index != raft.log.config_index:
             return
         voters = tuple(each for each in raft.config.voters if each != voter)
@@ -340,7 +355,9 @@ class Replica:
 
     def report(self) -> Report:
         """The state of this voter."""
-        raft, log, is_leader = self.raft, self.raft.log, self.is_leader
+        raft = self.raft
+        log = raft.log
+        is_leader = self.is_leader
         return Report(
             self.group,
             self.head.voter,

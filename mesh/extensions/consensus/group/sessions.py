@@ -62,7 +62,8 @@ class ReplicatedState:
         if entry.floor > session.floor:
             session.floor = entry.floor
             session.results = {number: each for number, each in session.results.items() if number >= entry.floor}
-        results, known = [], session.results
+        results = []
+        known = session.results
         for number, command in entry.items:
             if number >= session.floor:  # below it the result is forgotten, so this may be a late copy
                 if number not in known:

@@ -39,7 +39,9 @@ class Survey:
     """What the members of a group have answered. ``roster`` is the leader's if there is one, else the last known."""
 
     def __init__(self, directory: Directory, group: str, roster: Roster, reports: dict[NodeId, Report]) -> None:
-        self._directory, self.group, self.reports = directory, group, reports
+        self._directory = directory
+        self.group = group
+        self.reports = reports
         self.leader = max((each for each in reports.values() if each.is_leader), key=lambda r: r.term, default=None)
         self.roster = (self.leader.roster if self.leader else None) or roster
 
@@ -81,7 +83,10 @@ class Voters:
         on_written: Callable[[], None],
         before_founding: Callable[[float], Awaitable[None]],
     ) -> None:
-        self._context, self._directory, self._ask, self._on_written = context, directory, ask, on_written
+        self._context = context
+        self._directory = directory
+        self._ask = ask
+        self._on_written = on_written
         self._before_founding = before_founding  # gets a timeout, and may refuse
         self._recovery: Recovery | None = None
 
@@ -91,7 +96,8 @@ class Voters:
         It waits for members that are not online yet, and raises ``UnknownMember`` for one that it has never met.
         Nothing happens if they are the voters already. ``force`` replaces voters that are all lost, without their data.
         """
-        until, directory = self._deadline(timeout), self._directory
+        until = self._deadline(timeout)
+        directory = self._directory
         if not 1 <= len(names) <= VOTERS_MAX:
             raise ValueError(f"name 1 to {VOTERS_MAX} members as voters, usually 3 or 5; got {len(names)}")
         await self._context.wait_for("first member")
@@ -157,7 +163,8 @@ class Voters:
     async def replace(self, old: str | NodeId, new: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Add ``new``, then remove ``old``. The same name twice gives a voter a new copy of the log, also if it has not
         noticed that it has lost data."""
-        until, node = self._deadline(timeout), await self._candidate(new)
+        until = self._deadline(timeout)
+        node = await self._candidate(new)
         leaving = await self._named(old, beside=node)
         discard = await self._log_to_discard(node, until) if leaving == node else None
         self._context.dangers.begin(dangers.replacement(old, new))
@@ -166,7 +173,8 @@ class Voters:
     async def choose(self, group: str, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Of groups that were founded apart, keep the one with this id, or with a voter of this name. The keys and
         locks of the others are discarded. Later versions and tokens are greater than those of all the groups."""
-        until, directory = self._deadline(timeout), self._directory
+        until = self._deadline(timeout)
+        directory = self._directory
         chosen = directory.group_named(group)
         if not directory.group:
             self._context.dangers.begin(dangers.choice(directory, chosen))
@@ -237,14 +245,22 @@ class Voters:
         return Survey(self._directory, group, roster, answers)
 
     def _describe(self, survey: Survey) -> VoterGroup:
-        roster, reports, leader = survey.roster, survey.reports, survey.leader
-        commit, voters = max((each.commit for each in reports.values()), default=0), []
+        roster = survey.roster
+        reports = survey.reports
+        leader = survey.leader
+        commit = max((each.commit for each in reports.values()), default=0)
+        voters = []
         for voter in roster.voters + roster.learners:
             report = reports.get(node_of(voter))
-            term, lag = (report.term, commit - report.commit) if report and report.voter == voter else (None, None)
+            term = None
+            lag = None
+            if report and report.voter == voter:
+                term = report.term
+                lag = commit - report.commit
             leads = leader is not None and leader.voter == voter
             role: Literal["leader", "follower", "learner"] = "follower" if voter in roster.voters else "learner"
-            name, problem = self._directory.name(voter), survey.problem(voter)
+            name = self._directory.name(voter)
+            problem = survey.problem(voter)
             voters.append(Voter(name, node_of(voter), leads, "leader" if leads else role, term, lag, problem))
         return VoterGroup(
             id=survey.group,
@@ -282,7 +298,8 @@ class Voters:
 
     async def _named(self, name: str | NodeId, beside: NodeId | None = None) -> NodeId:
         """The voter or learner that ``name`` means; ``beside`` only if there is no other."""
-        roster, name_of = (await self._survey(self._group())).roster, self._directory.name
+        roster = (await self._survey(self._group())).roster
+        name_of = self._directory.name
         found = sorted({node_of(each) for each in roster.names if _means(name, node_of(each), name_of(each))})
         found = [each for each in found if each != beside] or found
         if len(found) > 1:
@@ -354,7 +371,8 @@ class Voters:
 
     async def _take_over(self, survey: Survey, force: bool, until: float) -> Recovery:
         """Have one voter continue alone, and wait until this member knows the new group."""
-        first, directory = self._newest(survey, force), self._directory
+        first = self._newest(survey, force)
+        directory = self._directory
         is_restore = any(report.problem == REJOINS for report in survey.reports.values())
         charter = directory.next_charter(self._context.rng("voters").randbytes(4).hex(), is_restore=is_restore)
         successor = survey.reports[first].successor or charter.group
@@ -402,9 +420,11 @@ class Voters:
         """Have the leader make one step after another, until ``new`` votes and ``old`` does not."""
         has_begun = new is None and old is None
         while True:
-            group, limit = self._group(), min(ASK_S, max(AGAIN_S, (until - self._context.clock()) / 2))
+            group = self._group()
+            limit = min(ASK_S, max(AGAIN_S, (until - self._context.clock()) / 2))
             survey = await self._survey(group, limit, new)
-            leader, roster = survey.leader, survey.roster
+            leader = survey.leader
+            roster = survey.roster
             wanted = None if new is None else await self._ask(new, wire.Enlist(group, discard=discard), bytes, limit)
             if leader and leader.voter and leader.is_settled and (wanted or new is None):
                 if (step := self._next_step(survey, wanted, old)) is not None:
@@ -439,7 +459,8 @@ class Voters:
         return "remove", surplus[0]
 
     def _unfinished(self, what: str, survey: Survey, new: NodeId | None, has_begun: bool) -> NoQuorum:
-        missing, name = [each for each in survey.roster.voters if survey.problem(each)], self._directory.name
+        missing = [each for each in survey.roster.voters if survey.problem(each)]
+        name = self._directory.name
         why = ", ".join(f"{name(each)} {survey.problem(each)}" for each in missing)
         if new is not None and survey.leader and survey.has_majority(survey.roster.voters):
             why = f"they answer, but {self._name(new)} has not copied the log yet. It may be down, or unable to write"

@@ -86,7 +86,8 @@ class Stored:
     def apply(self, write: Write) -> None:
         self.state = write.state
         if write.snapshot is not None:
-            self.snapshot, self.entries = write.snapshot, list(write.entries)
+            self.snapshot = write.snapshot
+            self.entries = list(write.entries)
         elif write.entries:
             self.entries[write.entries[0].index - self.snapshot.index - 1 :] = write.entries
 

@@ -108,7 +108,8 @@ class Log:
         self._has_new_snapshot = True
         count = bisect_right(self._totals, self._totals[index - self.base] - trailing_bytes_max - 1)
         if count:
-            self.base, self._base_term = self.base + count, self._entries[count - 1].term
+            self._base_term = self._entries[count - 1].term
+            self.base += count
             del self._entries[:count], self._totals[:count]
 
     @property
@@ -120,7 +121,8 @@ class Log:
             write = Write(state, self.snapshot, self.between(self.snapshot.index, self.last_index))
         else:
             write = Write(state, None, self.between(self._writing, self.last_index))
-        self._writing, self._has_new_snapshot = self.last_index, False
+        self._writing = self.last_index
+        self._has_new_snapshot = False
         return write
 
     def end_write(self) -> None:

@@ -43,7 +43,9 @@ class Raft:
     """
 
     def __init__(self, me: ServerId, stored: Stored, settings: Settings, rng: Random, now: int) -> None:
-        self.me, self.settings, self._rng = me, settings, rng
+        self.me = me
+        self.settings = settings
+        self._rng = rng
         self.log = Log(stored.snapshot, stored.entries)
         self.term = max(stored.state.term, stored.snapshot.term)
         self.voted_for = stored.state.voted_for
@@ -151,7 +153,8 @@ class Raft:
         self._check_is_leader()
         if successor == self.me or successor not in self.config.voters:
             raise ValueError("the successor must be another voter")
-        self.successor, self._transfer_until = successor, now + self.settings.election_ns
+        self.successor = successor
+        self._transfer_until = now + self.settings.election_ns
         self._offer_leadership()
 
     def best_successor(self) -> ServerId | None:
@@ -213,12 +216,15 @@ class Raft:
 
         snapshot = None
         if self.applied < self.log.snapshot.index:
-            snapshot, self.applied = self.log.snapshot, self.log.snapshot.index
+            snapshot = self.log.snapshot
+            self.applied = snapshot.index
         # A committed entry is on the disks of a majority, so it need not be on ours.
-        committed, self.applied = self.log.between(self.applied, self.commit), self.commit
+        committed = self.log.between(self.applied, self.commit)
+        self.applied = self.commit
 
         ready = Ready(self._outbox, write, snapshot, committed, reads, self._failed_reads)
-        self._outbox, self._failed_reads = [], []
+        self._outbox = []
+        self._failed_reads = []
         return ready
 
     def receive(self, sender: ServerId, message: Message, now: int) -> None:
@@ -274,9 +280,13 @@ class Raft:
 
     def _enter_term(self, term: int, now: int) -> None:
         self._become_follower(now)
-        self.term, self.voted_for = term, None
+        self.term = term
+        self.voted_for = None
         self._held.clear()
-        self._verified, self._leader_round, self._answered, self._incoming = 0, 0, (0, 0), None
+        self._verified = 0
+        self._leader_round = 0
+        self._answered = (0, 0)
+        self._incoming = None
 
     def _become_follower(self, now: int) -> None:
         # Only a leader's timer starts again. A candidate that cannot win must not delay the ones that can.
@@ -284,14 +294,18 @@ class Raft:
             self._election_at = now + self._election_timeout()
             self._failed_reads += [token for _, token in self._reads]
             self._reads.clear()
-            self.followers, self.successor, self._announce_at = {}, None, None
-        self.role, self.leader = Role.FOLLOWER, None
+            self.followers = {}
+            self.successor = None
+            self._announce_at = None
+        self.role = Role.FOLLOWER
+        self.leader = None
 
     def _is_vote_durable(self) -> bool:
         return self._durable_vote == (self.term, self.voted_for)
 
     def _release_held(self, now: int) -> None:
-        held, self._held = self._held, []
+        held = self._held
+        self._held = []
         for receiver, message in held:
             if receiver == self.me:
                 self.receive(receiver, message, now)
@@ -318,7 +332,8 @@ class Raft:
 
     def _begin_pre_vote(self, now: int) -> None:
         """Ask before raising the term, so that a server that cannot win disturbs no other (section 9.6)."""
-        self.role, self._votes = Role.PRE_CANDIDATE, set()
+        self.role = Role.PRE_CANDIDATE
+        self._votes = set()
         if now < self._hurry_until:  # the others may not have noticed the leader's end yet
             self._election_at = now + len(self.config.voters) * self.settings.takeover_ns
         request = RequestPreVote(self.term + 1, self.log.last_index, self.log.last_term)
@@ -327,7 +342,9 @@ class Raft:
 
     def _begin_election(self, now: int, *, is_transfer: bool = False) -> None:
         self._enter_term(self.term + 1, now)
-        self.role, self.voted_for, self._votes = Role.CANDIDATE, self.me, set()
+        self.role = Role.CANDIDATE
+        self.voted_for = self.me
+        self._votes = set()
         self._election_at = now + self._election_timeout()
         # The requests wait for the disk. Otherwise we could crash, campaign for the same term with a shorter log, and
         # count votes that were given for the longer one.
@@ -371,16 +388,20 @@ class Raft:
             self._become_leader(now)
 
     def _become_leader(self, now: int) -> None:
-        self.role, self.leader = Role.LEADER, self.me
+        self.role = Role.LEADER
+        self.leader = self.me
         self._track_followers(now)
         self._term_start = self._append()  # committing it commits all entries of earlier terms
-        self._heartbeat_at, self._needs_round = now + self.settings.heartbeat_ns, True
+        self._heartbeat_at = now + self.settings.heartbeat_ns
+        self._needs_round = True
 
     # The follower
 
     def _hear_leader(self, leader: ServerId, round: int, now: int) -> None:
         self._become_follower(now)
-        self.leader, self._heard_at, self._election_at = leader, now, now + self._election_timeout()
+        self._election_at = now + self._election_timeout()
+        self.leader = leader
+        self._heard_at = now
         self._leader_round = max(self._leader_round, round)
 
     def _on_append(self, leader: ServerId, message: Append) -> None:
@@ -390,7 +411,8 @@ class Raft:
         is_match = message.prev_index < log.base or log.term_at(message.prev_index) == message.prev_term
         # No leader of this or an earlier term removes what we have reported to this one. So the disk has lost it.
         if message.match > log.last_index or (not is_match and message.prev_index <= message.match):
-            self.has_lost_data, self.leader = True, None
+            self.has_lost_data = True
+            self.leader = None
             self._held.clear()
             return
         if not is_match:
@@ -482,12 +504,14 @@ class Raft:
             return
         if now >= self._transfer_until:
             self.successor = None
-        self._heartbeat_at, self._needs_round = now + self.settings.heartbeat_ns, True
+        self._heartbeat_at = now + self.settings.heartbeat_ns
+        self._needs_round = True
 
     def _replicate(self, now: int) -> None:
         # Entries are sent while they are written here. That is safe, since we count ourselves only for what is on our
         # disk, and cannot lead this term again after a crash (section 10.2.1).
-        is_new_round, self._needs_round = self._needs_round, False
+        is_new_round = self._needs_round
+        self._needs_round = False
         self._round += is_new_round
         is_due = self._announce_at is not None and now >= self._announce_at
         is_announced = True
@@ -503,7 +527,8 @@ class Raft:
         progress = self.followers.get(sender)
         if progress is None or message.round > self._round:
             return
-        progress.heard_at, progress.round = now, max(progress.round, message.round)
+        progress.heard_at = now
+        progress.round = max(progress.round, message.round)
         if isinstance(message, Rejected):
             self._needs_round |= progress.on_rejected(message, self._round + 1)
         elif isinstance(message, PartReceived):

@@ -17,7 +17,9 @@ class Progress:
     """
 
     def __init__(self, term: int, log: Log, settings: Settings, now: int) -> None:
-        self._term, self._log, self._settings = term, log, settings
+        self._term = term
+        self._log = log
+        self._settings = settings
         self.match = 0  # the follower has the leader's log on disk up to here
         self.round = 0  # the newest that it has answered; 0 until it has answered in this term
         self.heard_at = now  # of its last answer, or of when the leader began to send to it
@@ -58,9 +60,12 @@ class Progress:
         return True
 
     def messages(self, round: int, commit: int, *, at_least_one: bool) -> Iterator[Append | SnapshotPart]:
-        log, settings = self._log, self._settings
+        log = self._log
+        settings = self._settings
         if self._snapshot is None and self._sent < log.base:
-            self._snapshot, self._bytes_sent, self._bytes_received = log.snapshot, 0, 0
+            self._snapshot = log.snapshot
+            self._bytes_sent = 0
+            self._bytes_received = 0
             at_least_one = True  # it may have no bytes
         if (snapshot := self._snapshot) is not None:
             while self._bytes_sent < min(len(snapshot.data), self._bytes_received + settings.in_flight_bytes_max):
@@ -79,7 +84,8 @@ class Progress:
                 yield self._append(round, commit, [])
 
     def _append(self, round: int, commit: int, entries: list[LogEntry]) -> Append:
-        prev_index, prev_term = self._sent, self._log.term_at(self._sent)
+        prev_index = self._sent
+        prev_term = self._log.term_at(prev_index)
         assert prev_term is not None
         self._sent += len(entries)
         self.commit_sent = commit

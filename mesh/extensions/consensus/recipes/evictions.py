@@ -36,7 +36,8 @@ class EvictionWatch:
     """Has a task only while there are holders."""
 
     def __init__(self, backend: Backend, spawn: Callable[[Coroutine[Any, Any, None], str], Any]) -> None:
-        self._backend, self._spawn = backend, spawn
+        self._backend = backend
+        self._spawn = spawn
         self._holders: dict[asyncio.Event, None] = {}
 
     def add(self, renew: asyncio.Event, token: int) -> None:

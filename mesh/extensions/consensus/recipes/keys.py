@@ -21,7 +21,8 @@ from mesh.extensions.consensus.recipes.watch import Feed, KeyWatch
 from mesh.transport.backoff import FULL_JITTER, pause_after
 
 UPDATES_MAX = 100  # attempts of one ``update``
-PAUSE_S, PAUSE_MAX_S = 0.002, 0.25  # at most between them, doubled
+PAUSE_S = 0.002  # at most between them, doubled each time
+PAUSE_MAX_S = 0.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +57,9 @@ class KeyValues:
 
     def __init__(self, service: Callable[[], Service], name: str, values: Any, timeout: float | timedelta) -> None:
         self.name: str = name
-        self._service, self._prefix, self._values = service, prefix_of("kv", name), values
+        self._service = service
+        self._prefix = prefix_of("kv", name)
+        self._values = values
         self._timeout_s = positive_seconds("timeout", timeout)
 
     # -- reading -----------------------------------------------------------------------------------------------------
@@ -90,7 +93,8 @@ class KeyValues:
         page = await read_all(self._service().backend, keys, limit=limit, stale=stale, timeout=self._timeout_s)
         entries = {each.key.removeprefix(self._prefix).decode(errors="replace"): each for each in page.entries}
         found = KeyList({key: decode_value(key, each.value, self._values) for key, each in entries.items()})
-        found.version, found.has_more = page.revision, page.has_more
+        found.version = page.revision
+        found.has_more = page.has_more
         found.versions = {key: each.modified for key, each in entries.items()}
         return found
 
@@ -100,7 +104,8 @@ class KeyValues:
         ``async with kv.watch() as watch`` waits until the watch has begun. To continue in a later run, store
         ``watch.version``. A transaction that you have read only in part is then delivered again.
         """
-        keys, after = Range.of_prefix(self._key(prefix)), None if after is None else _version("after", after)
+        keys = Range.of_prefix(self._key(prefix))
+        after = None if after is None else _version("after", after)
         return KeyWatch(Feed(self._service(), keys, after, self._timeout_s), self._prefix, self._values)
 
     # -- writing -----------------------------------------------------------------------------------------------------

@@ -62,7 +62,9 @@ class Lease:
     """The right to a lock or a leadership, until it is released or lost. ``name`` is that of the lock."""
 
     def __init__(self, claim: Claim, service: Callable[[], Service]) -> None:
-        self._claim, self._service, self._loop = claim, service, asyncio.get_running_loop()
+        self._claim = claim
+        self._service = service
+        self._loop = asyncio.get_running_loop()
         self._process = os.getpid()
         self.name: str = claim.name
 
@@ -151,7 +153,8 @@ class Claim:
     """The lease of one caller of a lock, from before it waits until its release. ``token`` is 0 while it waits."""
 
     def __init__(self, service: Service, name: str, prefix: bytes, ttl_s: float) -> None:
-        self.name, self.token = name, 0
+        self.name = name
+        self.token = 0
         self.lost = LostEvent(self._refresh)
         self.id = service.rng.randrange(1, 2**63)
         self.key = b"%s%016x" % (prefix, self.id)
@@ -168,7 +171,8 @@ class Claim:
         self.around_write: Callable[[Write], Awaitable[Outcome]] = lambda write: write()  # for ``if_held``
         self.before_release: Callable[[], Awaitable[None]] = _nothing
         self.on_lost: Callable[[], None] = lambda: None  # the lock sets it while it waits in the queue
-        self._service, self._ttl_s = service, ttl_s
+        self._service = service
+        self._ttl_s = ttl_s
         self._renewed = service.lease_clock()  # when the last request was sent that the voters have confirmed
         self._cause = ""  # why it was lost
         self.ended = asyncio.Event()  # lost or released

@@ -13,7 +13,9 @@ async def read_all(
 ) -> Page:
     """All entries, or the first ``limit``. ``timeout`` applies to each page."""
     entries: list[StoredKey] = []
-    rest, revision, tries = keys, 0, 1
+    rest = keys
+    revision = 0
+    tries = 1
     while True:
         wanted = PAGE_ENTRIES_MAX if limit is None else min(PAGE_ENTRIES_MAX, limit - len(entries))
         try:
@@ -21,7 +23,10 @@ async def read_all(
         except Compacted:
             if tries == TRIES_MAX:
                 raise
-            entries, rest, revision, tries = [], keys, 0, tries + 1
+            entries = []
+            rest = keys
+            revision = 0
+            tries += 1
             continue
         entries += page.entries
         revision = revision or page.revision

@@ -33,7 +33,8 @@ from mesh.extensions.consensus.recipes.listing import read_all
 from mesh.extensions.consensus.recipes.takeover import Takeover
 from mesh.extensions.consensus.recipes.values import decode_value, pack_value, prefix_of
 
-TTL_MIN_S, TTL_MAX_S = 0.1, 30 * 86_400.0
+TTL_MIN_S = 0.1
+TTL_MAX_S = 30 * 86_400.0
 VALUE_BYTES_MAX = 4096  # each caller reads the values of the whole queue
 TRIES_MAX = 5  # leases in a row that expire before their first renewal; then the time to live is too short
 STEP_MIN_S = 1.0  # a request to the voters gets this long, however little of the caller's timeout is left
@@ -79,7 +80,8 @@ class Lock:
         work: Callable[[], Work | None] = lambda: None,
     ) -> None:
         self.name: str = name
-        self._service, self._prefix = service, prefix_of(kind, name)
+        self._service = service
+        self._prefix = prefix_of(kind, name)
         self._id = f"the {kind} {name!r}"  # is stored in the journals of tasks
         self._work = work
         self._is_leadership = kind == "leader"
@@ -141,7 +143,9 @@ class Lock:
 
     async def _claim(self) -> Claim:
         """Join the queue, and return at its front."""
-        service, tries, what = self._service(), 0, f"acquiring {self.name!r}"
+        service = self._service()
+        tries = 0
+        what = f"acquiring {self.name!r}"
         deadline = service.clock() + self._timeout_s
         blocks = open_blocks()
         while service.admits(blocks):

@@ -39,7 +39,9 @@ class KeyWatch:
     _is_endless = True  # a thread that waits in it does not keep the program running
 
     def __init__(self, feed: Feed, prefix: bytes, values: Any) -> None:
-        self._feed, self._prefix, self._values = feed, prefix, values
+        self._feed = feed
+        self._prefix = prefix
+        self._values = values
 
     @property
     def version(self) -> int | None:
@@ -79,13 +81,17 @@ class Feed:
     """Reads ahead in a task of its own, so that a busy reader keeps up with the history while other keys change."""
 
     def __init__(self, service: Service, keys: Range, after: int | None, timeout_s: float) -> None:
-        self._service, self._keys, self._timeout_s = service, keys, timeout_s
-        self.after, self.is_closed = after, False
+        self._service = service
+        self._keys = keys
+        self._timeout_s = timeout_s
+        self.after = after
+        self.is_closed = False
         self.events: deque[Event] = deque()
         self._size = 0
         self._is_reading = False
         self._error: Exception | None = None
-        self._changed, self._started = asyncio.Event(), asyncio.Event()
+        self._changed = asyncio.Event()
+        self._started = asyncio.Event()
         if after is None:
             service.watches_starting[self._started] = None
         self._start()
@@ -111,7 +117,8 @@ class Feed:
             self._changed.clear()
             await self._changed.wait()
         if self._error is not None and not self.events:
-            error, self._error = self._error, None
+            error = self._error
+            self._error = None
             raise error
 
     def stop(self) -> None:
@@ -120,7 +127,8 @@ class Feed:
         self._on_end()
 
     def _start(self) -> None:
-        self._is_reading, self._error = True, None
+        self._is_reading = True
+        self._error = None
         self._service.on_close[self.stop] = None
         self._task = self._service.spawn(self._read(), "watch of keys")
 

@@ -140,6 +140,6 @@ MUTANTS = {
         "a_leader_that_removes_itself_finishes_the_change",
     ),
     "trusts-its-backup": Mutant(
-        Raft, "_on_append", "= True, None", "= False, None", "a_voter_from_a_backup_stops_when_the_leader_proves_it"
+        Raft, "_on_append", "data = True", "data = False", "a_voter_from_a_backup_stops_when_the_leader_proves_it"
     ),
 }
