@@ -89,7 +89,9 @@ class A2ABackend:
     ) -> None:
         self._check = None if keys is None else create_signature_verifier(_provider(keys), ALGORITHMS)
         self._allow = (allow,) if isinstance(allow, str) else tuple(allow)
-        self._token, self._tls, self._timeout = token, tls, timeout
+        self._token = token
+        self._tls = tls
+        self._timeout = timeout
         self._addresses: dict[str, str] = {}
         self._clients: dict[str, tuple[Client, httpx.AsyncClient, Any]] = {}
         self._tasks: dict[tuple[str, str], str] = {}  # tasks that wait for input, by agent and skill, and by context
@@ -172,7 +174,8 @@ class A2ABackend:
 
         A question is answered by the next turn with the same context and skill. A turn without a context answers none.
         """
-        whole, one = (connection, turn.context), (f"{connection} {skill}", turn.context)
+        whole = (connection, turn.context)
+        one = (f"{connection} {skill}", turn.context)
         position = Position(self._contexts.get(whole, turn.context), self._tasks.pop(one, ""))
         try:
             return await self.ask(connection, turn, skill, position)
@@ -185,7 +188,9 @@ class A2ABackend:
         """Like ``send``, in a conversation that stands at ``position``. It is updated, also if this raises."""
         client, _, card = self._clients[connection]
         message = new_message([to_a2a(each) for each in turn.parts], role=Role.ROLE_USER)
-        message.context_id, message.task_id, position.task_id = position.context, position.task_id, ""
+        message.context_id = position.context
+        message.task_id = position.task_id
+        position.task_id = ""
         if skill:
             message.metadata[SKILL] = skill
         is_mesh = any(each.uri == CONTROL for each in card.capabilities.extensions)
@@ -290,7 +295,8 @@ class _Token(httpx.Auth):
     """Sends the token only to the origin of ``url``, because a card may name another host."""
 
     def __init__(self, url: str, token: Token) -> None:
-        self._origin, self._token = httpx.URL(url), token
+        self._origin = httpx.URL(url)
+        self._token = token
 
     def auth_flow(self, request: Any) -> Any:
         target = request.url

@@ -27,7 +27,8 @@ from mesh.extensions.a2a.task_view import CONTROL
 from mesh.extensions.gateway.base.mesh_access import Offer
 
 BINDINGS = ("JSONRPC", "HTTP+JSON")
-TEXT, DATA = "text/plain", "application/json"
+TEXT = "text/plain"
+DATA = "application/json"
 SCHEMES = {
     "bearer": ("token", SecurityScheme(http_auth_security_scheme=HTTPAuthSecurityScheme(scheme="bearer"))),
     "mtls": ("certificate", SecurityScheme(mtls_security_scheme=MutualTlsSecurityScheme())),

@@ -46,7 +46,8 @@ class Outside(Connection):
 
     def __init__(self, url: str, backend: A2ABackend) -> None:
         super().__init__()
-        self._url, self._backend = url, backend
+        self._url = url
+        self._backend = backend
         self._states: dict[tuple[str, str], ConversationState] = {}  # a call that raises cannot save its own
         self._has_failed = False  # the next check then asks for more than the card, which is often public
 
@@ -65,12 +66,14 @@ class Outside(Connection):
             await self._backend.close()
 
     async def tools(self) -> list[Tool]:
-        has_failed, self._has_failed = self._has_failed, False
+        has_failed = self._has_failed
+        self._has_failed = False
         with self._explained():
             card = await self._backend.read_card(self._url)
             if has_failed or card.security_requirements or not card.skills:
                 await self._backend.probe(self._url)
-        self.name, self.refusals = card.name, [] if card.skills else [NO_SKILLS]
+        self.name = card.name
+        self.refusals = [] if card.skills else [NO_SKILLS]
         return [Tool(each.id, each.description or each.name, TEXT, tags=tuple(each.tags)) for each in card.skills]
 
     async def call(self, tool: Tool, arguments: Any, call: Call) -> Any:
@@ -87,7 +90,8 @@ class Outside(Connection):
                 reply = await self._backend.ask(self._url, turn, tool.name, position)
         finally:
             if call.conversation and (state.turns or position != Position(call.conversation)):
-                contexts, tasks = state.contexts | {agent: position.context}, state.tasks | {skill: position.task_id}
+                contexts = state.contexts | {agent: position.context}
+                tasks = state.tasks | {skill: position.task_id}
                 state = ConversationState(state.turns + 1, bool(position.task_id), contexts, tasks)
                 remember(self._states, key, state)
                 if call.saved is None or saved.turns:  # else another agent uses this conversation too

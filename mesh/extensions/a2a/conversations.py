@@ -142,7 +142,8 @@ def excess(held: Mapping[str, Mapping[str, Any]]) -> dict[str, list[str]]:
 
     Each is the oldest of the caller that has the most. Values of format 2 count as those of one caller.
     """
-    counts, ranked = Counter[str](), list[tuple[int, str, str]]()
+    counts = Counter[str]()
+    ranked: list[tuple[int, str, str]] = []
     for key in sorted(held, key=lambda each: (held[each].get("at", 0), each), reverse=True):
         counts[caller := held[key].get("caller", "")] += 1
         ranked.append((counts[caller], caller, key))

@@ -17,7 +17,8 @@ from mesh.base.loggers import escaping_logger
 from mesh.extensions.a2a.replies import ReplyBuilder
 from mesh.transport.backoff import Backoff
 
-POLL_S, POLL_MAX_S = 0.05, 2.0  # between questions about a task that is not streamed; the pause doubles
+POLL_S = 0.05  # between questions about a task that is not streamed
+POLL_MAX_S = 2.0  # the pause doubles up to this
 LINGER_S = 1.0  # for more events after a task has ended or asked: some agents keep the stream open
 OUTAGE_S = 20.0  # how long questions about a task are repeated while they fail; less than a call's default timeout
 PASSING = (408, 429, 500, 502, 503, 504)  # statuses after which the same request may succeed

@@ -85,7 +85,8 @@ class A2AGateway(Endpoint):
         if grpc is not None:
             known = {each: options.get(each) for each in ("tokens", "tls")}
             callers_of(address=read_address(grpc), no_auth=options.get("no_auth", False), **known)
-        self._grpc, self.grpc_address = grpc, ""
+        self._grpc = grpc
+        self.grpc_address = ""
         self._legacy_cards = legacy_cards
 
     public = CARDS
@@ -134,7 +135,9 @@ class A2AGateway(Endpoint):
 
     async def _card(self, request: Any) -> Any:
         """Serve an agent card. A client without a required token learns only where to send one."""
-        caller, base, target = request.scope[CALLER], public_url(request.scope), request.scope[TARGET]
+        caller = request.scope[CALLER]
+        base = public_url(request.scope)
+        target = request.scope[TARGET]
         offers = {} if caller is None else await RequestInfo(self._node, caller, self.is_known, base, target).offers()
         if caller is not None and target.agent and not offers:
             what = f"no agent {target.agent!r}" + (f" with a skill {target.skill!r}" if target.skill else "")
@@ -150,7 +153,8 @@ class A2AGateway(Endpoint):
         if host in ALL_INTERFACES:
             host = f"[{host}]" if ":" in (host := urlsplit(base).hostname or "") else host
         ways = interfaces(base, target, host + colon + port, with_legacy=with_legacy)
-        name, scheme = target.agent or self._node.mesh_name, self._admission.callers.scheme
+        name = target.agent or self._node.mesh_name
+        scheme = self._admission.callers.scheme
         return signed(self._node, card(name, offers, ways, scheme=scheme, is_one=bool(target.agent)))
 
 
@@ -184,7 +188,8 @@ def _watched(route: Any) -> Any:
 
     async def answer(request: Any) -> Any:
         await prepare(request)
-        answering, leaving = asyncio.create_task(route.endpoint(request)), asyncio.create_task(request.receive())
+        answering = asyncio.create_task(route.endpoint(request))
+        leaving = asyncio.create_task(request.receive())
         try:
             await asyncio.wait((answering, leaving), return_when=asyncio.FIRST_COMPLETED)
         finally:

@@ -45,7 +45,8 @@ class _Admission(grpc.aio.ServerInterceptor):
     """Admits or refuses each call, and counts it while it runs."""
 
     def __init__(self, node: CoreNode, admission: Admission) -> None:
-        self._node, self._admission = node, admission
+        self._node = node
+        self._admission = admission
 
     async def intercept_service(self, continuation: Any, details: Any) -> Any:
         inner = await continuation(details)
@@ -62,11 +63,8 @@ class _Admission(grpc.aio.ServerInterceptor):
                 async for each in inner.unary_stream(request, context):
                     yield each
 
-        make, run = (
-            (grpc.unary_stream_rpc_method_handler, many)
-            if inner.response_streaming
-            else (grpc.unary_unary_rpc_method_handler, one)
-        )
+        make = grpc.unary_stream_rpc_method_handler if inner.response_streaming else grpc.unary_unary_rpc_method_handler
+        run = many if inner.response_streaming else one
         return make(run, inner.request_deserializer, inner.response_serializer)
 
     def _span(self, method: str, context: Any) -> Any:
@@ -107,7 +105,8 @@ class _ContextBuilder(GrpcServerCallContextBuilder):
     """Builds the SDK's context of a call."""
 
     def __init__(self, info: Callable[[Caller], RequestInfo], *, is_legacy: bool = False) -> None:
-        self._info, self._is_legacy = info, is_legacy
+        self._info = info
+        self._is_legacy = is_legacy
 
     def build(self, context: Any) -> Any:
         caller = _caller.get()

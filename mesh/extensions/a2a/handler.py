@@ -47,8 +47,11 @@ class Handler(RequestHandler):
         outbound: Outbound,
         card: Callable[[RequestInfo], Awaitable[Any]],
     ) -> None:
-        self._node, self._card = node, card
-        self._tasks, self._targets, self._outbound = tasks, targets, outbound
+        self._node = node
+        self._card = card
+        self._tasks = tasks
+        self._targets = targets
+        self._outbound = outbound
         self._conversations: dict[str | None, Conversations] = {}  # those of a private namespace are apart
         self.stopping = Stopping()
 
@@ -90,7 +93,8 @@ class Handler(RequestHandler):
     async def on_message_send(self, params: Any, context: Any) -> Any:
         """Answer when the task has ended or asks a question, or with ``return_immediately`` when it exists."""
         async with self._until_stopped(context):
-            offer, config = await self._wanted(params, context), params.configuration
+            offer = await self._wanted(params, context)
+            config = params.configuration
             if offer is not None and not offer.is_task:
                 return await self._call(offer, params, context)
             async with aclosing(self._send(offer, params, context)) as events:
@@ -116,7 +120,8 @@ class Handler(RequestHandler):
                     for each in updates:
                         yield apply_history_length(each, params.configuration) if isinstance(each, Task) else each
         elif offer.streams:
-            access, context_id = info_of(context).access, _context_id(params, context)
+            access = info_of(context).access
+            context_id = _context_id(params, context)
             arguments = arguments_for(offer, params, context, context_id)
             with a2a_errors():
                 access.authorized("capability", offer.name)  # a refusal has its status only before the stream begins
@@ -134,7 +139,8 @@ class Handler(RequestHandler):
 
     async def _call(self, offer: Offer, params: Any, context: Any) -> Any:
         """Return the message with the result of a capability. A repeated message gets the same id."""
-        info, context_id = info_of(context), _context_id(params, context)
+        info = info_of(context)
+        context_id = _context_id(params, context)
         arguments = arguments_for(offer, params, context, context_id)
         with a2a_errors():
             if offer.streams:
@@ -170,7 +176,8 @@ class Handler(RequestHandler):
         self, offer: Offer | None, params: Any, context: Any
     ) -> AsyncGenerator[tuple[TaskHandle, View, list[Any]], None]:
         """Send a message to a new or existing task. Yield the task, then its updates until it ends or asks."""
-        info, config = info_of(context), params.configuration
+        info = info_of(context)
+        config = params.configuration
         target = config.task_push_notification_config if config.HasField("task_push_notification_config") else None
         if offer is None:
             task = await self._named(context, params.message.task_id)
@@ -179,7 +186,9 @@ class Handler(RequestHandler):
             begins = await self._tasks.deliver(task, params, context)
             after = None if begins is None else before
         else:
-            before, after, context_id = 0, None, _context_id(params, context)
+            before = 0
+            after = None
+            context_id = _context_id(params, context)
             arguments = arguments_for(offer, params, context, context_id)
             await self._check_target(context, "", target)
             task = await self._tasks.submit(info, offer, arguments, params.message, context_id)
@@ -236,9 +245,11 @@ class Handler(RequestHandler):
         With the extension and a ``seq`` in the header ``Last-Event-ID``, start from the task as it was at that event.
         This also works for a task that has ended.
         """
-        task, control = await self._named(context, params.id), CONTROL in context.requested_extensions
+        task = await self._named(context, params.id)
+        control = CONTROL in context.requested_extensions
         last = context.state["headers"].get("last-event-id", "") if control else ""
-        after, is_first = int(last) if last.isdecimal() else None, True
+        after = int(last) if last.isdecimal() else None
+        is_first = True
         followed = self._tasks.events(task, control=control, after=after)
         async with aclosing(self._each_until_stopped(context, followed)) as events:
             async for view, updates in events:

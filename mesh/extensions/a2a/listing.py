@@ -36,7 +36,8 @@ async def listed(tasks: Tasks, info: RequestInfo, params: Any) -> Any:
         raise InvalidParamsError("this page token is none that a gateway gave")
     with a2a_errors():
         ids = await info.access.task_ids()
-    slots, views = asyncio.Semaphore(AT_ONCE), {}
+    slots = asyncio.Semaphore(AT_ONCE)
+    views = {}
 
     async def read(id: str) -> None:
         async with slots:

@@ -53,7 +53,8 @@ class Output:
 
     def restart(self) -> None:
         """The function runs again."""
-        self._is_stale, self._expected = True, _joined(self.texts[: self._settled])
+        self._expected = _joined(self.texts[: self._settled])
+        self._is_stale = True
         self._earlier = deque(self._values)
 
     def settle(self) -> None:
@@ -65,7 +66,8 @@ class Output:
 
     def add_text(self, parts: list[Part], step_try: StepTry | None) -> bool:
         """Add to ``texts``. Returns whether they replace the artifact, since it was empty or has lost texts."""
-        count, text = len(self._texts) + len(parts), _joined(parts)
+        count = len(self._texts) + len(parts)
+        text = _joined(parts)
         was_empty = not self._texts
         if self._is_stale:
             del self._texts[self._settled :]

@@ -91,7 +91,8 @@ def _large_floats(value: Any) -> Iterator[float]:
 
 def _read(part: Any) -> tuple[Any, Any]:
     """The data and the metadata of an A2A part."""
-    data, metadata = from_value(part.data), from_value(part.metadata)
+    data = from_value(part.data)
+    metadata = from_value(part.metadata)
     if metadata.pop(EXACT, None) is not None:
         with suppress(TypeError, ValueError, RecursionError):  # another program wrote this key
             exact_data, exact_metadata = _exact_copy(part)

@@ -42,8 +42,11 @@ class Push:
     """Sends the push notifications of one gateway. ``run`` works until it is canceled."""
 
     def __init__(self, node: CoreNode, tasks: Tasks, targets: PushTargets, outbound: Outbound) -> None:
-        self._node, self._tasks, self._targets = node, tasks, targets
-        self._space, self._me = node.space(SPACE), GATEWAY + str(node.id)
+        self._node = node
+        self._tasks = tasks
+        self._targets = targets
+        self._space = node.space(SPACE)
+        self._me = GATEWAY + str(node.id)
         self._http = outbound.client(httpx)
         self._followed: dict[tuple[str, str], asyncio.Task[None]] = {}  # by task and target
 

@@ -29,7 +29,9 @@ class ReplyBuilder:
     """
 
     def __init__(self, on_part: Callable[[Part], None] | None, task_id: str = "", *, is_mesh: bool = False) -> None:
-        self._on_part, self.task_id, self._is_mesh = on_part, task_id, is_mesh
+        self._on_part = on_part
+        self.task_id = task_id
+        self._is_mesh = is_mesh
         self._is_answer = bool(task_id)
         self._artifacts: dict[str | int, list[list[Part]]] = {}  # in the order of their beginning, each in pieces
         self._continued: set[str | int] = set()  # those whose beginning may be from an earlier turn
@@ -45,12 +47,14 @@ class ReplyBuilder:
         is_first = self.is_empty
         if self._has_message:
             self._messages.append(self._raw)
-        self._raw, self.context = event, event.context_id or self.context
+        self._raw = event
+        self.context = event.context_id or self.context
         match type(event).__name__:
             case "Message":
                 self._report(self._read(event.parts))
             case "Task":
-                self.task_id, self._status = event.id, event.status
+                self.task_id = event.id
+                self._status = event.status
                 self._is_status_old = is_first and self._is_answer and self.asks
                 if self._is_mesh and OMITTED in event.metadata:
                     raise RuntimeError(f"the stream broke, and its rest is lost: {event.metadata[OMITTED]}")
@@ -70,7 +74,9 @@ class ReplyBuilder:
                     self._continued.add(key)
                 self._put(key, event.artifact.parts, appends=event.append, are_chunks=self._is_mesh and key == OUTPUT)
             case "TaskStatusUpdateEvent":
-                self.task_id, self._status, self._is_status_old = event.task_id, event.status, False
+                self.task_id = event.task_id
+                self._status = event.status
+                self._is_status_old = False
                 if event.status.state in WORKING and event.status.message.parts:
                     self._messages.append(event.status.message)
                 elif event.status.state == TaskState.TASK_STATE_AUTH_REQUIRED:  # the stream may stay open for long
@@ -85,10 +91,12 @@ class ReplyBuilder:
         if self.is_bare or self.is_left_open:
             self.take(task)
             return
-        own, self._artifacts = self._artifacts, {}
+        own = self._artifacts
+        self._artifacts = {}
         unnamed = [_parts_of(pieces) for key, pieces in own.items() if isinstance(key, int)]
         for place, artifact in enumerate(task.artifacts):
-            key, parts = artifact.artifact_id or -1 - place, [*map(from_a2a, artifact.parts)]
+            key = artifact.artifact_id or -1 - place
+            parts = [*map(from_a2a, artifact.parts)]
             if key in own and (key not in self._continued or parts == _parts_of(own[key])):
                 self._artifacts[key] = own[key]
             elif parts not in unnamed:
@@ -97,7 +105,8 @@ class ReplyBuilder:
 
     def _put(self, key: str | int, given: Iterable[Any], *, appends: bool = False, are_chunks: bool) -> None:
         """The first new part continues the last piece. Each further one begins a piece, unless they ``are_chunks``."""
-        pieces, new = self._artifacts.setdefault(key, [[]]), self._read(given)
+        pieces = self._artifacts.setdefault(key, [[]])
+        new = self._read(given)
         if not appends:
             if self._shape == "value" and str(key).partition("-")[0] == OUTPUT and new == [*EMPTIED]:
                 new = []  # a task in a mesh has withdrawn this output
@@ -189,7 +198,8 @@ class ReplyBuilder:
         pieces = self._pieces + ([[from_a2a(each)] for each in self._raw.parts] if self._has_message else [])
         if self._status is None:
             return Reply.of_pieces([*([each] for each in self._earlier()), *pieces], self._raw)
-        state, last = self._status.state, [*map(from_a2a, self._status.message.parts)]
+        state = self._status.state
+        last = [*map(from_a2a, self._status.message.parts)]
         if state not in {TaskState.TASK_STATE_COMPLETED, *ASKING, *WORKING}:
             earlier = self._earlier()
             bare = f"the task is {TaskState.Name(state)}" + (f", after: {describe(earlier[-1:])}" if earlier else "")

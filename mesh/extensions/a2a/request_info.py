@@ -28,7 +28,8 @@ from mesh.extensions.http.callers import ANYONE, Caller
 from mesh.extensions.http.proxies import public_url
 from mesh.extensions.http.request_checks import CALLER
 
-VERSION, LEGACY = "1.0", "0.3"  # of the protocol A2A
+VERSION = "1.0"  # of the protocol A2A
+LEGACY = "0.3"  # its earlier version
 SKILL = "skill"  # in a message's metadata: which of the agent's skills is meant
 TARGET = "gossamer.a2a_target"  # the key of the ``Target`` in a request's scope
 PATH = re.compile(r"(?:/agents/([^/]+)(?:/skills/([^/]+))?)?(/.*|)", re.DOTALL)
@@ -128,7 +129,9 @@ class ContextBuilder(ServerCallContextBuilder):
         self._is_known = is_known
 
     def build(self, request: Any) -> Any:
-        scope, headers, version = request.scope, dict(request.headers), version_of(request)
+        scope = request.scope
+        headers = dict(request.headers)
+        version = version_of(request)
         if version not in ("", VERSION, LEGACY):
             raise VersionNotSupportedError(f"A2A {version!r:.40} is not supported here; use {VERSION} or {LEGACY}")
         check_request(request)
@@ -160,7 +163,8 @@ async def wanted(info: RequestInfo, params: Any) -> Offer:
     """Return the skill that a message names, or the only one. Raises an ``A2AError``."""
     named = str(next((each[SKILL] for each in (params.message.metadata, params.metadata) if SKILL in each), ""))
     offers = await info.offers()
-    name, agents = named and as_word(named), {each.agents for each in offers.values()}
+    name = named and as_word(named)
+    agents = {each.agents for each in offers.values()}
     if not offers or (name and name not in offers and info.target.skill in ("", name)):
         _check_agents(info, name or info.target.skill, has_others=bool(offers))
     if name not in offers and len(agents) == 1 and all(map(takes_messages, offers.values())):

@@ -28,7 +28,8 @@ from mesh.extensions.gateway.base.task_owners import Origin, Scope
 from mesh.extensions.gateway.base.values import to_reply, with_parts
 from mesh.messaging.content.received import Request
 
-PREFIX, REQUEST = "stream-", "mesh/a2a-stream"
+PREFIX = "stream-"
+REQUEST = "mesh/a2a-stream"
 NODE_CHARS = 16  # of the node's id, in that of a task
 ASK_S = 10.0  # for an answer of that node
 ENDED_MAX = 100  # ended streams that a node remembers; the oldest is forgotten
@@ -126,7 +127,8 @@ class StreamsExtension(Extension):
 
     async def task(self, scope: Scope, id: str, *, cancel: bool = False) -> Any:
         """Return the task of a stream, from the node that holds it."""
-        wanted, found = Wanted(id, scope, cancel), None
+        wanted = Wanted(id, scope, cancel)
+        found = None
         holder = next((each for each in self.context.peers if id.startswith(PREFIX + str(each)[:NODE_CHARS])), None)
         if holder == self.context.id:
             found = self._find(wanted)

@@ -39,7 +39,8 @@ STATES = {
 ENDED = frozenset({STATES[each] for each in ("completed", "failed", "canceled", "rejected")})
 ASKING = frozenset({TaskState.TASK_STATE_INPUT_REQUIRED, TaskState.TASK_STATE_AUTH_REQUIRED})
 BETWEEN_RUNS = frozenset({"pending", "retrying", "recovering", "failed"})  # the function runs again after these
-OUTPUT, RESULT = "output", "result"  # artifacts: the text that it emitted, and its result
+OUTPUT = "output"  # the artifact with the text that a task has emitted
+RESULT = "result"  # the artifact with its result
 EMPTIED = (Part(text=""),)  # what is left of output that was withdrawn
 SHAPE = "gossamer.shape"  # in the metadata of the task of a stream: see ``Reply.shape``
 OMITTED = "omitted"  # in the same place: why the task has no artifact
@@ -59,12 +60,15 @@ class View:
     """
 
     def __init__(self, id: str, context_id: str, history: list[Any], result: Schema, *, control: bool = False) -> None:
-        self._fragments, self._result = Fragments(), result
+        self._fragments = Fragments()
+        self._result = result
         self.question = ""  # the name of the last one that was shown
         self.takes_answer = False  # to that one; an executor reports earlier that it asks, and may then continue alone
         self._ids = {"task_id": id, "context_id": context_id}
         self._control = control
-        self.seq, self.state, self._has_begun = 0, TaskState.TASK_STATE_SUBMITTED, False
+        self.seq = 0
+        self.state = TaskState.TASK_STATE_SUBMITTED
+        self._has_begun = False
         self._task = Task(id=id, context_id=context_id, history=history, status=TaskStatus(state=self.state))
         self._attempts = self._epoch = 0
         self._last_text: Any = None
@@ -95,7 +99,8 @@ class View:
 
     def changes_from(self, other: View) -> list[Any]:
         """Return the updates for a client that has followed another history. A2A cannot remove an artifact."""
-        new, old = self._task, other._task
+        new = self._task
+        old = other._task
         fields = {**self._ids, "metadata": {CONTROL: self._phase(self._last)} if self._control else None}
         changed = [each for each in new.artifacts if each not in old.artifacts]
         updates = [TaskArtifactUpdateEvent(artifact=each, **fields) for each in changed]
@@ -106,14 +111,17 @@ class View:
 
         Unless the task ``may_end``, a final state that an executor reports waits for the end of the task.
         """
-        value, was_asking = self._fragments.join(event.value), self.is_asking
+        value = self._fragments.join(event.value)
+        was_asking = self.is_asking
         raw = unpacked(value)
         dropped = self._drop_failed_tries(event)
         self._follow_runs(event)
         if not may_end and isinstance(raw, Task | TaskStatusUpdateEvent) and raw.status.state in ENDED:
-            self._held_end, updates = raw, []
+            self._held_end = raw
+            updates = []
         elif self._held_end is not None and STATES.get(event.state) in ENDED:
-            self._held_end, updates = None, self._executor(event, self._held_end)
+            updates = self._executor(event, self._held_end)
+            self._held_end = None
         elif value is None and event.value is not None:
             updates = []
         elif self.has_executor_event or raw is not None:
@@ -128,7 +136,8 @@ class View:
         updates = [*dropped, *updates]
         if self._control and not updates and not self._executor_ended:
             updates = [TaskStatusUpdateEvent(status=self._task.status, **self._ids)]
-        self.seq, self._epoch = event.seq, event.epoch
+        self.seq = event.seq
+        self._epoch = event.epoch
         for each in (*updates, self._task):
             if self._control:
                 each.metadata[CONTROL] = self._phase(event)
@@ -151,23 +160,27 @@ class View:
 
     def _follow_runs(self, event: Any) -> None:
         """Note where the function begins again, and where it has recorded something."""
-        last, self._last = self._last, event
+        last = self._last
+        self._last = event
         if last is None or event.state in BETWEEN_RUNS:
             return
         if event.epoch != self._epoch or last.state in BETWEEN_RUNS:
             self._output.restart()
-            self._is_turn_stale, self._held_end = True, None
+            self._is_turn_stale = True
+            self._held_end = None
         elif not event.is_report:
             self._output.settle()
 
     def _executor(self, event: Any, raw: Any) -> list[Any]:
         """Apply an event of a task with an ``AgentExecutor``, which reports the task's state itself."""
-        is_first, self.has_executor_event = not self.has_executor_event, True
+        is_first = not self.has_executor_event
+        self.has_executor_event = True
         if is_answer(event) and (isinstance(raw, Message) or (raw is None and self.takes_answer)):
             add_message(self._task, self._message(Role.ROLE_USER, to_parts(value_of(event))) if raw is None else raw)
             return [self._reach(TaskState.TASK_STATE_WORKING)]
         if isinstance(raw, Message):
-            self.message, raw.context_id = raw, self._ids["context_id"]
+            self.message = raw
+            raw.context_id = self._ids["context_id"]
             return [self._reach(TaskState.TASK_STATE_COMPLETED, raw)]
         if raw is None:
             return self._beside_executor(event)
@@ -177,12 +190,14 @@ class View:
         self._is_turn_stale = False
         if event.question is not None:
             self._finished = [deepcopy(each) for each in self._task.artifacts]
-            self.question, self.takes_answer = event.text, True
+            self.question = event.text
+            self.takes_answer = True
             if raw.status == self._task.status:
                 return []  # it has reported that during its turn
         apply_event(self._task, raw)
         if not isinstance(raw, TaskArtifactUpdateEvent):
-            self.state, self._has_own_time = raw.status.state, raw.status.HasField("timestamp")
+            self.state = raw.status.state
+            self._has_own_time = raw.status.HasField("timestamp")
             self._executor_ended = self.is_over
         if isinstance(raw, Task) and not is_first:  # another node has begun the turn again
             return [TaskStatusUpdateEvent(status=raw.status, **self._ids)]
@@ -201,12 +216,15 @@ class View:
     def _reach(self, state: Any, message: Any = None) -> Any:
         update = TaskStatusUpdateEvent(status=status(state, message), **self._ids)
         apply_event(self._task, update)
-        self.state, self.takes_answer, self._has_own_time = state, False, False
+        self.state = state
+        self.takes_answer = False
+        self._has_own_time = False
         return update
 
     def _mesh(self, event: Any) -> list[Any]:
         """Apply an event of a native task."""
-        was_asking, before = self.is_asking, self.state
+        was_asking = self.is_asking
+        before = self.state
         self._has_begun = self._has_begun or event.state != "pending"
         self.state = STATES.get(event.state, TaskState.TASK_STATE_WORKING)
         if event.state == "pending" and self._has_begun:
@@ -289,10 +307,12 @@ class View:
 def apply_event(task: Any, event: Any) -> None:
     """Change ``task`` by an event of an executor, as the SDK's server does. The event gets the ids of the task."""
     if isinstance(event, Task):
-        event.id, event.context_id = task.id, task.context_id
+        event.id = task.id
+        event.context_id = task.context_id
         task.CopyFrom(event)
         return
-    event.task_id, event.context_id = task.id, task.context_id
+    event.task_id = task.id
+    event.context_id = task.context_id
     if isinstance(event, TaskArtifactUpdateEvent):
         append_artifact_to_task(task, event)
         return
@@ -309,7 +329,8 @@ def add_message(task: Any, message: Any) -> None:
         task.history.append(task.status.message)
         task.status.ClearField("message")
     task.history.append(message)
-    task.history[-1].task_id, task.history[-1].context_id = task.id, task.context_id
+    task.history[-1].task_id = task.id
+    task.history[-1].context_id = task.context_id
 
 
 def status(state: Any, message: Any = None) -> Any:

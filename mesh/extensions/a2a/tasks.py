@@ -106,18 +106,21 @@ class Tasks:
         """
         result = await NodeAccess(self._node, task.known.task.namespace).result_schema(task)
         new_view = partial(View, task.id, context_of(task), history_of(task), result, control=control)
-        view, shown = new_view(), None
+        view = new_view()
+        shown = None
         first = task.known.seq if after is None else min(after, task.known.seq)
         with a2a_errors():
             async with aclosing(task.events()) as events:
                 async for event in events:
                     if event.seq <= view.seq:
-                        view, first = new_view(), task.known.seq
+                        view = new_view()
+                        first = task.known.seq
                     updates = view.take(event, may_end=task.known.is_over or not task.missing_keepers())
                     if view is not shown:
                         if event.seq < min(first, task.known.seq) or (not shown and begins and not begins(view)):
                             continue
-                        updates, shown = view.changes_from(shown) if shown else [snapshot(view, task)], view
+                        updates = view.changes_from(shown) if shown else [snapshot(view, task)]
+                        shown = view
                     yield view, updates
         if view is not shown:
             yield view, [snapshot(view, task)]
@@ -147,10 +150,12 @@ class Tasks:
 
         Returns where the response begins, or None if the task already had this message.
         """
-        info, message = info_of(context), params.message
+        info = info_of(context)
+        message = params.message
         if message.context_id and message.context_id != context_of(task):
             raise InvalidParamsError(f"the task {task.id} belongs to another context than {message.context_id!r}")
-        command, before = from_value(message.metadata).get(CONTROL), task.known.seq
+        command = from_value(message.metadata).get(CONTROL)
+        before = task.known.seq
         with a2a_errors(UnsupportedOperationError), info.access.authorized("task", task.known.task.name):
             if isinstance(command, dict) and command.get("do") in COMMANDS:
                 await getattr(task, command["do"])(by=info.caller.name)
@@ -171,7 +176,8 @@ class Tasks:
 
 async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begins:
     """Answer the question that the task shows, by its name: if it is closed meanwhile, no later one is answered."""
-    status, before = task.known, task.known.seq
+    status = task.known
+    before = status.seq
     if (asked := status.next_question or next(reversed(status.question_records.own.values()), None)) is None:
         raise NotAsked(task.id)
     if unpacked(asked.data) is not None:

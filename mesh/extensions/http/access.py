@@ -46,7 +46,8 @@ class Access:
         option: str = "--web",
     ) -> None:
         self._option = option  # for the remedies in errors
-        self.tls, self._is_local = tls, is_loopback(address)
+        self.tls = tls
+        self._is_local = is_loopback(address)
         callers: Callers = Anyone()
         if tokens is not None:
             callers = Tokens.read(tokens)

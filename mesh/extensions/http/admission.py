@@ -22,14 +22,16 @@ class Refused(Exception):
 
     def __init__(self, status: int, text: str, headers: Mapping[str, str] | None = None) -> None:
         super().__init__(text)
-        self.status, self.headers = status, headers or {}
+        self.status = status
+        self.headers = headers or {}
 
 
 class Admission:
     """Authenticates callers, and enforces their limits."""
 
     def __init__(self, callers: Callers, limits: Limits | None = None) -> None:
-        self.callers, self.limits = callers, limits or Limits(body_bytes_max=REQUEST_BYTES_MAX)
+        self.callers = callers
+        self.limits = limits or Limits(body_bytes_max=REQUEST_BYTES_MAX)
         self._open: Counter[str] = Counter()
         self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()  # tokens left, and the time of that count
 
@@ -71,7 +73,8 @@ class Admission:
 
     def _count(self, who: str) -> None:
         """Charge a request to the rate of ``who``. Raises ``Refused`` if it exceeds a limit."""
-        now, limits = asyncio.get_running_loop().time(), self.limits
+        now = asyncio.get_running_loop().time()
+        limits = self.limits
         left, then = self._buckets.pop(who, (float(limits.burst), now))
         left = min(float(limits.burst), left + (now - then) * limits.requests_per_s)
         self._buckets[who] = (left - 1.0 if left >= 1.0 else left, now)

@@ -83,7 +83,8 @@ class Tokens:
         if not (token := bearer_token(headers)):
             return None
         if self._file is not None and (holders := self._file.current()) is not self._holders:
-            self._holders, self._callers = holders, {_digest(key): Caller(*each) for key, each in holders.items()}
+            self._callers = {_digest(key): Caller(*holder) for key, holder in holders.items()}
+            self._holders = holders
         if (caller := self._callers.get(_digest(token))) is None:
             self._refusals.add(f"its token is not known (from {(scope.get('client') or ('?',))[0]})")
         return caller

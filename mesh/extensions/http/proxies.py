@@ -97,7 +97,8 @@ class Proxies:
             is_read = name == "proto" or self.trusts(peer)  # a client gains nothing by claiming TLS
             return headers.get(f"x-forwarded-{name}", "").partition(",")[0].strip() if is_read else ""
 
-        host, port = forwarded("host").lower(), forwarded("port")
+        host = forwarded("host").lower()
+        port = forwarded("port")
         if not host or (hosts is not None and without_port(host) not in hosts):
             host = headers.get("host", "").lower()
         if host == without_port(host) and port not in ("", "80", "443"):

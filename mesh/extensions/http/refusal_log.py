@@ -26,11 +26,13 @@ class RefusalLog:
     def add(self, cause: str) -> None:
         """Report one refusal. ``cause`` may contain text of the client."""
         if (now := self._clock()) - self._began >= PERIOD_S:
-            self._began, self._logged = now, set()
+            self._began = now
+            self._logged = set()
         cause = "".join(each if each.isprintable() else "?" for each in cause[:CAUSE_CHARS_MAX])
         if cause in self._logged or len(self._logged) >= LINES_MAX:
             self._omitted += 1
             return
         self._logged.add(cause)
-        omitted, self._omitted = self._omitted, 0
+        omitted = self._omitted
+        self._omitted = 0
         log.warning("a request was refused: %s%s", cause, f" ({omitted} more were not logged)" if omitted else "")

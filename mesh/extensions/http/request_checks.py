@@ -27,7 +27,9 @@ CALLER = "gossamer.caller"  # the key of the ``Caller`` in a request's scope
 LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
 JSON = ("application/json", "application/a2a+json")
 BODY_S = 30.0  # time limit for a body to arrive
-DISCARD_BYTES_MAX, DISCARD_S = 64 << 20, 10.0  # of a refused body; then its client may see only a closed connection
+# The limits for reading a refused body. Beyond them, its client may see only a closed connection.
+DISCARD_BYTES_MAX = 64 << 20
+DISCARD_S = 10.0
 CLOSE = {"connection": "close"}  # the rest of the body may not be read
 
 log = escaping_logger("gossamer.gateway")
@@ -42,8 +44,10 @@ class _Exchange:
     """One request and its response, and how far each has got."""
 
     def __init__(self, receive: Receive, send: Send) -> None:
-        self._receive, self._send = receive, send
-        self.has_more, self.is_answered = True, False
+        self._receive = receive
+        self._send = send
+        self.has_more = True
+        self.is_answered = False
 
     async def read(self) -> bytes:
         """Return the next piece of the body."""
@@ -57,7 +61,8 @@ class _Exchange:
 
     async def answer(self, status: int, value: Any, headers: Mapping[str, str]) -> None:
         """Send a response, and discard the rest of the body: closing with unread data would destroy the response."""
-        body, discarded = json.dumps(value).encode(), 0
+        body = json.dumps(value).encode()
+        discarded = 0
         fields = {"content-type": "application/json", "content-length": str(len(body)), **headers}
         raw = [(key.encode(), text.encode()) for key, text in fields.items()]
         await self.send({"type": "http.response.start", "status": status, "headers": raw})
@@ -85,11 +90,15 @@ class RequestChecks:
         self, app: App, admission: Admission, *, hosts: Iterable[str] = LOOPBACK_HOSTS, public: Iterable[str] = (),
         explain: Explain = plain, proxies: Proxies | None = None, resource: str = "",
     ) -> None:  # fmt: skip
-        self._app, self._admission, self._explain = app, admission, explain
-        self._proxies, callers = proxies or Proxies(), admission.callers
+        self._app = app
+        self._admission = admission
+        self._explain = explain
+        self._proxies = proxies or Proxies()
+        callers = admission.callers
         self._metadata = ResourceMetadata(callers, resource) if isinstance(callers, IssuedTokens) else None
         self._own_hosts = frozenset([without_port(self._proxies.fixed.host)] if self._proxies.fixed else [])
-        self._hosts, self._public = self._own_hosts | {without_port(each) for each in hosts}, tuple(public)
+        self._hosts = self._own_hosts | {without_port(host) for host in hosts}
+        self._public = tuple(public)
         self._refusals = RefusalLog()
         self._has_warned = False
 
@@ -98,7 +107,9 @@ class RequestChecks:
             if scope["type"] == "lifespan":
                 await self._app(scope, receive, send)
             return
-        headers, path, exchange = _headers(scope), scope["path"], _Exchange(receive, send)
+        headers = _headers(scope)
+        path = scope["path"]
+        exchange = _Exchange(receive, send)
         try:
             path = self._locate(scope, headers)
             self._check_origin(headers)
@@ -161,7 +172,9 @@ class RequestChecks:
 
     def _check_origin(self, headers: dict[str, str]) -> None:
         """Refuse a request that is for another host, or that a web page of another site sent."""
-        scheme, host, hosts = self._admission.callers.scheme, without_port(headers.get("host", "")), self._hosts
+        scheme = self._admission.callers.scheme
+        host = without_port(headers.get("host", ""))
+        hosts = self._hosts
         if scheme == Certificates.scheme:
             hosts = self._own_hosts | {host}  # browsers send certificates by themselves; TLS has checked the host
         elif scheme:
@@ -173,7 +186,8 @@ class RequestChecks:
 
     async def _read(self, headers: dict[str, str], exchange: _Exchange) -> bytes:
         """The whole body."""
-        limit, parts = self._admission.limits.body_bytes_max, bytearray()
+        limit = self._admission.limits.body_bytes_max
+        parts = bytearray()
         length = headers.get("content-length", "")
         is_too_long = length.isdecimal() and int(length) > limit
         try:
@@ -202,16 +216,20 @@ def _headers(scope: Scope) -> dict[str, str]:
     """Return the headers by name. A proxy may append to a forwarded header by adding another line of that name."""
     found: dict[str, str] = {}
     for key, raw in scope["headers"]:
-        name, value = key.decode("latin-1").lower(), raw.decode("latin-1")
+        name = key.decode("latin-1").lower()
+        value = raw.decode("latin-1")
         found[name] = f"{found[name]},{value}" if name in found and name in FORWARDED else value
     return found
 
 
 def _rewrite(scope: Scope, address: PublicAddress, path: str) -> None:
     """Make ``scope`` that of a request for ``path`` at ``address``."""
-    scope[PUBLIC_URL], scope["scheme"], scope["root_path"] = str(address), address.scheme, unquote(address.prefix)
+    scope[PUBLIC_URL] = str(address)
+    scope["scheme"] = address.scheme
+    scope["root_path"] = unquote(address.prefix)
     if (whole := scope["root_path"] + path) != scope["path"]:
-        scope["path"], scope["raw_path"] = whole, quote(whole).encode()
+        scope["raw_path"] = quote(whole).encode()
+        scope["path"] = whole
     scope["headers"] = [(b"host", address.host.encode()), *(each for each in scope["headers"] if each[0] != b"host")]
 
 

@@ -42,7 +42,8 @@ class Tls:
 
     def __init__(self, certificate: File, key: File | None = None, *, clients: File | None = None) -> None:
         self._files = certificate, key, clients
-        self._versions, self._latest = self._stat_files(), self
+        self._versions = self._stat_files()
+        self._latest = self
         self.chain = _read(certificate)
         self.key = self.chain if key is None else _read(key)
         own, *_ = _certificates(self.chain, certificate)

@@ -38,7 +38,8 @@ def parse(raw: bytes) -> Content:
         return Content(problems=[f"it has more than {FILE_BYTES_MAX} bytes: is it the right file?"])
     is_wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = raw.decode("utf-16" if is_wide else "utf-8", "replace")  # a comment may have any encoding
-    lines, content = text.splitlines(), Content()
+    lines = text.splitlines()
+    content = Content()
     has_end = text.endswith(("\n", "\r"))
     first: dict[str, tuple[int, tuple[str, str]]] = {}  # the first line of each token, and its holder there
     unclear = set()
@@ -50,7 +51,9 @@ def parse(raw: bytes) -> Content:
         if problem := _problem(words):
             content.problems.append(f"line {number}: {problem}")
             continue
-        token, name, namespace = (*words, *(name_of(words[0]), "default")[len(words) - 1 :])
+        token = words[0]
+        name = words[1] if len(words) > 1 else name_of(token)
+        namespace = words[2] if len(words) > 2 else "default"
         if len(words) == 1:
             content.former_names[name] = f"caller-{number}"
         earlier, holder = first.setdefault(token, (number, (name, namespace)))
@@ -93,7 +96,8 @@ class TokenFile:
     """
 
     def __init__(self, path: Path) -> None:
-        self._path, self._raw = path.absolute(), _read(path)
+        self._path = path.absolute()
+        self._raw = _read(path)
         self._content = parse(self._raw)
         if self._content.problems:
             raise ValueError(f"{path}, {self._content.problems[0]}")
@@ -101,7 +105,8 @@ class TokenFile:
         self.former_names = self._content.former_names
         self._is_followed = path.is_file()  # a pipe can be read only once
         self._version: tuple[int, ...] = ()
-        self._seen_at, self._is_settled = 0.0, False
+        self._seen_at = 0.0
+        self._is_settled = False
 
     def current(self) -> Holders:
         """Return the tokens. It is the same object as long as they do not change."""
@@ -109,7 +114,9 @@ class TokenFile:
             return self._holders
         version, changed_at = self._stat()
         if version != self._version:
-            self._version, self._seen_at, self._is_settled = version, time.monotonic(), False
+            self._version = version
+            self._seen_at = time.monotonic()
+            self._is_settled = False
         if not self._is_settled:  # until then it is read each time: two quick writes can have the same time stamp
             self._is_settled = max(time.time() - changed_at, time.monotonic() - self._seen_at) >= WRITE_S
             self._load()
@@ -127,10 +134,12 @@ class TokenFile:
         try:
             raw = _read(self._path)
         except OSError as failed:
-            self._raw, self._content = b"", Content(problems=[f"it cannot be read: {failed.strerror}"])
+            self._raw = b""
+            self._content = Content(problems=[f"it cannot be read: {failed.strerror}"])
         else:
             if raw != self._raw or not raw:
-                self._raw, self._content = raw, parse(raw)
+                self._content = parse(raw)
+                self._raw = raw
         content = self._content
         if content.is_whole or self._is_settled:
             holders = content.holders | content.open_line

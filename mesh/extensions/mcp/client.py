@@ -64,7 +64,8 @@ async def import_mcp(
     elif env is not None or cwd is not None:
         raise ValueError("env and cwd are only for a command, and this is the URL of a server: leave them out")
     else:
-        way, where = Web(server, token, allow, tls), without_secrets(server)
+        way = Web(server, token, allow, tls)
+        where = without_secrets(server)
     return await Imported(node, where, partial(_connected, way), prefix).add(name, namespace, "mcp", tools)
 
 
@@ -95,7 +96,8 @@ class Session(Connection):
 
     def __init__(self, way: Process | Web) -> None:
         super().__init__()
-        self._way, self._version = way, ""
+        self._way = way
+        self._version = ""
         self._requests = OpenRequests()
 
     @asynccontextmanager
@@ -241,7 +243,9 @@ class _Incoming(_Wrapped):
 
     def __init__(self, stream: Any, read: Callable[[Any], list[Any]], on_end: Callable[[], None]) -> None:
         super().__init__(stream)
-        self._read, self._on_end, self._ready = read, on_end, deque[Any]()
+        self._read = read
+        self._on_end = on_end
+        self._ready: deque[Any] = deque()
 
     def __aiter__(self) -> Any:
         return self

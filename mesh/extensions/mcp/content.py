@@ -21,7 +21,8 @@ from mesh.extensions.gateway.base.values import DECLARED, is_file, parts_in, to_
 from mesh.messaging.content.part import Part
 
 # A tool takes and returns an object, so any other value is wrapped in such a field.
-WRAPPED, ARGUMENT = "result", "value"
+WRAPPED = "result"
+ARGUMENT = "value"
 URI = "mcp.uri"  # in the metadata of a part: the address of an embedded resource
 HINTS = ("read_only", "destructive", "open_world")  # of a tool, as in ``Capability.hints``
 MESSAGE_CHARS_MAX = 1000  # of the text in a progress notification
@@ -62,7 +63,8 @@ def _with_files(value: Any, options: list[Schema], root: Schema) -> Any:
         with suppress(KeyError, TypeError, ValueError):
             return value | {"raw": base64.b64decode(value["raw"], validate=True)}
         return value
-    fields, other = schema.get("properties", {}), schema.get("additionalProperties")
+    fields = schema.get("properties", {})
+    other = schema.get("additionalProperties")
     return {key: _with_files(each, options_of(fields.get(key, other), root), root) for key, each in value.items()}
 
 
@@ -162,7 +164,8 @@ def failure(text: str) -> types.CallToolResult:
 
 def reason(failed: Exception) -> str:
     """The text of an error, with the remedy that errors of commands keep apart."""
-    text, remedy = str(failed) or type(failed).__name__, getattr(failed, "remedy", "")
+    text = str(failed) or type(failed).__name__
+    remedy = getattr(failed, "remedy", "")
     return text if remedy in text else f"{text}; {remedy}"
 
 
@@ -275,7 +278,8 @@ def from_error(result: types.CallToolResult) -> str:
 
 
 def _whole(result: types.CallToolResult) -> str:
-    parts, data = [from_content(each) for each in result.content], result.structured_content
+    parts = [from_content(each) for each in result.content]
+    data = result.structured_content
     if data not in (None, {}) and _canonical(json.dumps(data)) not in {_canonical(each.text or "") for each in parts}:
         parts.append(Part(data=data))
     return describe(parts)

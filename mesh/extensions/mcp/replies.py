@@ -45,7 +45,8 @@ async def all_tools(fetch: Callable[[str | None], Awaitable[types.ListToolsResul
 
 def valid_tools(page: dict[str, Any], version: str) -> tuple[list[Any], list[str]]:
     """Return the tools of a page that the SDK accepts, and why it refuses the others. One would spoil the page."""
-    valid, refusals = [], []
+    valid = []
+    refusals = []
     for tool in map(_with_input_type, page["tools"]):
         try:
             validate_server_result("tools/list", version, {**page, "tools": [tool]})
@@ -93,11 +94,13 @@ def _reply_in_text(line: str) -> types.JSONRPCResponse | types.JSONRPCError | No
 def _as_reply(message: Any) -> types.JSONRPCResponse | types.JSONRPCError | None:
     if not isinstance(message, dict) or "jsonrpc" not in message or "method" in message:
         return None
-    id, text = message.get("id"), json.dumps(message)
+    id = message.get("id")
+    text = json.dumps(message)
     if type(id) not in (int, str):
         if message.keys().isdisjoint(("result", "error")):
             return None
-        id, text = None, json.dumps(message | {"id": None})
+        id = None
+        text = json.dumps(message | {"id": None})
     with suppress(ValidationError):
         return (types.JSONRPCError if message.get("error") else types.JSONRPCResponse).model_validate_json(text)
     return invalid_reply(id, text)

@@ -87,7 +87,8 @@ class ToolServer:
             return failure(reason(failed))
 
     async def _run(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
-        access, given = self._access(ctx.request), params.arguments or {}
+        access = self._access(ctx.request)
+        given = params.arguments or {}
         if params.request_state is not None:
             return await TaskCall(ctx, access, self._stopping).resume(params.request_state, params.input_responses)
         offers = await access.offers()

@@ -42,7 +42,8 @@ from mesh.messaging.content.part import Part
 from mesh.transport.tasks import start_later
 
 CANCEL_S = 15.0  # longer than a cancel waits for a majority
-CANCEL_AGAIN_S, CANCEL_MAX_S = 1.0, 3600.0  # between attempts, and for all; a longer outage has an operator
+CANCEL_AGAIN_S = 1.0  # between attempts
+CANCEL_MAX_S = 3600.0  # for all attempts; a longer outage has an operator
 CANCELS_MAX = 1000  # that are repeated at a time; further ones are given up after ``CANCEL_S``
 REFUSALS = frozenset({"TaskOver", "UnknownTask", "AccessDenied"})  # by name, as the control socket reports them
 ENDED = frozenset({"completed", "failed", "canceled", "rejected"})
@@ -145,7 +146,8 @@ class TaskCall:
         if not given.wait and "answer" not in arguments:
             return failure("the argument `answer` is missing; nothing was sent to the task")
         check_size(given.answer, "the answer")
-        self._id, self._after = given.task, given.after or 0
+        self._id = given.task
+        self._after = given.after or 0
         result, questions = await self._look_up()
         if not given.wait:
             question = given.question
@@ -184,7 +186,9 @@ class TaskCall:
             last = msgspec.json.decode(state, type=Round)
         except msgspec.DecodeError:
             raise MCPError(types.INVALID_PARAMS, "requestState is not from this server; send it unchanged") from None
-        self._id, self._after, self._rounds = last.task, last.after, last.number
+        self._id = last.task
+        self._after = last.after
+        self._rounds = last.number
         try:
             self.tool = ToolNames(await self.access.offers()).answer
             result, questions = await self._look_up()
@@ -232,7 +236,8 @@ class TaskCall:
         async with self._heartbeat(), aclosing(self.access.events(self._id)) as events:
             async for event in events:
                 if last is not None and event.seq <= last.seq:  # a majority has replaced what came before
-                    files, self._after = _Files(), 0
+                    files = _Files()
+                    self._after = 0
                 last = event
                 files.add(last, emitted := _emitted(last))
                 if last.seq <= self._after:
@@ -305,7 +310,8 @@ class TaskCall:
 
     async def _ask(self, questions: list[Question]) -> Result | None:
         """Ask the user the first question, in a form if possible. None: the task has got the answer."""
-        question, session = questions[0], self.ctx.session
+        question = questions[0]
+        session = self.ctx.session
         form = form_for(question.schema)
         if form is None or not _has_forms(session.client_capabilities) or parts_in(question.data):
             return self._through_model(questions)

@@ -27,7 +27,9 @@ from mesh.extensions.gateway.backends.imported import ANSWER_S, Failure, Session
 from mesh.extensions.gateway.http.outbound import Outbound, Token, own_machine, token_now
 from mesh.extensions.http.admission import REQUEST_BYTES_MAX
 
-LAST_LINES, LAST_CHARS = 5, 300  # of a process's error output, in the cause of its end
+# How much of a process's error output is shown in the cause of its end.
+LAST_LINES = 5
+LAST_CHARS = 300
 LAST_WORDS_S = 0.5  # how long that output is waited for; a child of the process may hold it open
 EXIT_CHECK_S = 0.25  # how often a process is checked for its end
 BODY_S = 5.0  # for the body of an error response
@@ -93,7 +95,8 @@ class Refusal(httpx2.RequestError):
 
     def __init__(self, failure: Failure, response: Any) -> None:
         super().__init__(str(failure))
-        self.failure, self.status = failure, response.status_code
+        self.failure = failure
+        self.status = response.status_code
 
 
 def is_call(request: Any) -> bool:
@@ -105,7 +108,9 @@ class Web:
     """A server at ``url``."""
 
     def __init__(self, url: str, token: Token, allow: Iterable[str], tls: SSLContext | None) -> None:
-        self._url, self._token, self._tls = url, token, tls
+        self._url = url
+        self._token = token
+        self._tls = tls
         self._outbound = Outbound((*([allow] if isinstance(allow, str) else allow), *own_machine(url)))
         self._broken: asyncio.Future[str] | None = None  # why the stream of the older transport has ended
 
@@ -168,7 +173,8 @@ class Web:
 
     async def _explain(self, response: Any) -> None:
         """Raise ``Refusal`` for a response with an error status, unless the SDK needs to read it."""
-        request, status = response.request, response.status_code
+        request = response.request
+        status = response.status_code
         if request.method != "POST" or not response.is_error or request.headers.get("mcp-method") == "server/discover":
             return  # an older server refuses that request in any way, and the SDK then tries the older handshake
         body = await _body(response)

@@ -22,7 +22,8 @@ class NoEndpoint(TryAgain):
 
     def __init__(self, name: str, why: str = "") -> None:
         super().__init__(f"there is no agent {name!r} to talk to: {why or 'register it first'}")
-        self.name, self.why = name, why
+        self.name = name
+        self.why = why
 
 
 class NotAMessage(UsageError, TypeError):
@@ -108,7 +109,8 @@ class Reply:
         """Create the reply of a task in a mesh: its result and emitted files, or else all that it emitted."""
         if not result:
             return cls.of(emitted, raw)
-        files, others = list[Part](), list[Part]()
+        files: list[Part] = []
+        others: list[Part] = []
         for each in emitted:
             (files if each.raw is not None or each.url is not None or each.filename else others).append(each)
         reply = cls.of_pieces([files, result], raw)

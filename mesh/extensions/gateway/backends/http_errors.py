@@ -14,7 +14,8 @@ def explain_response(response: Any, body: bytes, *, has_token: bool) -> str:
 
     All members can read that text, so the token and the query are removed from a body that repeats them.
     """
-    text, request = body.decode(errors="replace"), response.request
+    text = body.decode(errors="replace")
+    request = response.request
     for secret in (request.headers.get("authorization", "").partition(" ")[2], request.url.query.decode()):
         text = text.replace(secret, "…") if secret else text
     text = " ".join(text.lstrip()[: 10 * BODY_CHARS_MAX].split())[:BODY_CHARS_MAX]

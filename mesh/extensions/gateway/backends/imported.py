@@ -54,7 +54,8 @@ class Connection(ABC):
     """
 
     def __init__(self) -> None:
-        self.name, self.has_ended = "", False
+        self.name = ""
+        self.has_ended = False
         self.doubt = asyncio.Event()
         self.refusals: list[str] = []
         self._has_remarked: set[str] = set()
@@ -92,7 +93,10 @@ class Imported:
         connect: Callable[[], AbstractAsyncContextManager[Connection]],
         prefix: str = "",
     ) -> None:
-        self._node, self._where, self._connect, self._prefix = node, where, connect, prefix
+        self._node = node
+        self._where = where
+        self._connect = connect
+        self._prefix = prefix
         self._tools: list[Tool] = []  # the last list of the server, also if it was not taken
         self._connection: Connection | None = None
         self._is_decided = asyncio.Event()  # there is a connection or a problem; until then, calls wait
@@ -129,7 +133,9 @@ class Imported:
         """Connect, and reconnect after each failure, until the node stops."""
         backoff = Backoff(PAUSE_S, PAUSE_MAX_S, Random())
         clock = asyncio.get_running_loop().time
-        self._connection, self._is_decided = None, asyncio.Event()  # the node may have started again
+        # The node may have started again.
+        self._connection = None
+        self._is_decided = asyncio.Event()
         while True:
             began = clock()
             try:
@@ -213,10 +219,8 @@ class Imported:
 
     def _functions(self) -> dict[str, Function]:
         """Return the server's tools as functions. Raises ``TooManyTools``."""
-        made, tools = (
-            Agent("tools", type=self.agent.type),
-            [each for each in self._tools if self._chosen is None or each.name in self._chosen],
-        )
+        made = Agent("tools", type=self.agent.type)
+        tools = [tool for tool in self._tools if self._chosen is None or tool.name in self._chosen]
         words = as_words([self._prefix + each.name for each in tools])
         for each in fitting(self._where, tools, AgentsExtension.of(self._node).host.bytes_free(self.agent)):
             add_function(

@@ -31,7 +31,8 @@ class MeshBackend:
     """
 
     def __init__(self, node: CoreNode, namespace: str = "default") -> None:
-        self._node, self._namespace = node, namespace
+        self._node = node
+        self._namespace = namespace
         self._addresses: dict[str, str] = {}
         self._conversations: dict[tuple[str, str], Conversation] = {}
         self._asking: dict[tuple[str, str], tuple[TaskHandle, TaskEvent]] = {}  # with the event that asked
@@ -60,7 +61,8 @@ class MeshBackend:
         return the_one(offers, skill)
 
     async def send(self, connection: str, turn: Turn) -> Reply:
-        key, access = (connection, turn.context), self._access_to(connection)
+        key = (connection, turn.context)
+        access = self._access_to(connection)
         if (asking := self._asking.pop(key, None)) is not None:
             return await self._answer(*asking, turn, key)
         offer = await self._offer(connection)
@@ -120,7 +122,8 @@ class MeshBackend:
                     was_asking = False
                 elif event.value is not None and event.state != "completed":
                     emitted.append((event, _forward(value_of(event), turn.on_part)))
-        value, end = await task, task.known.end
+        value = await task
+        end = task.known.end
         assert end is not None
         result = with_parts(value, end.is_parts, await self._access_to(key[0]).result_schema(task))
         parts = [part for event, sent in emitted if event.step_try not in task.known.output.void_tries for part in sent]

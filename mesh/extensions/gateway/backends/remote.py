@@ -20,7 +20,8 @@ class Remote:
     """
 
     def __init__(self, backend: Backend, name: str, context: str) -> None:
-        self.name, self.context = name, context
+        self.name = name
+        self.context = context
         self._backend = backend
         self._pending: list[Part] = []
         self._connection: Any = None

@@ -105,7 +105,8 @@ async def test_what_was_observed_goes_with_the_next_turn_once(talk: Any) -> None
 
 
 async def test_two_conversations_are_never_mixed(talk: Any) -> None:
-    one, other = talk("c1"), talk("c2")
+    one = talk("c1")
+    other = talk("c2")
     await one.observe("mine")
     replies = await asyncio.gather(other.reply("a"), one.reply("b"), other.reply("c"))
     assert [each.text for each in replies] == ["c2: a", "c1: mine | b", "c2: c"]

@@ -62,7 +62,8 @@ def fitting(where: str, tools: Sequence[Tool], bytes_free: int) -> list[Tool]:
 
 def _fit(tool: Tool, chars_max: int, *, has_texts: bool) -> Tool:
     arguments, result = (_storable(each, DEPTH_MAX, has_texts) for each in (tool.arguments, tool.result))
-    description, title = tool.description[:chars_max], tool.title[:TITLE_CHARS_MAX]
+    description = tool.description[:chars_max]
+    title = tool.title[:TITLE_CHARS_MAX]
     return replace(tool, description=description, title=title, arguments=arguments, result=result)
 
 

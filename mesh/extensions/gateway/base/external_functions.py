@@ -21,7 +21,8 @@ class Described(Parameters):
     __slots__ = ()
 
     def __init__(self, schema: dict[str, Any], result: dict[str, Any]) -> None:
-        self.schema, self.result = schema, result
+        self.schema = schema
+        self.result = result
 
     def read(self, arguments: Any, call: Call) -> dict[str, Any]:
         return {"arguments": {} if arguments is None else arguments, "call": call}

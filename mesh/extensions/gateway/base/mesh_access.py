@@ -151,7 +151,8 @@ class NodeAccess:
 
     def __init__(self, node: CoreNode, namespace: str = "default", *, agent: str = "") -> None:
         """The access of a member. With ``agent``, only the agents of that name answer."""
-        self._node, self.scope = node, Scope(namespace, agent=agent)
+        self._node = node
+        self.scope = Scope(namespace, agent=agent)
 
     @classmethod
     def for_caller(
@@ -186,7 +187,8 @@ class NodeAccess:
 
     def require_inside(self) -> None:
         """Raises ``AccessDenied`` if the namespace is private, and this caller is not in it, or no longer."""
-        context, namespace = AgentsExtension.of(self._node).context, self.scope.namespace
+        context = AgentsExtension.of(self._node).context
+        namespace = self.scope.namespace
         if self._named is not None and context.rights.guard is not None and context.rights.is_private(namespace):
             context.rights.guard.require(Need("namespace", namespace, access="read"), self._named)
 
@@ -260,7 +262,9 @@ class NodeAccess:
         self, offer: Offer, arguments: Any, *, key: str | None = None, context: str = "", message: bytes = b""
     ) -> TaskHandle:
         """Submit a task, and record its owner. ``context`` and ``message`` are stored with it; see ``Origin``."""
-        scope, name, about = self.scope, offer.name, None
+        scope = self.scope
+        name = offer.name
+        about = None
         if scope.caller is not None:
             result = self._offered_result(name)
             stored = result if len(msgspec.msgpack.encode(result)) <= SCHEMA_BYTES_MAX else None

@@ -75,7 +75,8 @@ def with_integers(
                 }
                 return _with_number_keys(found, options, root)
             case list():
-                is_tuple, items = any("prefixItems" in each for each in options), item_options(options, 0, root)
+                is_tuple = any("prefixItems" in option for option in options)
+                items = item_options(options, 0, root)
                 return [
                     read(each, item_options(options, at, root) if is_tuple else items, f"{path}[{at}]")
                     for at, each in enumerate(value)

@@ -71,7 +71,8 @@ def as_field(name: str, schema: Schema, *, is_list: bool = False) -> dict[str, A
 
 def of_field(name: str, schema: Schema, *, otherwise: Schema | None = None) -> dict[str, Any]:
     """The schema of one field of an object, as a schema of its own. It also allows the values of ``otherwise``."""
-    old, new = f"#/properties/{name}", "#" if otherwise is None else "#/anyOf/0"
+    old = f"#/properties/{name}"
+    new = "#" if otherwise is None else "#/anyOf/0"
 
     def moved(each: dict[str, Any]) -> dict[str, Any]:
         reference = str(each.get("$ref"))

@@ -26,7 +26,9 @@ PART_FIELDS = frozenset(Part.__struct_fields__)
 RAW = "$a2a"  # the key of a value that carries an event of an ``AgentExecutor``
 DECLARED = "gossamer.result"  # in the metadata of a last part: its data is the declared result, and files came with it
 NOTHING = "gossamer.null"  # in the metadata of an empty text: it stands for data that is null, which a ``Part`` lacks
-TEXT, PARTS = "text", "parts"  # parameters of these names are meant for the content of a message
+# Parameters of these names are meant for the content of a message.
+TEXT = "text"
+PARTS = "parts"
 SIMILAR = 0.8  # from this likeness on, a key counts as a misspelt name; "dryRun" and "dry_run" have 0.92
 KEYS_MAX = 100  # of a data part are compared in that way, which is slow
 YES_OR_NO = {"yes": True, "y": True, "true": True, "no": False, "n": False, "false": False}  # as people answer
@@ -92,7 +94,8 @@ def with_parts(value: Any, was_parts: bool | None, schema: Schema | None = None)
     ``schema`` is that of its declared type. A dict counts as a part if that type allows no other dict, since a function
     may pass on the plain result of a call. Keys decide only for a value of format 2 whose type is not declared.
     """
-    schema, is_list = schema or {}, isinstance(value, list | tuple)
+    schema = schema or {}
+    is_list = isinstance(value, list | tuple)
     wanted = items_of(schema, schema) if is_list else options_of(schema, schema)
     allows_data = any(takes(each, "object", schema) for each in wanted if not is_part(each))
     if was_parts or (any(map(is_part, wanted)) and (was_parts is None or not allows_data)):
@@ -169,7 +172,8 @@ def to_answer(parts: Sequence[Part], returns: Any) -> Any:
     schema = returns if isinstance(returns, dict) else {}
     if len(parts) == 1 and is_bytes(schema, schema) and (content := _bytes_of(parts[0])) is not None:
         return content
-    value, options = _as_value(parts, schema), options_of(schema, schema)
+    value = _as_value(parts, schema)
+    options = options_of(schema, schema)
     has_other_types = any(not _takes_parts(each, schema) and each.get("type") != "null" for each in options)
     if not _takes_parts(schema, schema) or (has_other_types and not any(map(is_file, parts))):
         return value
@@ -253,7 +257,8 @@ def _assign(rest: list[Part], own: list[str], free: Mapping[str, Any], schema: S
     Nothing moves on to an optional parameter because the one before it was given by name. A text with a file name is
     a file, unless no parameter takes it as one, or a required parameter would have no text without it.
     """
-    properties, required = schema.get("properties", {}), schema.get("required", ())
+    properties = schema.get("properties", {})
+    required = schema.get("required", ())
     open_to_any = [name for name in free if name in (*required, own[0])]
     takers = {name: each for name, each in free.items() if name in open_to_any or not is_bytes(each, schema)}
     whole = _as_files(rest, takers, schema)
@@ -280,7 +285,8 @@ def _assign(rest: list[Part], own: list[str], free: Mapping[str, Any], schema: S
         if not properties or (len(free) < len(own) and not any(texts)):
             return {}  # any text calls a function without parameters, and an empty one beside data is ignored
         raise _refusal("the function has no parameter left for the text of the message", schema)
-    name, data = next(iter(open_to_any), None), others[0].data
+    name = next(iter(open_to_any), None)
+    data = others[0].data
     is_object = isinstance(data, dict)
     is_alone = len(rest) == 1 and data is not None
     if is_alone and name and (not is_object or takes(free[name], "object", schema)):
@@ -310,10 +316,12 @@ def _as_files(parts: list[Part], free: Mapping[str, Any], schema: Schema) -> dic
     given: dict[str, Any] = {}
     for name, wanted in free.items():
         if parts and any(map(is_part, items_of(wanted, schema))):
-            given[name], parts = parts, []
+            given[name] = parts
+            parts = []
         elif parts and any(map(is_part, options_of(wanted, schema))):
             given[name], *parts = parts
     for name, wanted in free.items():
         if parts and name not in given and is_bytes(wanted, schema) and (content := _bytes_of(parts[0])) is not None:
-            given[name], parts = content, parts[1:]
+            given[name] = content
+            parts = parts[1:]
     return None if parts else given

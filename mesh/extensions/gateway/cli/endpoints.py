@@ -90,7 +90,8 @@ def prepare(
     kinds = {kind: load_gateway(kind) for kind in entry_points("gateway") if getattr(options, kind) is not None}
     if not kinds and options != Gateways():
         raise Misused("these options are for a gateway", "add --a2a HOST:PORT or --mcp HOST:PORT")
-    tls, callers = options.tls, options.callers
+    tls = options.tls
+    callers = options.callers
 
     @asynccontextmanager
     async def open_all(node: Node) -> AsyncIterator[dict[str, str]]:

@@ -61,7 +61,9 @@ class Endpoint(ABC):
         tls: Tls | None = None, hosts: Iterable[str] = (), limits: Limits | None = None,
         outbound: Outbound | None = None, public_url: str | None = None, proxies: Iterable[str] = (),
     ) -> None:  # fmt: skip
-        self._node, self._address, self._tls = node, read_address(address), tls
+        self._node = node
+        self._address = read_address(address)
+        self._tls = tls
         self._admission = Admission(callers_of(tokens, self._address, no_auth=no_auth, tls=tls), limits)
         host = split_address(self._address)[0]
         self._hosts = (*LOOPBACK_HOSTS, f"[{host}]" if ":" in host else host, *_several(hosts))

@@ -38,7 +38,8 @@ class Oidc(IssuedTokens):
     ) -> None:
         if not is_protected(issuer):
             raise ValueError(f"a provider is named by its URL, such as https://login.example.com, not {issuer!r}")
-        self._audience, self._claim = audience, claim
+        self._audience = audience
+        self._claim = claim
         self._namespaces = dict(namespaces or {})
         self._keys = ProviderKeys(issuer)
         self._refusals = RefusalLog()
@@ -93,7 +94,8 @@ class Oidc(IssuedTokens):
 
     def _verified(self, token: str, header: Mapping[str, Any], keys: list[Key]) -> dict[str, Any] | None:
         """Return the claims, or None if none of ``keys`` has signed the token. ``kid`` and ``alg`` are optional."""
-        id, algorithm = header.get("kid"), header["alg"]
+        id = header.get("kid")
+        algorithm = header["alg"]
         fitting = [
             each for each in keys if id in (None, each.get("kid", id)) and each.get("alg", algorithm) == algorithm
         ]

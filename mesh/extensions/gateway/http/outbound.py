@@ -51,7 +51,8 @@ class Outbound:
         """Return the addresses to try for ``url``, in order. Raises ``NotAllowed``."""
         try:
             parts = urlsplit(url)
-            host, port = parts.hostname or "", parts.port or PORTS.get(parts.scheme, 0)
+            host = parts.hostname or ""
+            port = parts.port or PORTS.get(parts.scheme, 0)
         except ValueError as wrong:
             raise NotAllowed(f"{url!r} is no URL: {wrong}") from None
         if parts.scheme not in PORTS or not host:

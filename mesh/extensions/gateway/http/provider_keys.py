@@ -38,7 +38,8 @@ class ProviderKeys:
     """
 
     def __init__(self, issuer: str) -> None:
-        self.issuer, self.problem = issuer, ""
+        self.issuer = issuer
+        self.problem = ""
         self._keys: list[Key] = []
         self._fetched_at = self._next_at = -math.inf
         self._backoff = Backoff(RETRY_S, AGAIN_S, Random())

@@ -83,7 +83,8 @@ async def serving(app: App, listening: socket.socket, tls: Tls | None = None) ->
     config.load()
     config.ssl = tls and tls.context()
     server = _Server(config)
-    running, ready = asyncio.create_task(server.serve(sockets=[listening])), asyncio.create_task(server.answers.wait())
+    running = asyncio.create_task(server.serve(sockets=[listening]))
+    ready = asyncio.create_task(server.answers.wait())
     try:
         await asyncio.wait((running, ready), return_when=asyncio.FIRST_COMPLETED)
         if running.done():

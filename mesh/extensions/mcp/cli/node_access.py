@@ -28,7 +28,10 @@ class ControlAccess:
 
     def __init__(self, data: Path, namespace: str = "default", agent: str = "") -> None:
         client = AsyncClient(data)
-        self._ask, self._stream, self._namespace, self._agent = client.ask, client.stream, namespace, agent
+        self._ask = client.ask
+        self._stream = client.stream
+        self._namespace = namespace
+        self._agent = agent
         self._shown: dict[str, str] = {}  # by task. This process has one client, so it needs no notes in the mesh
 
     def for_agent(self, agent: str) -> Self:
