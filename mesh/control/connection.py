@@ -192,7 +192,8 @@ def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:
             data_directories.state_folder()
         except ControlError as homeless:  # a node may run, but only --data can find it
             raise NoNode(homeless.text, homeless.remedy) from None
-        of, how = ("", "") if mesh is None else (f" of the mesh {mesh!r}", f" --mesh {mesh}")
+        of = "" if mesh is None else f" of the mesh {mesh!r}"
+        how = "" if mesh is None else f" --mesh {mesh}"
         raise NoNode(f"no node{of} runs here", f"start one: gossamer up{how}")
     if is_any:
         served = {each.get("charter") for each in found if not each.get("revoked")}

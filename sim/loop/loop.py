@@ -252,7 +252,8 @@ class SimLoop(IsolatedLoop):
 
     def _step(self) -> None:
         """Run one of the ready handles."""
-        steppable, ready = self._steppable, self._ready
+        steppable = self._steppable
+        ready = self._ready
         if steppable:
             assert self._picks is not None
             # Each task is one choice. The ordered queue counts as one more, since only its first handle may run.

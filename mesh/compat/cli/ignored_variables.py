@@ -111,7 +111,8 @@ def notes_at_start(key: str, command: str, options: Mapping[str, Any]) -> list[P
 
 def _former_place(command: str, options: Mapping[str, Any]) -> tuple[str, list[Path]]:
     """The mesh, and the existing data directories that 0.3 could have taken."""
-    name, data = options["name"], options["data"]
+    name = options["name"]
+    data = options["data"]
     mesh = options["mesh"] or DEFAULT_MESH
     is_crew = command == "run" and options["file"].suffix == ".toml"
     if options["invite"] and not is_crew:

@@ -22,7 +22,9 @@ Hash: TypeAlias = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
 Signature: TypeAlias = Annotated[str, Meta(pattern=r"^([0-9a-f]{128})?\Z")]
 
 BEGINNING = "0" * 64
-BATCH, HEAD = b"audit-batch", b"audit-head"  # purposes: the end of a batch must not pass for the end of the log
+# The purposes of signatures. The end of a batch must not pass for the end of the log.
+BATCH = b"audit-batch"
+HEAD = b"audit-head"
 
 _canonical = msgspec.json.Encoder(order="sorted").encode
 
@@ -87,7 +89,8 @@ def extend(hash: str, digests: Iterable[bytes]) -> str:
 
 def sign_batch(identity: Identity, head: Head, events: Iterable[tuple[int, str, Fields]]) -> list[AuditEntry]:
     """The entries that follow ``head``. ``events``: the time, the name and the fields of at least one."""
-    entries, hash = [], head.hash
+    entries = []
+    hash = head.hash
     for seq, event in enumerate(events, head.last + 1):
         entries.append(entry := AuditEntry(seq, *event, hash))
         entry.hash = hash = extend(hash, [entry.digest])
@@ -112,7 +115,8 @@ def problems(
     for entry in entries:
         if entry is None or entry.hash != extend(entry.previous, [entry.digest]):
             yield f"entry {expected} was altered"
-            expected, hash = expected + 1, None
+            expected += 1
+            hash = None
             continue
         if not expected <= entry.seq <= head.last:
             yield f"entry {entry.seq} is out of place"
@@ -128,7 +132,8 @@ def problems(
         for name, theirs in held.get(entry.seq, ()):
             if theirs != entry.hash:
                 yield f"the log was rewritten: {name} has seen another history up to entry {entry.seq}"
-        expected, hash = entry.seq + 1, entry.hash
+        expected = entry.seq + 1
+        hash = entry.hash
     if expected <= head.last:
         yield f"the log was shortened: it lacks {_span(expected, head.last)}"
     elif hash not in (None, head.hash):

@@ -29,7 +29,9 @@ class AuditExtension(Extension):
             from mesh.extensions.audit.sharing import Sharing
 
             log = AuditLog(context)
-            self.log, self._recorder, self.sharing = log, Recorder(context, log), Sharing(context, log)
+            self._recorder = Recorder(context, log)
+            self.sharing = Sharing(context, log)
+            self.log = log
         elif context.disk.table("audit").get(b"state") is not None:  # an earlier run has kept a log: mark the gap
             from mesh.extensions.audit.log import AuditLog
 
@@ -53,7 +55,8 @@ class AuditExtension(Extension):
                 await self.sharing.share()
 
     def close(self) -> None:
-        log, self.log = self.log, None
+        log = self.log
+        self.log = None
         if log is not None:
             self.sharing.close()
             self._recorder.close()

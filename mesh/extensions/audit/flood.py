@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections import Counter
 
 WINDOW_S = 3600.0
-SAME_MAX, OF_SOURCE_MAX, OF_EVENT_MAX = 5, 50, 200  # in a window; a flood then needs weeks to fill the default log
+# Entries in one window. With these limits, a flood needs weeks to fill the default log.
+SAME_MAX = 5
+OF_SOURCE_MAX = 50
+OF_EVENT_MAX = 200
 
 
 class FloodLimit:

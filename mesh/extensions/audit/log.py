@@ -14,8 +14,12 @@ from mesh.core.extension import Context
 from mesh.extensions.audit.chain import BEGINNING, Fields, Head, encode, read_entry, sign_batch
 from mesh.transport.base import StorageFault, Timer
 
-TABLE, STATE, ENTRY, END = "audit", b"state", b"e", b"f"
-MARK, MARKS_END = b"m", b"n"  # the keys between them name what is recorded only once
+TABLE = "audit"
+STATE = b"state"
+ENTRY = b"e"
+END = b"f"
+MARK = b"m"  # the keys from here to ``MARKS_END`` name what is recorded only once
+MARKS_END = b"n"
 BATCH_S = 0.2  # entries wait this long for others, to share two signatures and a commit; a crash loses them
 SUMMARY_S = 60.0  # between two entries that count what was left out
 PENDING_MAX = 10_000  # entries that wait for the disk; further ones are only counted
@@ -38,7 +42,8 @@ class AuditLog:
     """``head`` covers only what is on disk, so a crash never looks like a shortened log."""
 
     def __init__(self, context: Context) -> None:
-        self._context, self._table = context, context.disk.table(TABLE)
+        self._context = context
+        self._table = context.disk.table(TABLE)
         self.has_grown = asyncio.Event()  # set when ``head`` advances; ``Sharing`` clears it
         self.pending: list[tuple[int, str, Fields]] = []
         self._marks: list[bytes] = []  # of the pending entries
@@ -53,11 +58,14 @@ class AuditLog:
 
     def _recover(self) -> tuple[Head, int]:
         """Continue behind the entries that can be read. It begins at 1, since no signature confirms a later start."""
-        last, hash, size = 0, BEGINNING, 0
+        last = 0
+        hash = BEGINNING
+        size = 0
         for _, line in self._table.scan(ENTRY, END):
             size += len(line)
             if (entry := read_entry(line)) is not None:
-                last, hash = entry.seq, entry.hash
+                last = entry.seq
+                hash = entry.hash
         if size:
             self.add("audit.recovered", {"last": last})
         return Head.sign(self._context.identity, 1, last, hash), size
@@ -105,7 +113,9 @@ class AuditLog:
             self._batch = None
         if not self.pending:
             return
-        identity, events, self.pending = self._context.identity, self.pending, []
+        identity = self._context.identity
+        events = self.pending
+        self.pending = []
         entries = sign_batch(identity, self._written, events)
         puts = [(key_of(each.seq), encode(each)) for each in entries]
         self._size += sum(len(line) for _, line in puts)
@@ -119,11 +129,13 @@ class AuditLog:
 
     def _trim(self) -> int:
         """The first entry to keep. While the log is being read, it may grow to twice its limit."""
-        first, limit = self._written.first, self._context.config.audit.bytes_max * (2 if self._readers else 1)
+        first = self._written.first
+        limit = self._context.config.audit.bytes_max * (2 if self._readers else 1)
         if self._size > limit:
             with suppress(StorageFault):  # the next batch tries again
                 for key, line in islice(self._table.scan(key_of(first), END), 2 * PENDING_MAX):
-                    first, self._size = int.from_bytes(key[1:], "big") + 1, self._size - len(line)
+                    first = int.from_bytes(key[1:], "big") + 1
+                    self._size -= len(line)
                     if self._size <= limit:
                         break
         return first

@@ -28,7 +28,9 @@ class Recorder:
     """Observes the node from its creation until ``close``."""
 
     def __init__(self, context: Context, log: AuditLog) -> None:
-        self._context, self._log, self._flood = context, log, FloodLimit()
+        self._context = context
+        self._log = log
+        self._flood = FloodLimit()
         self._present = {context.id}
         log.add("node.started", {"name": context.node.name, "mesh": context.mesh.name})
         self._ends = [context.observe(self._on_event)]
@@ -107,7 +109,8 @@ class Recorder:
             case statements.Invitation(name, role):
                 return "member.invited", {"name": name, "role": role}
             case statements.Acceptance(key):
-                invitation, uses = trust.invitation(signed.signer), len(trust.users(signed.signer))
+                invitation = trust.invitation(signed.signer)
+                uses = len(trust.users(signed.signer))
                 fields = {"name": invitation.name, "role": invitation.role, "member": NodeId(key)}
                 return "member.admitted", {**fields, "uses": uses if uses > 1 else None}
             case statements.Revocation(name, is_for_unused=is_for_unused):

@@ -23,7 +23,8 @@ from mesh.transport.base import StorageFault
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep
 
-WITNESS, HEADS = "mesh/audit/witness", "mesh/audit/heads"
+WITNESS = "mesh/audit/witness"
+HEADS = "mesh/audit/heads"
 WITNESSES = 3
 SHARE_S = 5.0  # between two rounds; entries that are younger can be removed unnoticed
 RETRY_MAX_S = 300.0
@@ -38,7 +39,9 @@ class Sharing:
     """Both ends of the exchange."""
 
     def __init__(self, context: Context, log: AuditLog) -> None:
-        self._context, self._log, self._store = context, log, context.store("mesh.audit")
+        self._context = context
+        self._log = log
+        self._store = context.store("mesh.audit")
         self._shared: dict[NodeId, int] = {}  # the last entry that each witness holds
         self._held: dict[str, Witnessed] | None = None
         self._turn = asyncio.Lock()
@@ -68,7 +71,9 @@ class Sharing:
 
     async def share(self) -> bool:
         """Bring the witnesses up to date. False: that is worth another try."""
-        context, shared, has_failed = self._context, dict[NodeId, int](), False
+        context = self._context
+        shared: dict[NodeId, int] = {}
+        has_failed = False
         linked = [each for each in context.peers.values() if each.id != context.id and context.is_linked(each.id)]
         linked.sort(key=lambda each: (not each.has_disk, each.id not in self._shared, each.id < context.id, each.id))
         for peer in linked[: 3 * WITNESSES]:
@@ -84,7 +89,8 @@ class Sharing:
         return len(shared) == WITNESSES or (bool(linked) and not has_failed)
 
     async def _update(self, peer: NodeId) -> int:
-        after, goal = self._shared.get(peer, 0), self._log.head.last
+        after = self._shared.get(peer, 0)
+        goal = self._log.head.last
         for _ in range(PROOFS_MAX):
             proof = self._proof(after)
             after = msgspec.convert(await self._context.request(peer, WITNESS, encode(proof), timeout=ASK_S), Number)
@@ -103,7 +109,9 @@ class Sharing:
 
     async def collect(self, node: str) -> tuple[list[tuple[str, Head]], list[str]]:
         """The heads that members hold of the log of ``node``, with their names; and the members that did not answer."""
-        heads, silent, slots = list[tuple[str, Head]](), list[str](), asyncio.Semaphore(ASKED_MAX)
+        heads: list[tuple[str, Head]] = []
+        silent: list[str] = []
+        slots = asyncio.Semaphore(ASKED_MAX)
 
         async def ask(peer: Peer) -> None:
             try:
@@ -138,7 +146,8 @@ class Sharing:
         """The last entry of the sender that this node now vouches for. None for an invalid proof, and if this node
         stops."""
         try:
-            proof, node = decode(request.body, type=Proof), str(request.sender)
+            proof = decode(request.body, type=Proof)
+            node = str(request.sender)
         except (msgspec.MsgspecError, ValueError):
             return None
         if proof.head.node != node or not proof.head.is_authentic(self._context.identity.suite):

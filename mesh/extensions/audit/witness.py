@@ -36,7 +36,8 @@ def witness(held: Witnessed | None, proof: Proof) -> tuple[Witnessed, bool]:
     """What to hold after ``proof``, and whether it shows that the log was altered."""
     if held is None:
         return Witnessed(proof.head), False
-    old, new = held.head, proof.head
+    old = held.head
+    new = proof.head
     if proof.after != old.last:  # it is late, or has to be made again for this head
         return held, False
     is_continued = new.last == old.last + len(proof.digests) and extend(old.hash, proof.digests) == new.hash

@@ -94,7 +94,9 @@ async def collect(context: Context, is_all: bool, skip: Collection[str]) -> Asyn
         members = tuple(outcome for outcome in outcomes if isinstance(outcome, BackupMember))
         if not members:
             raise incomplete(missing) if missing else BackupError("there is no member with a data directory to back up")
-        skipped, diskless, left = tuple(plan.skipped), tuple(plan.diskless), tuple(plan.left)
+        skipped = tuple(plan.skipped)
+        diskless = tuple(plan.diskless)
+        left = tuple(plan.left)
         yield Backup(created, members, skipped, diskless, left=left, missing=missing)
         for stream in streams:  # those that have failed are at their end
             async for block in stream:

@@ -20,7 +20,8 @@ from mesh.transport.identity import NodeId
 
 TABLE = "departures"
 DEPARTURES_MAX = 4096  # as many as a node remembers former members
-IS_EMPTY, KEEPS_DATA = b"\1", b"\0"
+IS_EMPTY = b"\1"
+KEEPS_DATA = b"\0"
 
 
 class Departure(NamedTuple):

@@ -9,7 +9,8 @@ import msgspec
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 
-TABLE, KEY = "key_copies", b"all"
+TABLE = "key_copies"
+KEY = b"all"
 TAKERS_MAX = 16  # further ones are counted together, so that none can push an earlier one out of the list
 OTHERS = "other members"
 

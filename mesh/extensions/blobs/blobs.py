@@ -71,7 +71,9 @@ class Blobs:
     """
 
     def __init__(self, node: CoreNode, shard: Shard, cache: BlobCache) -> None:
-        self._node, self._shard, self._context = node, shard, shard.context
+        self._node = node
+        self._shard = shard
+        self._context = shard.context
         self._offload: Work = shard.context.offload
         self._cache = cache
         self._staged = count(1)
@@ -168,7 +170,8 @@ class Blobs:
         id = name_of(ref)
         self._context.rights.require(WRITE_BLOBS)
         await self._wait_for_mesh()
-        shard, placement = self._shard, self._shard.placement
+        shard = self._shard
+        placement = shard.placement
         placement.require_members(id)
         found = await Lookup.ask(shard, id, placement.here)
         holders = [*{*found.damaged, *(each for each, it in found.headers.items() if not is_tombstone(it))}]
@@ -185,7 +188,8 @@ class Blobs:
         self._context.dangers.begin(self._danger_of_delete(ref))
         # The epoch comes from the copies and not from a clock, so it is below that of every later put.
         epoch = max((each.epoch for each in found.headers.values()), default=UNOWNED)[0] + 1, ""
-        now, best = self._context.now_ms(), found.best
+        now = self._context.now_ms()
+        best = found.best
         header = tombstone(Header(BLOB, id, COPIES if best is None else best.copies, epoch), now + TOMBSTONE_MS)
         members = [*dict.fromkeys(placement.keepers(id, COPIES) + sorted(holders))]
         needs_disk = any(map(has_disk, [*found.answers, *members]))

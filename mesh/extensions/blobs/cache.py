@@ -193,7 +193,8 @@ class BlobCache:
 
     async def _read(self, entry: CachedBlob) -> list[bytes] | None:
         """Return the parts, or None if one is damaged or was never written."""
-        parts, name = [], Fingerprint()
+        parts = []
+        name = Fingerprint()
         with suppress(StorageFault, ValueError):
             for index, key in enumerate(self._keys(entry)):
                 if entry.has_stored_parts:

@@ -9,7 +9,9 @@ from hashlib import blake2b
 from mesh.transport.packing import PAYS, is_worth
 
 CHUNK_BYTES = (160 << 10) - 64  # of data; with its marker it is the largest entry
-PLAIN, PACKED = b"\0", b"\1"  # the marker in front of a part
+# The markers in front of a part.
+PLAIN = b"\0"
+PACKED = b"\1"
 HASH_BYTES = 20
 PREFIX = "blob-"
 

@@ -19,11 +19,13 @@ class RemoteBlobs(Blobs):
     """If its member fails, a transfer continues at another one; an iterator or a file object is not sent again."""
 
     def __init__(self, connection: Callable[[], Connection], namespace: str = "default") -> None:
-        self._connection, self._namespace = connection, namespace
+        self._connection = connection
+        self._namespace = namespace
         self._offload = lambda work: offloaded(connection().env, work)
 
     async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
-        connection, request = self._connection(), BlobUpload(copies, keep, namespace=self._namespace)
+        connection = self._connection()
+        request = BlobUpload(copies, keep, namespace=self._namespace)
         attempt = Attempt()
         while True:
             with attempt:
@@ -51,7 +53,9 @@ class RemoteBlobs(Blobs):
         return bool(await self._connection().ask(BlobDelete(name_of(ref), namespace=self._namespace)))
 
     async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
-        connection, request, done = self._connection(), BlobGet(name_of(ref), namespace=self._namespace), 0
+        connection = self._connection()
+        request = BlobGet(name_of(ref), namespace=self._namespace)
+        done = 0
         attempt = Attempt()
         while True:
             with attempt:
@@ -59,7 +63,8 @@ class RemoteBlobs(Blobs):
                     at = 0
                     async for part in channel:
                         if (at := at + len(part)) > done:
-                            new, done = part[done - at :], at
+                            new = part[done - at :]
+                            done = at
                             yield new
                 return
 

@@ -25,7 +25,10 @@ class Download:
     """One read of the blob with ``header``. Its record has an empty entry, followed by its parts."""
 
     def __init__(self, shard: Shard, header: Header) -> None:
-        self._shard, self._id, self._size, self._copies = shard, header.id, header.seq, header.copies
+        self._shard = shard
+        self._id = header.id
+        self._size = header.seq
+        self._copies = header.copies
         self._members = self._candidates()
         self._coming: deque[asyncio.Task[Outcome]] = deque()  # from the first member, beginning with the next part
 
@@ -46,7 +49,8 @@ class Download:
     async def _part(self, after: int, previous: Line) -> tuple[Line, bytes]:
         """Return the entry that follows ``after``, and its data."""
         for pause in (*PAUSES_S, 0.0):
-            damaged, silent = list[NodeId](), list[NodeId]()
+            damaged: list[NodeId] = []
+            silent: list[NodeId] = []
             for _ in range(len(self._members)):
                 member = self._members[0]
                 for each in range(after + len(self._coming), min(after + AHEAD, self._size)):

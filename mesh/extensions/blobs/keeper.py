@@ -166,7 +166,8 @@ class Keeper:
             return Answer(FENCED, header.chain, copy(header))
         if header.seq < new.after:
             return Answer(BEHIND, header.chain, copy(header))
-        had, known = header.seq, 0
+        had = header.seq
+        known = 0
         chain = await self._chain(header, new.after)
         if new.chain not in (b"", chain):
             # The logs diverged in a partition. Either this copy has lost, or the writer's has and it does not know yet.
@@ -189,8 +190,11 @@ class Keeper:
             return Answer(FULL)
         header.size = size + (header.size if new.after else 0)
         header.epoch = header.last = new.epoch
-        header.seq, header.chain = new.after + len(lines), lines[-1].chain
-        header.head, header.closed_ms, header.until_ms = new.head, 0, 0
+        header.seq = new.after + len(lines)
+        header.chain = lines[-1].chain
+        header.head = new.head
+        header.closed_ms = 0
+        header.until_ms = 0
         if new.closed_ms:
             self._keep(header, new, new.closed_ms)
         self._store.put(header, had, new.after + known, lines[known:])
@@ -201,7 +205,8 @@ class Keeper:
         now = max(1, self._clock())
         until = local_until(theirs, sender_ms, now)
         if not header.closed_ms or until > header.until_ms:
-            header.closed_ms, header.until_ms = now, until
+            header.closed_ms = now
+            header.until_ms = until
 
     async def _append_again(self, header: Header, new: Append) -> Answer:
         """Handle a second put of a complete copy: store the parts that are damaged here."""
@@ -217,7 +222,8 @@ class Keeper:
 
     async def _fill(self, header: Header, after: int, lines: Sequence[Line]) -> None:
         if after == 1:
-            after, lines = 0, [FIRST, *lines]
+            after = 0
+            lines = [FIRST, *lines]
         for seq, line in enumerate(lines, after + 1):
             if seq <= header.seq and await self._store.find_line(header.id, seq) is None:
                 self._store.replace_line(header.id, seq, line)
@@ -254,7 +260,8 @@ class Keeper:
 
     async def _choose(self, offer: Offer, asker: NodeId) -> Answer:
         """Choose which of the offered copies this keeper wants."""
-        now, answer = self._clock(), Answer(DONE)
+        now = self._clock()
+        answer = Answer(DONE)
         self.hand_overs += offer.is_hand_over
         for index, each in enumerate(offer.versions):
             theirs = replace(each, until_ms=local_until(each, offer.now_ms, now))
@@ -323,7 +330,8 @@ class Keeper:
 
     async def _store_page(self, more: Extend, mine: Header | None, asker: NodeId) -> Answer:
         """Store part of another member's copy, if that copy is the better one."""
-        theirs, id = more.header, more.header.id
+        theirs = more.header
+        id = theirs.id
         before = None if mine is None else copy(mine)
         if mine is None:
             mine = Header(theirs.kind, id, theirs.copies)
@@ -336,10 +344,14 @@ class Keeper:
             if not self._store.has_space(size):
                 return Answer(FULL)
             mine.size = size + (mine.size if more.after else 0)
-            mine.seq, mine.chain = more.after + len(more.lines), more.chain
+            mine.seq = more.after + len(more.lines)
+            mine.chain = more.chain
             if more.lines:
-                mine.last, mine.chain = more.lines[-1].epoch, more.lines[-1].chain
-            mine.head, mine.closed_ms, mine.until_ms = theirs.head, 0, 0
+                mine.last = more.lines[-1].epoch
+                mine.chain = more.lines[-1].chain
+            mine.head = theirs.head
+            mine.closed_ms = 0
+            mine.until_ms = 0
         elif not mine.seq:
             return Answer(MISSING)  # only the header was sent, and no entries
         self._join(mine, theirs)
@@ -357,7 +369,8 @@ class Keeper:
 
     async def _store_tombstone(self, more: Extend, mine: Header | None) -> Answer:
         """Replace the copy by the tombstone, unless it is of a later put: that only notes the delete."""
-        theirs, now = more.header, self._clock()
+        theirs = more.header
+        now = self._clock()
         if mine is None or theirs.epoch > mine.epoch:
             await self._store.purge(theirs.id)
             self._incoming.end(theirs.id)
@@ -373,7 +386,8 @@ class Keeper:
 
     async def prune(self) -> None:
         """Remove abandoned uploads, and tombstones that are too old or too many."""
-        store, now = self._store, asyncio.get_running_loop().time()
+        store = self._store
+        now = asyncio.get_running_loop().time()
         async with self._turn:
             tombstones = sorted(filter(is_tombstone, store.open()), key=lambda each: each.until_ms)
             for at, each in enumerate(tombstones):

@@ -41,7 +41,8 @@ class Placement:
         present = [
             each for each in self._context.peers.values() if each.is_present and self._context.rights.may_write(each.id)
         ]
-        here, now = {each.id: each for each in present}, self._context.clock()
+        here = {each.id: each for each in present}
+        now = self._context.clock()
         self._joined_at = {id: at for id, at in self._joined_at.items() if id in here}
         for id, each in here.items():
             if id not in self._here or self._here[id].incarnation != each.incarnation:
@@ -49,7 +50,9 @@ class Placement:
         able = placement.eligible(peer for peer in present if self._context.rights.may_keep(peer.id))
         self._pool = {peer.id: peer for peer in placement.staying(able) or able}
         self._machines = self._context.members.shared_machines()
-        self._here, self._keepers, self._is_current = here, {}, True
+        self._here = here
+        self._keepers = {}
+        self._is_current = True
 
     # -- members -----------------------------------------------------------------------------------------------------
 

@@ -47,7 +47,8 @@ class QuestionBatcher(Batcher[Question, Answer]):
     def _fail_slow_members(self) -> None:
         """Stop waiting for a member that is much slower than another one."""
         loop = asyncio.get_running_loop()
-        now, due = loop.time(), self._timer.when() if self._timer is not None else 0.0
+        now = loop.time()
+        due = self._timer.when() if self._timer is not None else 0.0
         for member, queue in self._queues.items():
             queue.since += now - due  # this node itself was stalled that long, which is not the member's fault
             if queue.since < min(self._answered, now - PATIENCE_S):

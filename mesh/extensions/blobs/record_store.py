@@ -73,7 +73,8 @@ class RecordStore:
         self._commits = 0
         self._is_loaded = False
         self.closed = 0  # closed records …
-        self._closed_ids, self._has_all_ids = IdFilter(), False  # … and their ids, once all on disk were counted
+        self._closed_ids = IdFilter()  # … and their ids
+        self._has_all_ids = False  # true once all on disk were counted
         self.forgotten_ms = 0  # records that expire before this time were removed for lack of space
 
     async def load(self) -> None:
@@ -310,7 +311,8 @@ class RecordStore:
 
     async def purge(self, id: str) -> None:
         """Remove a record, including the entries that a damaged header has left behind."""
-        keys, scan = [f"c/{id}"], self._store.scan(f"e/{id}/")
+        keys = [f"c/{id}"]
+        scan = self._store.scan(f"e/{id}/")
         if id in self.damaged:
             with suppress(StorageFault):
                 async for key, _ in scan:
@@ -373,14 +375,19 @@ class RecordStore:
                 self._commits += 1
                 self.buffer.set(f"x/{second:012d}/{self._life}-{self._commits}", ids[at : at + LIST_MAX])
         self._ends.clear()
-        self._committing, self._resized = self._resized, set()
-        changed, self._changed = self._changed, {}
+        self._committing = self._resized
+        self._resized = set()
+        changed = self._changed
+        self._changed = {}
         return lambda written: self._on_written(changed.values())
 
     async def _on_lost(self, _: StorageFault) -> None:
         """Discard the changes of a failed commit, and those that depend on them."""
-        self._changed, self._open = {}, {}
-        self._small, self._small_read, self._is_loaded = {}, {}, False
+        self._changed = {}
+        self._open = {}
+        self._small = {}
+        self._small_read = {}
+        self._is_loaded = False
         self._has_all_ids = False  # removals may have failed, so the filter is not used until the next start
         self._ends.clear()
         await self.load()

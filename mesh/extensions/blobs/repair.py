@@ -95,7 +95,10 @@ class Repair:
     ) -> None:
         self._context = context
         self._me = context.id
-        self._store, self._keeper, self._questions, self._placement = store, keeper, questions, placement
+        self._store = store
+        self._keeper = keeper
+        self._questions = questions
+        self._placement = placement
         self._before_move = before_move  # gets the id of a surplus copy
         self._swept: set[tuple[NodeId, int]] = set()  # the members at the last sweep, with their incarnations
         self._due = self._paused_until = 0.0
@@ -107,9 +110,12 @@ class Repair:
 
     async def _push(self, id: str, member: NodeId) -> Outcome:
         """Make the copy of ``member`` at least as good as the one here."""
-        answer, failures, sent = await self._questions.ask(member, Read(id, -1)), 0, 0
+        answer = await self._questions.ask(member, Read(id, -1))
+        failures = 0
+        sent = 0
         while isinstance(answer, Answer) and answer.code != FULL and failures < FAILURES_MAX:
-            mine, theirs = copy(await self._store.header(id)), answer.header
+            mine = copy(await self._store.header(id))
+            theirs = answer.header
             if mine is None:
                 return Outcome.PENDING
             if theirs is not None and _is_obsolete(mine, theirs):
@@ -139,7 +145,8 @@ class Repair:
 
     async def _page(self, mine: Header, theirs: Header | None) -> Extend:
         """Return the page that a member with the copy ``theirs`` needs next. Raises ``StorageFault``."""
-        now, after = self._context.now_ms(), 0
+        now = self._context.now_ms()
+        after = 0
         if theirs is not None and is_complete(theirs) and is_complete(mine):
             return renewal(theirs, mine, now)
         if theirs is not None and 0 < theirs.seq <= mine.seq and await self._chain(mine, theirs.seq) == theirs.chain:
@@ -183,8 +190,12 @@ class Repair:
         answer = None if member in sweep.silent else await self._questions.ask(member, offer)
         if not isinstance(answer, Answer):
             return [Outcome.SILENT] * len(headers)
-        wanted, expected, refused = {*answer.wanted}, {*answer.expected}, {*answer.refused}
-        outcomes, pushes, accepts = [Outcome.HELD] * len(headers), [], self._placement.accepts(member)
+        wanted = set(answer.wanted)
+        expected = set(answer.expected)
+        refused = set(answer.refused)
+        outcomes = [Outcome.HELD] * len(headers)
+        pushes = []
+        accepts = self._placement.accepts(member)
         for at in sorted(at for at in wanted | expected if 0 <= at < len(headers)):
             if at in refused or not (accepts or is_tombstone(headers[at])):
                 outcomes[at] = Outcome.REFUSED
@@ -257,7 +268,9 @@ class Repair:
         if self._swept != self._members():
             self._swept = self._members()
             self._backoff.reset()
-        sweep, count, self._due = Sweep(), 0, math.inf
+        sweep = Sweep()
+        count = 0
+        self._due = math.inf
         try:
             async for walks in self._walks(_copies):
                 count += len(walks)

@@ -87,7 +87,8 @@ class Scrubber:
             self._unrepairable = {*self._store.damaged}
 
     async def _restore(self, id: str) -> None:
-        found, header = await Lookup.ask(self._shard, id, self._shard.placement.here), await self._store.header(id)
+        found = await Lookup.ask(self._shard, id, self._shard.placement.here)
+        header = await self._store.header(id)
         if header is not None and is_complete(header):
             if found.best is not None and is_tombstone(found.best) and supersedes(found.best, header):
                 await self._shard.keeper.drop(header)
@@ -110,7 +111,8 @@ class Scrubber:
                 return await self._copy(header, found.answers[member].now_ms)
         if found.silent:
             return False
-        rebuilt, best = await self._rebuild(id), found.best
+        rebuilt = await self._rebuild(id)
+        best = found.best
         if best is not None and is_tombstone(best) and (rebuilt is None or supersedes(best, rebuilt)):
             await self._shard.keeper.discard(id)
             return False
@@ -121,13 +123,16 @@ class Scrubber:
 
     async def _rebuild(self, id: str) -> Header | None:
         """Rebuild the header from the parts whose hash is ``id``. Returns None unless all of them are found."""
-        name, size, seq = Fingerprint(), 0, 1
+        name = Fingerprint()
+        size = 0
+        seq = 1
         while (line := await self._local(id, seq + 1) or await self._fetch(id, seq + 1)) is not None:
             try:
                 name.add(unpack(line.body))
             except ValueError:
                 return None
-            size, seq = size + len(line.body), seq + 1
+            size += len(line.body)
+            seq += 1
             if str(name) == id:
                 log_end = line.epoch, seq, line.chain
                 return Header(BLOB, id, COPIES, line.epoch, *log_end, {"size": name.size}, 1, FOREVER_MS, size)
@@ -135,7 +140,9 @@ class Scrubber:
 
     async def _copy(self, header: Header, sender_ms: int) -> bool:
         """Complete and repair the local copy from its own parts and those of others. Returns whether that worked."""
-        id, chain, is_sound = header.id, b"", True
+        id = header.id
+        chain = b""
+        is_sound = True
         has_header = is_complete(await self._store.header(id))
         for seq in range(1, header.seq + 1):
             line = await self._local(id, seq)
@@ -147,7 +154,8 @@ class Scrubber:
             if line is not None:
                 page = Extend(header, seq - 1, chain, [line], sender_ms or self._context.now_ms())
                 (answer,) = await self._shard.keeper.ask([page], self._context.id)
-                chain, is_sound = line.chain, is_sound and answer.code == DONE
+                chain = line.chain
+                is_sound = is_sound and answer.code == DONE
             is_sound &= line is not None
             if not is_sound and not has_header:
                 break

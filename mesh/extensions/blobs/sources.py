@@ -53,7 +53,8 @@ class File(Source):
     """Data in a local file. Reading raises ``OSError``."""
 
     def __init__(self, path: str | os.PathLike[str], work: Work) -> None:
-        self._path, self._work = path, work
+        self._path = path
+        self._work = work
 
     async def parts(self) -> AsyncGenerator[bytes, None]:
         with await self._work(partial(open, self._path, "rb")) as file:
@@ -65,7 +66,9 @@ class Staged(Source):
     """Data that is stored temporarily on this node's disk."""
 
     def __init__(self, context: Context, prefix: str) -> None:
-        self._store, self._prefix, self._count = context.store(STAGE), prefix, 0
+        self._store = context.store(STAGE)
+        self._prefix = prefix
+        self._count = 0
 
     async def add(self, part: bytes) -> None:
         """Append the next part."""

@@ -27,12 +27,19 @@ class Upload:
     """One ``put``. It makes attempts until enough members have the blob, or no other can take it."""
 
     def __init__(self, shard: Shard, source: Source, name: Fingerprint, copies: int, keep_ms: int) -> None:
-        self._shard, self._context, self._placement = shard, shard.context, shard.placement
-        self._source, self._name, self._id, self._copies, self._keep_ms = source, name, str(name), copies, keep_ms
+        self._shard = shard
+        self._context = shard.context
+        self._placement = shard.placement
+        self._source = source
+        self._name = name
+        self._id = str(name)
+        self._copies = copies
+        self._keep_ms = keep_ms
         self._head = {"size": name.size}
         # The clock only matters where this put cannot reach the tombstone of an earlier delete.
         self._epoch = self._context.now_ms(), str(self._context.id)
-        self._size, self._is_measured = name.size + name.parts, False  # on disk: at most, until it is measured
+        self._size = name.size + name.parts  # on disk: an upper bound, until it is measured
+        self._is_measured = False
         self._asked: list[NodeId] = []  # members that were asked to take it
         self._full: list[NodeId] = []
         self._stored: set[NodeId] = set()  # in this attempt, like the next two
@@ -65,7 +72,9 @@ class Upload:
 
     async def _attempt(self) -> None:
         found = await self._look_up()
-        self._stored, self._failed, self._is_fenced = set(), [*found.silent], False
+        self._stored = set()
+        self._failed = [*found.silent]
+        self._is_fenced = False
         self.until_ms = max(self._times()[1], found.until_ms(self._context.now_ms()))
         newest = max((each.epoch for each in found.headers.values()), default=UNOWNED)
         if newest > self._epoch:
@@ -124,7 +133,8 @@ class Upload:
         self._asked += members
         answers = await self._create(members)
         if not self._is_measured and (full := [member for member, each in answers.items() if each.code == FULL]):
-            self._size, self._is_measured = sum([len(each) async for each in self._bodies()]), True
+            self._size = sum([len(body) async for body in self._bodies()])
+            self._is_measured = True
             answers |= await self._create(full)
         self._failed += [each for each in members if each not in answers]
         self._full += [member for member, each in answers.items() if each.code == FULL]
@@ -137,7 +147,8 @@ class Upload:
 
     async def _bodies(self) -> AsyncGenerator[bytes, None]:
         """Yield the parts as they are stored."""
-        again, count = Fingerprint(), self._name.parts
+        again = Fingerprint()
+        count = self._name.parts
         async with aclosing(self._source.parts()) as parts:
             for seq in range(1, count + 1):
                 part = await anext(parts, None) or b""
@@ -148,7 +159,8 @@ class Upload:
 
     async def _send(self, targets: list[NodeId]) -> None:
         """Send all parts, after the empty entry that begins the record. A target that misses one is dropped."""
-        chain, seq = FIRST.chain, 0
+        chain = FIRST.chain
+        seq = 0
         async with aclosing(self._bodies()) as bodies:
             async for body in bodies:
                 seq += 1
@@ -178,12 +190,14 @@ class Upload:
 
     async def _wait_for_other_upload(self) -> None:
         """Wait while another upload makes progress. Two that kept taking over from each other would never finish."""
-        seen, quiet = None, 0
+        seen = None
+        quiet = 0
         for _ in range(QUIET_POLLS * (self._name.parts + 1)):
             await asyncio.sleep(POLL_S)
             found = await self._look_up()
             state = max(((each.epoch, each.seq) for each in found.headers.values()), default=None)
-            seen, quiet = state, quiet + 1 if state == seen else 0
+            quiet = quiet + 1 if state == seen else 0
+            seen = state
             if found.complete or quiet >= QUIET_POLLS:
                 return
 

@@ -19,7 +19,9 @@ from mesh.extensions.brokers.errors import Unusable
 
 CONTENT_TYPE = "content-type"
 FIELDS = "gossamer-fields"  # a header: the body was made of fields. It lists those that are now Base64
-JSON, TEXT, BYTES = "application/json", "text/plain; charset=utf-8", "application/octet-stream"
+JSON = "application/json"
+TEXT = "text/plain; charset=utf-8"
+BYTES = "application/octet-stream"
 
 _RAW_KINDS = frozenset(("string", "bytes", "null"))
 _FLAGS = {b"true": True, b"false": False, b"1": True, b"0": False}
@@ -118,7 +120,8 @@ class Shape:
 
         The only parameter gets None if it takes that. An empty body leaves it its default.
         """
-        only, required = self.only_parameter(), [*filter(self._is_required, self._parts)]
+        only = self.only_parameter()
+        required = [*filter(self._is_required, self._parts)]
         if only is not None and "null" in only.kinds and (required or not is_empty):
             return dict.fromkeys(self._parts)
         if required:

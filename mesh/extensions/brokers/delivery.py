@@ -14,8 +14,10 @@ from mesh.extensions.brokers.flow import Flow
 from mesh.extensions.brokers.targets import Publication, Target
 from mesh.transport.backoff import Backoff
 
-WAIT_MIN_S, WAIT_MAX_S = 0.05, 1.0  # before the mesh is asked again; doubled each time
-RETRY_MIN_S, RETRY_MAX_S = 0.25, 10.0  # before a function that has failed is called again; doubled each time
+WAIT_MIN_S = 0.05  # before the mesh is asked again; doubled each time
+WAIT_MAX_S = 1.0
+RETRY_MIN_S = 0.25  # before a function that has failed is called again; doubled each time
+RETRY_MAX_S = 10.0
 REPORT_AFTER_S = 3.0  # a shorter wait is usual, for example after a start
 ALONE_AFTER_LOSSES = 2  # one lost worker is usual
 

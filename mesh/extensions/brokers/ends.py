@@ -24,7 +24,8 @@ DRIVERS = Drivers[Broker](
     },
 )
 PLACE_OPTIONS = ("stream", "channel", "queue", "exchange")  # they name the place in a server
-BATCH_MAX, PARALLEL_MAX = 10_000, 1000
+BATCH_MAX = 10_000
+PARALLEL_MAX = 1000
 TASKS_PARALLEL = 64  # enough for the keepers to commit them in groups
 TOPIC_BATCH = 256  # messages that are acknowledged together
 CALL_S = 300.0  # as the default limit of a function
@@ -105,7 +106,8 @@ class Ends:
             raise ValueError(
                 "a route has one end in a broker and one in the mesh: give a URL, and task:, call: or topic:"
             )
-        outer, inner = (source, target) if is_inbound else (target, source)
+        outer = source if is_inbound else target
+        inner = target if is_inbound else source
         mesh = _mesh_end(str(inner), is_target=is_inbound)
         broker, rejected_in_url = _broker_end(outer)
         if (rejected := rejected_in_url if rejected is None else rejected) is None:

@@ -32,7 +32,9 @@ class RouteStopped(MeshError):
 
     def __init__(self, route: str, reason: str, remedy: str) -> None:
         super().__init__(f"the route {route} has stopped: {reason}. {remedy}")
-        self.route, self.reason, self.remedy = route, reason, remedy
+        self.route = route
+        self.reason = reason
+        self.remedy = remedy
 
 
 class Unusable(Exception):

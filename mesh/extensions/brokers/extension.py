@@ -36,7 +36,9 @@ class BridgesExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
-        self._routes, self._tables, self._repairs = {}, {}, {}
+        self._routes = {}
+        self._tables = {}
+        self._repairs = {}
         AdaptersExtension.of(context.node).describe_routes = self._describe
         context.metrics.computed(
             "counter",

@@ -50,9 +50,13 @@ class Flow(ABC):
     """The work of one route. ``stopping`` is set to end it; after ``fail`` there is an ``error`` too."""
 
     def __init__(self, context: Context, ends: Ends, table: RouteTable) -> None:
-        self.context, self.ends, self.name, self._table = context, ends, str(ends), table
+        self.context = context
+        self.ends = ends
+        self.name = str(ends)
+        self._table = table
         self.counts = RouteCounts()
-        self.ready, self.stopping = asyncio.Event(), asyncio.Event()
+        self.ready = asyncio.Event()
+        self.stopping = asyncio.Event()
         self.error: RouteStopped | None = None
         self.waiting_for = ""
         self.lag: int | None = None  # as ``Route.lag``
@@ -92,7 +96,8 @@ class Flow(ABC):
     def is_first(self) -> bool:
         """Whether this node forwards such messages now."""
         if (now := self.context.clock()) >= self._first_until:
-            was, self._is_first = self._is_first, self._table.is_first(self.name)
+            was = self._is_first
+            self._is_first = self._table.is_first(self.name)
             self._first_until = now + FIRST_VALID_S
             if self._is_first and was is False:
                 self.context.emit(RouteResumed(self.name))
@@ -102,7 +107,8 @@ class Flow(ABC):
 
     def set_waiting(self, reason: str) -> None:
         """The mesh takes nothing for this reason; "" when it does again."""
-        was, self.waiting_for = self.waiting_for, _line(reason)
+        was = self.waiting_for
+        self.waiting_for = _line(reason)
         if bool(was) != bool(reason):
             self.context.emit(RouteWaiting(self.name, self.waiting_for) if reason else RouteResumed(self.name))
 
@@ -134,7 +140,8 @@ class Flow(ABC):
     async def reject(self, record: Record, reason: str) -> bool:
         """Send a dead letter. If the message would be lost although its source keeps it, the route stops instead, and
         this returns False."""
-        reason, trouble = _line(reason), "the route has no dead-letter target"
+        reason = _line(reason)
+        trouble = "the route has no dead-letter target"
         if self._dead_letters is not None:
             headers = {**record.headers, ERROR: reason, "gossamer-route": self.name}
             before = record.headers.get(REJECTIONS, "")[:9]

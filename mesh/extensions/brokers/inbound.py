@@ -32,7 +32,8 @@ from mesh.extensions.connections.supervisor import CALL_S, CHECK_SERVER
 
 T = TypeVar("T")
 
-WINDOW_LEAST, WINDOW_MAX = 16, 20_000  # records that are not acknowledged; beyond them the rest waits in the broker
+WINDOW_LEAST = 16  # records that are not acknowledged; beyond the window, the rest waits in the broker
+WINDOW_MAX = 20_000
 ROUNDS_AHEAD = 4  # the window holds this many rounds of deliveries
 LAG_EVERY_S = 5.0
 DELIVERIES_MAX = 10  # of a record for a call, which may end the route's own process; a guess, above restarts by chance
@@ -84,7 +85,8 @@ class Inbound(Flow):
                 "Give it more, lower read_ahead= in the URL, or remove the largest message",
             ) from None
         finally:
-            self._session, self.waiting_for = None, ""
+            self._session = None
+            self.waiting_for = ""
             if not self.stopping.is_set():
                 self.lag = None
 
@@ -118,7 +120,9 @@ class _Session:
     """The records of one connection. Those that are not acknowledged when it ends are the broker's again."""
 
     def __init__(self, flow: Inbound, broker: Broker) -> None:
-        self._flow, self._broker, self._end = flow, broker, flow.ends.mesh
+        self._flow = flow
+        self._broker = broker
+        self._end = flow.ends.mesh
         self._partitions: dict[int | str, _Partition] = {}
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._held = ReadAhead(flow.window, broker.read_ahead_bytes, max(WINDOW_LEAST, self._end.batch))
@@ -130,7 +134,9 @@ class _Session:
         self._finished: list[Record] = []  # may be acknowledged, in this order
         self._publications: deque[Publication] = deque()
         self._is_acknowledging = self._is_over = False
-        self._has_finished, self._has_space, self._changed = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._has_finished = asyncio.Event()
+        self._has_space = asyncio.Event()
+        self._changed = asyncio.Event()
 
     def _choose_deliveries_max(self) -> float:
         """A record with more deliveries becomes a dead letter at once. Without a place for that, it is tried again."""
@@ -155,7 +161,8 @@ class _Session:
             raise
 
     def _count_lost_at_end(self) -> None:
-        flow, broker = self._flow, self._broker
+        flow = self._flow
+        broker = self._broker
         if broker.is_durable:
             self._count_dropped()
         elif self._held.count:
@@ -195,7 +202,8 @@ class _Session:
             await asyncio.sleep(LAG_EVERY_S)
 
     async def _take(self, limit: int) -> None:
-        flow, broker = self._flow, self._broker
+        flow = self._flow
+        broker = self._broker
         records = await _in_time(broker.receive(limit))
         flow.broker.succeeded()
         if broker.is_durable or (flow.joined.is_set() and flow.is_first()):
@@ -241,12 +249,14 @@ class _Session:
 
     def _advance(self, name: int | str) -> None:
         """Pass on what has finished without a gap before it, and start the next jobs."""
-        partition, end = self._partitions[name], self._end
+        partition = self._partitions[name]
+        end = self._end
         while partition.jobs:
             job = partition.jobs[0]
             self._finished += job.finished
             self._publications += job.publications
-            job.finished, job.publications = [], []
+            job.finished = []
+            job.publications = []
             if job.parts:
                 break
             partition.jobs.popleft()
@@ -280,7 +290,8 @@ class _Session:
 
     async def _deliver_part(self, job: _Job) -> bool:
         """Deliver, split, reject or drop the next part of a job. False: the route stops, or the connection ends."""
-        flow, part = self._flow, job.parts[-1]
+        flow = self._flow
+        part = job.parts[-1]
         is_assigned = self._broker.is_still_assigned
         if not is_assigned(part[0]):
             # The next receiver of the partition gets them again, and may be far ahead already.
@@ -335,8 +346,11 @@ class _Session:
         while True:
             await self._has_finished.wait()
             self._has_finished.clear()
-            records, self._finished, self._is_acknowledging = self._finished, [], True
-            publications, self._publications = self._publications, deque()
+            records = self._finished
+            self._finished = []
+            self._is_acknowledging = True
+            publications = self._publications
+            self._publications = deque()
             await _in_time(self._broker.acknowledge(records))
             try:
                 while publications:

@@ -71,7 +71,8 @@ class KafkaBroker(Broker):
         url.check_options("group", "session", "mechanism", "compression", "bytes_max", "start", "read_ahead")
         self.read_ahead_bytes = read_ahead_of(url)
         self._starts_at_newest = starts_at_newest(url)
-        self._url, self._topic = url, url.path
+        self._url = url
+        self._topic = url.path
         self._servers = ",".join(join_address(*each) for each in url.addresses(9092))
         if not re.fullmatch(r"[A-Za-z0-9._-]{1,249}", self._topic) or self._topic in (".", ".."):
             raise url.invalid("has no valid topic", "Write kafka://HOST/TOPIC, with letters, digits and . _ -")
@@ -218,7 +219,8 @@ class KafkaBroker(Broker):
         self._client = kind({**shared, **quiet, **security_settings(self._url, self._mechanism), **settings})
 
     def _close_client(self) -> None:
-        client, self._client = self._client, None
+        client = self._client
+        self._client = None
         if isinstance(client, Consumer):
             client.close()
         elif client is not None:
@@ -320,7 +322,8 @@ class KafkaBroker(Broker):
             offsets = [*map(Message.offset, some := [*group])]
             self._count_deleted(partition, offsets)
             # The time distinguishes a record from that of an earlier topic with the same name.
-            prefix, times = f"{self._origin}/{partition}/", map(Message.timestamp, some)
+            prefix = f"{self._origin}/{partition}/"
+            times = map(Message.timestamp, some)
             headers = [*map(Message.headers, some)]
             first = len(records)
             records += map(
@@ -342,7 +345,8 @@ class KafkaBroker(Broker):
 
     def _count_deleted(self, partition: int, offsets: Sequence[int]) -> None:
         """Count what retention has deleted unread. Compaction and transactions leave gaps too, but not at the start."""
-        place, end = TopicPartition(self._topic, partition), offsets[-1] + 1
+        place = TopicPartition(self._topic, partition)
+        end = offsets[-1] + 1
         is_first_read = partition not in self._next
         if (expected := self._next.get(partition)) is None:
             expected = self._client.committed([place], ASK_S[-1])[0].offset

@@ -48,7 +48,9 @@ class MemoryBroker(Broker):
     _is_value = True  # not bound to a node's loop
 
     def __init__(self, name: str = "queue", *, durable: bool = True, delivery_limit: int | None = None) -> None:
-        self.name, self.is_durable, self._server = name, durable, _Server()
+        self.name = name
+        self.is_durable = durable
+        self._server = _Server()
         self.can_reject = durable
         self.returns_max = delivery_limit
 
@@ -81,7 +83,9 @@ class MemoryBroker(Broker):
     # -- the interface -----------------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
-        self._epoch, self._beats, self.lost = self._server.epoch, 0, 0
+        self._epoch = self._server.epoch
+        self._beats = 0
+        self.lost = 0
         self._held: dict[int | str, dict[int, _Receipt]] = {}
         self._heard: dict[int | str, tuple[MemoryBroker, int, float]] = {}
         await self._travel()
@@ -202,7 +206,8 @@ class MemoryBroker(Broker):
 
     def _may_own(self, partition: int | str) -> bool:
         """Each simulated machine has its own clock, so each receiver times the silence of the others itself."""
-        owner, now = self._server.owners.get(partition), asyncio.get_running_loop().time()
+        owner = self._server.owners.get(partition)
+        now = asyncio.get_running_loop().time()
         if owner is self or owner is None:
             return True
         if self._heard.get(partition, ())[:2] != (owner, owner._beats):

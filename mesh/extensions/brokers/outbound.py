@@ -101,8 +101,10 @@ class FromTopics(_Outbound):
     def __init__(self, context: Context, ends: Ends, table: RouteTable) -> None:
         super().__init__(context, ends, table)
         self._messages: Subscription = context.node.subscribe(ends.mesh.name)
-        self._subscribed, self._has_ended = AsyncExitStack(), asyncio.Event()
-        self._mark, self._broker_mark = via.topic_mark(context.mesh.id, ends.mesh.name), ends.broker.mark
+        self._subscribed = AsyncExitStack()
+        self._has_ended = asyncio.Event()
+        self._mark = via.topic_mark(context.mesh.id, ends.mesh.name)
+        self._broker_mark = ends.broker.mark
         self._dropped = 0
         self._taken: dict[str, int] = {}  # ``Row.taken`` of the node that sent before
         self._last: dict[str, int] = {}  # the same of this one, while it stops

@@ -69,10 +69,13 @@ class RabbitBroker(Broker):
         url.check_options(
             "queue", "exchange", "routing_key", "create", "heartbeat", "start", "read_ahead", "delivery_limit"
         )
-        self._url, self._addresses = url, url.addresses(5671 if url.has_tls else 5672)
-        self._queue, self._exchange = url.options.get("queue", ""), url.options.get("exchange", "")
+        self._url = url
+        self._addresses = url.addresses(5671 if url.has_tls else 5672)
+        self._queue = url.options.get("queue", "")
+        self._exchange = url.options.get("exchange", "")
         self._routing_key = url.options.get("routing_key")
-        self._creates, self._heartbeat_s = url.flag("create"), url.integer("heartbeat", HEARTBEAT_S, least=1, most=3600)
+        self._creates = url.flag("create")
+        self._heartbeat_s = url.integer("heartbeat", HEARTBEAT_S, least=1, most=3600)
         if not (self._queue or self._exchange):
             raise url.invalid("names no queue and no exchange", "Add ?queue=NAME or ?exchange=NAME")
         if self._routing_key is not None and not self._exchange:
@@ -234,8 +237,10 @@ class RabbitBroker(Broker):
 
     async def _connect(self) -> Any:
         """A connection to the first host that answers."""
-        url, failure = self._url, Exception()
-        password, context = url.password() or "guest", url.tls()
+        url = self._url
+        failure = Exception()
+        password = url.password() or "guest"
+        context = url.tls()
         for host, port in self._addresses:
             try:
                 async with asyncio.timeout(OPEN_S / len(self._addresses) if self._addresses[1:] else None):
@@ -344,7 +349,8 @@ class RabbitBroker(Broker):
 @contextmanager
 def _as_ours() -> Iterator[None]:
     """Around calls of the client. When it loses a connection it may cancel those, which would end their caller."""
-    token, task = _is_ours.set(True), asyncio.current_task()
+    token = _is_ours.set(True)
+    task = asyncio.current_task()
     try:
         yield
     except asyncio.CancelledError:
@@ -365,10 +371,12 @@ def _groups(records: Sequence[Record], indexes: Sequence[int]) -> Iterator[list[
     group: dict[object, int] = {}
     was_large = False
     for at in indexes:
-        is_large, id = len(records[at].body) > ALONE_BYTES, records[at].id or at
+        is_large = len(records[at].body) > ALONE_BYTES
+        id = records[at].id or at
         if group and (is_large or was_large or id in group):
             yield list(group.values())
             group = {}
-        group[id], was_large = at, is_large
+        group[id] = at
+        was_large = is_large
     if group:
         yield list(group.values())

@@ -15,7 +15,9 @@ from mesh.extensions.brokers.rabbitmq_bookmarks import StreamPosition
 from mesh.extensions.brokers.read_ahead import is_suspect, size_of
 
 PREFETCH_MAX = 65_535
-BURST_LOOKS, BURST_LOOK_S = 20, 0.001  # messages come one by one; while more arrive, they are returned together
+# Messages come one by one. While more arrive, they are returned together.
+BURST_LOOKS = 20
+BURST_LOOK_S = 0.001
 OFFSET = "x-stream-offset"
 
 # The headers of a record that stand for properties of a message.
@@ -213,7 +215,8 @@ def check_channel(channel: Any, closing: asyncio.Future[Any]) -> None:
 
 
 def _record_of(message: Any) -> Record:
-    properties, delivery = message.header.properties, message.delivery
+    properties = message.header.properties
+    delivery = message.delivery
     values = dict(properties.headers or {})
     # These describe one delivery, and would be wrong in a dead letter.
     returns = values.pop("x-delivery-count", None)

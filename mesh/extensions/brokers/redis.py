@@ -41,9 +41,11 @@ CLAIM_AFTER_S = 5.0  # then the entries of a silent consumer go to another one; 
 CATCH_UP_S = 0.1  # between two looks at the entries that an earlier consumer has left
 QUEUED_BYTES_MAX = 32 << 20  # of a channel's unread messages, as the server's own limit; then the oldest are dropped
 MESSAGE_BYTES = 200  # what such a message weighs beside its body
-PING_S, SILENCE_S = 5.0, 15.0  # of a subscription
+PING_S = 5.0  # between the pings of a subscription
+SILENCE_S = 15.0  # its longest silence
 
-BODY, HEADER = b"body", b"header."
+BODY = b"body"
+HEADER = b"header."
 SUBJECT = "message.subject"
 TRACE = (b"traceparent", b"tracestate")
 PLAIN_HEADERS = frozenset((*TRACE, b"content-type", b"via", ID.encode(), SUBJECT.encode()))
@@ -155,7 +157,8 @@ class RedisStream(_Redis):
         self._body_bytes_max = body_bytes_max or 0
 
     async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
-        self._group, self._clock = self._url.options.get("group") or group, asyncio.get_running_loop().time
+        self._group = self._url.options.get("group") or group
+        self._clock = asyncio.get_running_loop().time
         self._reader = await self._connect()
         self._consumer = f"gossamer.reader.{await self._unique()}"
         await self._prepare()
@@ -236,7 +239,8 @@ class RedisStream(_Redis):
 
     def _hold(self, entries: list[Any], *, are_claimed: bool) -> list[Record]:
         self._held.update(dict.fromkeys([id for id, _ in entries], self._clock()))
-        prefix, stream = self._prefix, self._stream
+        prefix = self._prefix
+        stream = self._stream
         records = [
             Record(fields[1], prefix + id.decode(), 0, stream, None, NO_HEADERS, id)
             if type(fields) is list and len(fields) == 2 and fields[0] == BODY
@@ -270,9 +274,11 @@ def _record_of(flat: list[bytes] | int, id: str, stream: str, receipt: bytes) ->
     fields = dict(zip(flat[::2], flat[1::2], strict=True))
     body: bytes | dict[bytes, bytes]
     if BODY in fields and all(each == BODY or each in PLAIN_HEADERS or each.startswith(HEADER) for each in fields):
-        body, found = fields.pop(BODY), fields
+        body = fields.pop(BODY)
+        found = fields
     else:
-        body, found = fields, {each: fields.pop(each) for each in TRACE if each in fields}
+        found = {name: fields.pop(name) for name in TRACE if name in fields}
+        body = fields
     headers = {
         name.removeprefix(HEADER).decode(errors="replace"): raw.decode(errors="replace") for name, raw in found.items()
     }
@@ -291,7 +297,8 @@ class RedisChannel(_Redis):
         if "*" in self._channel:
             raise url.invalid("has a pattern in channel=", "Name one channel, and add a route for each further one")
         self._queued: deque[Record] = deque()
-        self._bytes, self._arrived = 0, asyncio.Event()
+        self._bytes = 0
+        self._arrived = asyncio.Event()
         self._listening: asyncio.Task[None] | None = None
 
     async def __aexit__(self, *error: object) -> None:
@@ -312,17 +319,20 @@ class RedisChannel(_Redis):
             raise RecordsRefused(dict.fromkeys(unheard, "the channel has no subscriber; a stream would keep it"))
 
     async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
-        self._reader, self._clock = await self._connect(), asyncio.get_running_loop().time
+        self._reader = await self._connect()
+        self._clock = asyncio.get_running_loop().time
         await _ask(self._reader, ("SUBSCRIBE", HEADERS_CHANNEL + self._channel, self._channel))
         self._heard_at = self._pinged_at = self._clock()
         self._listening = start_later(self._listen(), "redis channel", asyncio.get_running_loop())
 
     async def _listen(self) -> None:
         """Read without a pause, since the server cuts off a subscriber that lags."""
-        channel, headers = self._channel.encode(), dict[str, str]()
+        channel = self._channel.encode()
+        headers: dict[str, str] = {}
         try:
             while True:
-                reply, self._heard_at = await self._reader.read_response(), self._clock()
+                reply = await self._reader.read_response()
+                self._heard_at = self._clock()
                 match reply:
                     case [b"message", name, body] if name == channel:
                         self._queue(Record(body, subject=headers.pop(SUBJECT, self._channel), headers=headers))

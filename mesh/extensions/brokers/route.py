@@ -58,7 +58,9 @@ class Route:
     def __init__(self, context: Context, ends: Ends, table: RouteTable) -> None:
         kind = Inbound if ends.is_inbound else FromTopics if ends.mesh.kind == "topic" else FromCalls
         self._flow: Flow = kind(context, ends, table)
-        self.name, self._table, self._grace_s = self._flow.name, table, context.config.grace_s
+        self.name = self._flow.name
+        self._table = table
+        self._grace_s = context.config.grace_s
         self._ended = asyncio.Event()
         self._loops: list[asyncio.Task[None]] = []
         self._watching = context.spawn(self._watch(), "end of a route")

@@ -68,7 +68,8 @@ class RouteTable:
     """Each node writes the key with its id: its rows, by the name of the route."""
 
     def __init__(self, context: Context, space: str) -> None:
-        self._context, self._space = context, space
+        self._context = context
+        self._space = space
         self._key = str(context.id)
         self._own: dict[str, Row] = {}
         self._failures: dict[str, Row] = {}  # until they are written; from then on any member may remove them
@@ -164,7 +165,8 @@ class RouteTable:
     async def enter(self, route: str) -> None:
         """Take a rank behind the nodes that run the route. Return when this node is known to be the first, or as soon
         as another one is: that one forwards what arrives meanwhile, so this one must not keep it."""
-        context, began_ms = self._context, self._context.now_ms()
+        context = self._context
+        began_ms = context.now_ms()
         await wait_while(lambda: self._is_early() and not self._ranks(route))
         self.update(route, rank=max([began_ms, *(rank + 1 for rank, _ in self._ranks(route))]))
         until = context.clock() + SPREAD_S

@@ -48,7 +48,9 @@ class Target(ABC):
     body_bytes_max: int | None = BODY_BYTES_MAX
 
     def __init__(self, context: Context, ends: Ends) -> None:
-        self._context, self._ends, self._end = context, ends, ends.mesh
+        self._context = context
+        self._ends = ends
+        self._end = ends.mesh
 
     def is_loop(self, record: Record) -> bool:
         """Whether the record came from this target."""
@@ -125,7 +127,8 @@ class TaskTarget(_Function):
         return self._known[1]
 
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
-        (record,), end = records, self._end
+        (record,) = records
+        end = self._end
         # With a retry instead, a later record could stop the route while this one pauses.
         await wait_while(lambda: self._context.joining.awaits("announcements", SPACE) and self._shape() is None)
         has_agent = self._shape() is not None
@@ -265,7 +268,8 @@ class TopicTarget(Target):
         return [*map(self._prepare, records, bodies.decode(records, bodies.ANYTHING))]
 
     def _prepare(self, record: Record, value: Any) -> Publication:
-        topic, headers = self._topic(record), record.headers
+        topic = self._topic(record)
+        headers = record.headers
         try:
             if self._pattern is not None:
                 check_topic(topic)

@@ -34,7 +34,8 @@ class AdaptersExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
-        self._supervisors, self._failures = [], Series(Count)
+        self._supervisors = []
+        self._failures = Series(Count)
         context.metrics.computed(
             "gauge", "adapter_up", "1 if this broker, registry or archive works, else 0.", LABELS, self._read_up
         )

@@ -24,7 +24,8 @@ R = TypeVar("R")
 OPEN_S = 10.0  # to connect and log in
 CALL_S = 30.0  # for one use of the driver, unless the caller gives another limit
 CLOSE_S = 3.0  # then the connection is abandoned
-PAUSE_MIN_S, PAUSE_MAX_S = 0.1, 5.0  # before the next attempt; it doubles with each failure in a row
+PAUSE_MIN_S = 0.1  # before the next attempt; it doubles with each failure in a row
+PAUSE_MAX_S = 5.0
 REASON_CHARS_MAX = 300
 
 CHECK_SERVER = "Check that the server runs, and its address, password and TLS in the URL"
@@ -50,7 +51,8 @@ class Supervisor(Generic[T]):
         rng: Random | None = None,
         count: Count | None = None,
     ) -> None:
-        self.kind, self.url = kind, url
+        self.kind = kind
+        self.url = url
         self.state: Literal["connecting", "up", "down"] = "connecting"
         self.error: AdapterError | None = None  # while it is down
         self.detail: Callable[[], str] = lambda: ""
@@ -105,7 +107,9 @@ class Supervisor(Generic[T]):
 
     def failed(self, error: AdapterError) -> None:
         """Report that it does not work. ``use`` does so; an owner that stops for its own reason calls this itself."""
-        was, self.state, self.error = self.state, "down", error
+        was = self.state
+        self.state = "down"
+        self.error = error
         self._count.add()
         self._retry_at = asyncio.get_running_loop().time() + self._backoff.next_s()
         if was != "down":
@@ -124,7 +128,9 @@ class Supervisor(Generic[T]):
 
     async def aclose(self) -> None:
         """Close the connection for good, within ``CLOSE_S``."""
-        self.is_closed, opened, self._open = True, self._open, None
+        self.is_closed = True
+        opened = self._open
+        self._open = None
         if opened is not None:
             await self._disconnect(opened[1])
 
@@ -165,9 +171,11 @@ class Supervisor(Generic[T]):
         while isinstance(failed, ExceptionGroup):
             failed = failed.exceptions[0]
         if timed_out_s is not None:
-            reason, remedy = f"no answer within {timed_out_s:g} s", CHECK_SERVER
+            reason = f"no answer within {timed_out_s:g} s"
+            remedy = CHECK_SERVER
         elif isinstance(failed, AdapterError):
-            reason, remedy = failed.reason, failed.remedy
+            reason = failed.reason
+            remedy = failed.remedy
         else:
             reason = f"{type(failed).__name__}: {failed}".removesuffix(": ")
             is_certificate = isinstance(failed, ssl.SSLCertVerificationError) or "certificate verify" in reason

@@ -37,7 +37,11 @@ class NodeProcess:
     """One node in its own process, with its data directory and its output."""
 
     def __init__(self, name: str, cluster: Cluster, program: Path | None = None, options: tuple[str, ...] = ()) -> None:
-        self.name, self.data, self.id, self.program, self._options = name, cluster.folder / name, "", program, options
+        self.name = name
+        self.data = cluster.folder / name
+        self.id = ""
+        self.program = program
+        self._options = options
         self._cluster = cluster
         self._child: ChildProcess | None = None
         self._reading: asyncio.Task[None] | None = None

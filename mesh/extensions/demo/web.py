@@ -57,7 +57,8 @@ class Playground:
     async def act(self, fields: dict[str, Any]) -> list[dict[str, str]]:
         """Give the ``node`` in ``fields`` a ``fault``; "" restores it. Returns the fault of each node."""
         if fields:
-            name, fault = fields.get("node"), fields.get("fault")
+            name = fields.get("node")
+            fault = fields.get("fault")
             if name not in (*self._nodes,) or fault not in ("", "killed", "cut", "frozen"):
                 raise ControlError("the demo has no such node or fault")
             await asyncio.shield(self._change(self._nodes[name], fault))  # also if the page is closed meanwhile
@@ -88,7 +89,8 @@ class Playground:
 
     async def _work(self, number: int) -> None:
         topic = TOPICS[number % len(TOPICS)]
-        client, nodes = AsyncClient(self.locate()), self.running()
+        client = AsyncClient(self.locate())
+        nodes = self.running()
         writer = nodes[number % len(nodes)]  # a cut thus leaves conflicts
         await writer.ask("incr", key="visits")
         await writer.ask("put", key="headline", value=f"{writer.name} on {topic}")
@@ -107,7 +109,8 @@ class Playground:
 
 async def play(address: str, out: Output) -> None:
     """Run the mesh and its page until a signal arrives. Raises ``ControlError``."""
-    options, over = WebOptions.read({"web": address, "web_write": True}), asyncio.Event()
+    options = WebOptions.read({"web": address, "web_write": True})
+    over = asyncio.Event()
     if not is_loopback(options.address or address):
         raise Misused("the page of the demo has no tokens, so it is for this machine only", "use 127.0.0.1:PORT")
     task = asyncio.current_task()

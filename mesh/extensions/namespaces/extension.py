@@ -53,7 +53,8 @@ class PrivacyExtension(Extension):
 
     def _enter(self, trust: Trust) -> list[Extension]:
         """Open the namespaces that this node has come into. Returns their extensions."""
-        root, opened = self.context, list[Extension]()
+        root = self.context
+        opened: list[Extension] = []
         for namespace in sorted(trust.private - self._open.keys()):
             if may_read(trust, root.id, namespace):
                 from mesh.extensions.namespaces.context import PrivateContext

@@ -33,7 +33,8 @@ class Namespace:
 
     def __init__(self, node: CoreNode, name: str, *, private: bool = False) -> None:
         self.name = check_word("namespace", name)
-        self._node, quotas = node, QuotaExtension.of(node)
+        self._node = node
+        quotas = QuotaExtension.of(node)
         if private and not quotas.context.rights.is_private(name):
             raise NotPrivate(name)
         _ = quotas.within(name).quotas  # from now on this node settles their ledgers
@@ -73,7 +74,8 @@ class Namespace:
 
     def _topic(self, name: str) -> str:
         """The full name. Rights go by its first part, which must not be the name of another namespace."""
-        topic, (first, dot, _) = f"{self.name}.{name}", self.name.partition(".")
+        topic = f"{self.name}.{name}"
+        first, dot, _ = self.name.partition(".")
         if dot and (trust := QuotaExtension.of(self._node).context.rights.trust) is not None and not trust.is_mixed:
             raise ValueError(
                 f"the namespace {self.name!r} has no topics in a mesh by invitation, since {topic!r:.200} has the "

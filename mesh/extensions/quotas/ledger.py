@@ -53,7 +53,8 @@ class Ledger:
     """Reads and writes the accounts of the quota ``key``. Each write is atomic, and raises what a space raises."""
 
     def __init__(self, space: Space, key: str) -> None:
-        self.space, self._key = space, key
+        self.space = space
+        self._key = key
 
     @property
     def counter(self) -> Bounded:
@@ -95,7 +96,8 @@ class Ledger:
     @property
     def usable(self) -> int:
         """This node's rights, less those that it has to withhold."""
-        rights, entries = self.counter.rights, self._read()
+        rights = self.counter.rights
+        entries = self._read()
         if not entries and not self._excess(entries):
             return rights
         actor = self.space.actor
@@ -146,7 +148,8 @@ class Ledger:
 
     def _taken(self) -> int | None:
         """The units that were taken and not given back. None: unknown, as the totals lack a change of the counter."""
-        entries, taken = self._read(), self._totals.counter("taken").value
+        entries = self._read()
+        taken = self._totals.counter("taken").value
         return taken + self._excess(entries) if self._are_totals_complete(entries) else None
 
     def _are_totals_complete(self, entries: dict[str, Any]) -> bool:
@@ -155,7 +158,8 @@ class Ledger:
 
     def _excess(self, entries: dict[str, Any]) -> int:
         """The units that were given back more than once, booked or not."""
-        booked, seen = _booked_excess(entries), -self._totals.counter("taken").value
+        booked = _booked_excess(entries)
+        seen = -self._totals.counter("taken").value
         return seen if seen > booked and self._are_totals_complete(entries) else booked
 
     @property
@@ -258,7 +262,8 @@ class Ledger:
 
     def clock(self, also: Iterable[str]) -> dict[str, int]:
         """How much this node has of the logs that decide the balance, and of those of the actors ``also``."""
-        entries, clock = self._read(), self.space.clock
+        entries = self._read()
+        clock = self.space.clock
         actors = (*entries.get("claims", ()), *entries.get("abandoned", ()), *also, self.space.actor)
         return {actor: clock[actor] for actor in actors if actor in clock}
 
@@ -269,7 +274,8 @@ class Ledger:
 
         Calling this again books nothing twice.
         """
-        used, clock = Counter[str](), self.space.clock
+        used = Counter[str]()
+        clock = self.space.clock
         for write in rejected:
             if write.seq <= clock.get(write.origin, 0):
                 continue  # the other members accepted it after all

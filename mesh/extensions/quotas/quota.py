@@ -43,7 +43,8 @@ from mesh.transport.identity import NodeId
 ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
 VAIN_MAX = 3  # one call asks at most this many holders that do not answer, or that had nothing to give lately
 LATELY_S = 5.0  # guess: a node that refuses call after call asks all holders about this often
-AGAIN_S, AGAIN_MAX_S = 0.05, 2.0  # a caller that waits for units looks again after this long, doubled each time
+AGAIN_S = 0.05  # a caller that waits for units looks again after this long, doubled each time
+AGAIN_MAX_S = 2.0
 RESTORED_S = 3.0  # a restored node that reaches all members has compared its writes by then
 HAND_OVER_S = 5.0  # in all. Docker allows a stop 10 s
 HEIR_S = 2.0  # for one member to take the rights: three commits and two round trips
@@ -64,8 +65,10 @@ class Quota:
     """
 
     def __init__(self, quotas: Quotas, key: str, per: float | None) -> None:
-        self.key, self.per = key, per
-        self._quotas, self._context = quotas, quotas.context
+        self.key = key
+        self.per = per
+        self._quotas = quotas
+        self._context = quotas.context
         self.ledger = Ledger(quotas.space, key)
         self.reclaimer = Reclaimer(quotas.node, quotas.context, key, self.ledger, self._count_as_used)
         self._usage = Usage(FOREVER_NS if per is None else int(per * SECOND))
@@ -201,10 +204,12 @@ class Quota:
                     raise Closed("the wait for a quota", "the node stopped")
 
     def _must_yield(self, units: int, since: float) -> bool:
-        free, now = self.free, self._context.clock()
+        free = self.free
+        now = self._context.clock()
         if not 0 < units <= free:
             return False
-        spare, rights = free - units, self.ledger.usable
+        spare = free - units
+        rights = self.ledger.usable
         kept = self._waiters.kept_for_larger(units, rights - self._usage.held, since, now)
         return spare < kept or self._waiters.must_yield(spare, rights, since, now)
 
@@ -248,7 +253,9 @@ class Quota:
     async def _ask_holders(self, units: int) -> None:
         """Request the missing units from each holder, the largest first. Those that had nothing to give lately follow
         in turn, and then those that are down."""
-        context, asked, vain = self._context, set[NodeId](), 0
+        context = self._context
+        asked: set[NodeId] = set()
+        vain = 0
         self._empty = {node: at for node, at in self._empty.items() if context.clock() < at + LATELY_S}
         while vain < VAIN_MAX and self.free < units:
             holders = [node for node in self._holders() if node not in asked and not context.members.is_retired(node)]
@@ -264,7 +271,8 @@ class Quota:
 
     async def _ask(self, node: NodeId, units: int) -> int | None:
         """Request what is missing of ``units``. Returns how many have arrived, or None after an error or a timeout."""
-        space, had = self._quotas.space, self.free
+        space = self._quotas.space
+        had = self.free
         with suppress(MeshError, TimeoutError):
             async with aclosing(space.watch(self.key)) as changes, asyncio.timeout(ASK_S):
                 body = [self.key, units - had, space.actor]
@@ -319,7 +327,8 @@ class Quota:
             self._usage.use(units, self._now())
 
     def _settle_own_actors(self) -> None:
-        ledger, me = self.ledger, self._context.id
+        ledger = self.ledger
+        me = self._context.id
         for actor in ledger.revoked:
             if node_of(actor) == me:
                 units = ledger.counter.holders.get(actor, 0)
@@ -338,7 +347,8 @@ class Quota:
         return self._context.disk.restore is not None and not self._context.disk.restore.has_former_writes
 
     def _settle_overdraft(self) -> None:
-        before, self._overdraft = self._overdraft, max(0, -self.ledger.balance)
+        before = self._overdraft
+        self._overdraft = max(0, -self.ledger.balance)
         if self._overdraft > before:
             self._context.emit(QuotaOverdrawn(self.key, self._overdraft))
         if units := min(self._overdraft, self._usage.free(self.ledger.counter.rights, self._now())):
@@ -354,7 +364,8 @@ class HandOver:
     """
 
     def __init__(self, context: Context, quotas: Callable[[], list[Quota]]) -> None:
-        self._context, self._quotas = context, quotas
+        self._context = context
+        self._quotas = quotas
         self._space = context.space(SPACE)
         self._incoming = 0
         self._failed: set[NodeId] = set()  # heirs that did not take the rights
@@ -457,7 +468,8 @@ class Quotas:
     """All quotas of one node."""
 
     def __init__(self, node: CoreNode, context: Context) -> None:
-        self.node, self.context = node, context
+        self.node = node
+        self.context = context
         self.space: Space = context.space(SPACE)
         self._quotas: dict[str, Quota] = {}
         self.hand_over = HandOver(context, lambda: [self.by_key(key) for key in keys_in(self.space)])
@@ -486,7 +498,8 @@ class Quotas:
     async def _follow(self) -> None:
         """Settle the quotas that have a ledger, or need one, whenever they change."""
         with suppress(MeshError):  # the node has stopped, or the space was dropped
-            changes, ledgers = self.space.watch(), self.space.map(LEDGERS)
+            changes = self.space.watch()
+            ledgers = self.space.map(LEDGERS)
             self._settle([*keys_in(self.space), *ledgers.keys()])
             async for first in changes:
                 changed = {first.key, *(event.key for event in changes.take_all())}

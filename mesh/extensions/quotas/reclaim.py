@@ -46,8 +46,12 @@ class Reclaimer:
     def __init__(
         self, node: CoreNode, context: Context, key: str, ledger: Ledger, on_reclaimed: Callable[[int], None]
     ) -> None:
-        self._node, self._context, self._key, self._ledger = node, context, key, ledger
-        self._space, self._on_reclaimed = ledger.space, on_reclaimed
+        self._node = node
+        self._context = context
+        self._key = key
+        self._ledger = ledger
+        self._space = ledger.space
+        self._on_reclaimed = on_reclaimed
         self._lock = asyncio.Lock()
         self._retry_at = 0.0
         self._is_scheduled = False

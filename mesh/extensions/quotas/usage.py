@@ -27,7 +27,8 @@ class Usage:
 
     def use(self, amount: int, since: int) -> None:
         """Count ``amount`` for one window from the time ``since`` on, which may be in the past."""
-        slot, at = since // self._slot_ns, len(self._parts)
+        slot = since // self._slot_ns
+        at = len(self._parts)
         while at and self._parts[at - 1][0] > slot:
             at -= 1
         if at and self._parts[at - 1][0] == slot:

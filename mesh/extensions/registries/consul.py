@@ -21,7 +21,8 @@ from mesh.base.urls.url import Url
 from mesh.extensions.registries.registry import DEFAULT_NAME, Registry, RegistryEntry
 from mesh.transport.address import join_address, split_address
 
-PORT, TLS_PORT = 8500, 8501
+PORT = 8500
+TLS_PORT = 8501
 TOKEN_VARIABLE = "CONSUL_HTTP_TOKEN"  # as Consul's own tools read it
 CONNECT_S = 2.0  # then the next host of the URL is tried
 ANSWER_S = 2.0  # the same, unless no host is faster
@@ -51,7 +52,8 @@ class ConsulRegistry(Registry):
 
     def __init__(self, url: Url) -> None:
         url.check_options("ttl")
-        self._url, self._service = url, url.path.strip("/") or DEFAULT_NAME
+        self._url = url
+        self._service = url.path.strip("/") or DEFAULT_NAME
         if not re.fullmatch(r"\w[\w.-]{0,127}", self._service, re.ASCII):
             raise url.invalid("has an invalid name of a service", "Use at most 128 letters, digits and dashes")
         self._addresses = [join_address(*each) for each in url.addresses(TLS_PORT if url.has_tls else PORT)]
@@ -161,7 +163,8 @@ class ConsulRegistry(Registry):
 
 def _entry(instance: _Instance) -> RegistryEntry:
     """An instance that another program has registered may have only a port, which is then one of its Consul node."""
-    service, meta = instance.service, instance.service.meta or {}
+    service = instance.service
+    meta = service.meta or {}
     addresses = meta.get("addresses", "").split() or [
         join_address(service.address or instance.node.address, service.port)
     ]

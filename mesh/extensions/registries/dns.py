@@ -25,10 +25,12 @@ class DnsRegistry(Registry):
         url.check_options("server", "ttl")
         if url.has_tls or url.user or url.names_password:
             raise url.invalid("has a user, a password or TLS, which DNS does not use", FORM)
-        name, server = url, None
+        name = url
+        server = None
         try:
             if path := url.path.strip("/"):  # dns://SERVER/NAME:PORT, as in RFC 4501 and gRPC
-                name, server = Url.parse(f"dns://{path}"), url if url.hosts else None
+                name = Url.parse(f"dns://{path}")
+                server = url if url.hosts else None
             if "server" in url.options:
                 server = Url.parse(f"dns://{url.options['server']}")
             servers = server.addresses(DNS_PORT) if server else []

@@ -17,7 +17,8 @@ LIFETIME_S = 4.0  # for one question, with all its repetitions
 
 async def ask(servers: Sequence[tuple[str, int]], name: str) -> list[str]:
     """The addresses of ``name``. Some servers refuse A or AAAA, so an error counts only without addresses."""
-    resolver, errors = Resolver(configure=False), list[Exception]()
+    resolver = Resolver(configure=False)
+    errors: list[Exception] = []
     resolver.nameservers = [Do53Nameserver(*each) for each in servers]
 
     async def addresses(kind: str) -> list[str]:

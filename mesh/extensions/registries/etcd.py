@@ -27,7 +27,8 @@ class EtcdRegistry(Registry):
     def __init__(self, url: Url) -> None:
         url.check_options("ttl")
         parsed = EtcdUrl.of(url)
-        self._cluster, self._folder = Cluster(parsed), f"{parsed.prefix}{FOLDER}".encode()
+        self._cluster = Cluster(parsed)
+        self._folder = f"{parsed.prefix}{FOLDER}".encode()
         self._leases: dict[str, int] = {}  # by node
 
     async def __aexit__(self, *error: object) -> None:
@@ -38,7 +39,9 @@ class EtcdRegistry(Registry):
         return [from_json(each.value) for each in (await self._ask("/v3/kv/range", keys, RangeReply)).kvs]
 
     async def announce(self, entry: RegistryEntry, ttl: float) -> None:
-        key, value, lease = self._key(entry), to_json(entry), self._leases.get(entry.node)
+        key = self._key(entry)
+        value = to_json(entry)
+        lease = self._leases.get(entry.node)
         if lease and await self._renew(lease):
             found = await self._ask("/v3/kv/range", {"key": key}, RangeReply)
             if [(each.value, each.lease) for each in found.kvs] == [(value, lease)]:

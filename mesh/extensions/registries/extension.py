@@ -47,11 +47,13 @@ class Registration:
     """Polls one registry. A watch would be faster, but can fall silent without an error."""
 
     def __init__(self, context: Context, source: Source) -> None:
-        self._context, self._ttl_s = context, ttl_of(source.url)
+        self._context = context
+        self._ttl_s = ttl_of(source.url)
         self._supervisor = AdaptersExtension.of(context.node).supervise(KIND, source.url, source.create)
         self._supervisor.detail = lambda: "" if self._listing is None else str(self._listing)
         self._listing: Listing | None = None
-        self._is_stopping, self._has_ended = asyncio.Event(), asyncio.Event()
+        self._is_stopping = asyncio.Event()
+        self._has_ended = asyncio.Event()
         self._task: Timer = context.spawn(self._run(), f"registry {source.url}")
 
     async def withdraw(self) -> None:
@@ -104,7 +106,8 @@ class Registration:
     def _unknown(self, hints: Sequence[Hint]) -> list[Hint]:
         """Those that are no present member, by their id or else by their addresses."""
         present = [each for each in self._context.node.members() if each.state in ("alive", "suspect")]
-        ids, addresses = {each.id for each in present}, {address for each in present for address in each.addresses}
+        ids = {each.id for each in present}
+        addresses = {address for each in present for address in each.addresses}
         return [each for each in hints if (each.node not in ids if each.node else addresses.isdisjoint(each.addresses))]
 
     def _entry(self) -> RegistryEntry:

@@ -21,7 +21,8 @@ class MemoryRegistry(Registry):
         self._entries: dict[str, tuple[RegistryEntry, float]] = {}  # with the time at which it expires
 
     async def entries(self) -> Sequence[RegistryEntry]:
-        now, found = self._now(), []
+        now = self._now()
+        found = []
         for node, (entry, expires_at) in self._entries.copy().items():  # nodes may run in several threads
             if expires_at > now:
                 found.append(entry)

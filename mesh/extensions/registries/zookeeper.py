@@ -38,16 +38,19 @@ class ZooKeeperRegistry(Registry):
 
     def __init__(self, url: Url) -> None:
         url.check_options("ttl")
-        self._url, self._path = url, f"/{url.path.strip('/') or DEFAULT_NAME}"
+        self._url = url
+        self._path = f"/{url.path.strip('/') or DEFAULT_NAME}"
         if not self._path.isprintable() or {"", ".", ".."} & set(self._path.split("/")[1:]):
             raise url.invalid("has an invalid path", "Write it like /services/mesh")
         if url.names_password and not url.user:
             raise url.invalid("has a password without a user", "Write zookeeper://USER@HOST")
         self._hosts = ",".join(join_address(*each) for each in url.addresses(PORT))
-        self._worker, self._log = Worker("zookeeper"), _LastWarning()
+        self._worker = Worker("zookeeper")
+        self._log = _LastWarning()
 
     async def __aenter__(self) -> Self:
-        url, settings = self._url, dict[str, Any]()
+        url = self._url
+        settings: dict[str, Any] = {}
         if url.tls():  # this checks the files, which kazoo takes by name
             files = {"ca": url.cacert, "certfile": url.cert, "keyfile": url.key or url.cert}
             settings |= {"use_ssl": True, "check_hostname": True, **{k: str(v) for k, v in files.items() if v}}

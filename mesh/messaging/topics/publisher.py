@@ -236,7 +236,8 @@ class Publisher:
         self._sealed(frame)
 
     def _wake_callers(self) -> None:
-        waiting, self._waiting = self._waiting, deque()
+        waiting = self._waiting
+        self._waiting = deque()
         for space in waiting:
             if not space.done():
                 space.set_result(None)

@@ -123,8 +123,11 @@ def show(file: Path | None, event: str, since: str | None, limit: int, as_json: 
     from mesh.extensions.audit.chain import AuditEntry, read_entry
 
     since_ms = 0 if since is None else read_since(since)
-    latest, matching, unreadable = deque[AuditEntry](maxlen=limit), 0, 0
-    events, gaps = set[str](), list[str]()
+    latest = deque[AuditEntry](maxlen=limit)
+    matching = 0
+    unreadable = 0
+    events: set[str] = set()
+    gaps: list[str] = []
     for entry in map(read_entry, _until_refused(_open(file, **node)[1], gaps)):
         if entry is None:
             unreadable += 1
@@ -134,7 +137,8 @@ def show(file: Path | None, event: str, since: str | None, limit: int, as_json: 
         if event in entry.event and entry.at_ms >= since_ms:
             matching += 1
             latest.append(entry)
-    rows, full = [], []
+    rows = []
+    full = []
     for each in latest:
         time = datetime.fromtimestamp(each.at_ms / 1000, UTC)
         details = " ".join(

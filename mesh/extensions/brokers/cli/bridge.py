@@ -122,7 +122,8 @@ async def _shown_on_page(node: Node, own: OwnNode, over: asyncio.Event) -> Async
 async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, str | None], web: WebOptions) -> None:
     asyncio.get_running_loop().set_exception_handler(surface)
     logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # ``EventPrinter`` shows them
-    over, own = asyncio.Event(), OwnNode()
+    over = asyncio.Event()
+    own = OwnNode()
     handle_signals(over.set)
     if options.open:
         complain(OPEN_WARNING, "use --secret-file to choose who joins")
@@ -134,7 +135,8 @@ async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, s
         opened.push_async_callback(stop_node, node, options, lines)
         if page:
             await opened.enter_async_context(_shown_on_page(node, own, over))
-        facts, printer = node.events(), EventPrinter(node, lines)
+        facts = node.events()
+        printer = EventPrinter(node, lines)
         route = node.bridge(ends[0], ends[1], rejected=ends[2])
         with suppress(TimeoutError, RouteStopped):  # else the events show what is wrong
             await route.ready(READY_S)
@@ -145,7 +147,8 @@ async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, s
             f"ready: {escape(route.name)}, as {escape(node.name)} of the mesh {escape(node.mesh_name)}"
             + (f"; page: {page}" if page else ""),
         )  # fmt: skip
-        ended, stopped = asyncio.create_task(route.wait()), asyncio.create_task(over.wait())
+        ended = asyncio.create_task(route.wait())
+        stopped = asyncio.create_task(over.wait())
         tasks += [ended, stopped, asyncio.create_task(printer.print_events(facts))]
         if not options.json:
             tasks.append(asyncio.create_task(printer.explain_if_alone()))

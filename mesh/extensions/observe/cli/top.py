@@ -45,7 +45,8 @@ def views(client: Any, every: float) -> Iterator[dict[str, Any]]:
     ended: set[str] | None = None
     were_open: set[str] = set()
     while True:
-        members, agents = client.ask("members"), client.ask("agents")
+        members = client.ask("members")
+        agents = client.ask("agents")
         lists = client.ask("task-list", is_open=True), client.ask("task-list", since_ms=read_since(RECENT))
         tasks = {each["id"]: each for found in lists for each in found["tasks"]}.values()
         over = {each["id"] for each in tasks if each["state"] in ("completed", "failed", "canceled", "rejected")}
@@ -65,7 +66,8 @@ def views(client: Any, every: float) -> Iterator[dict[str, Any]]:
             ],
             "ended_per_s": 0.0 if ended is None else round(len(over - ended) / every, 1),
         }  # fmt: skip
-        ended, were_open = over, are_open
+        ended = over
+        were_open = are_open
         asyncio.run(asyncio.sleep(every))
 
 

@@ -64,7 +64,8 @@ def tree_lines(answer: dict[str, Any]) -> Iterator[str]:
     node_width = max(len(escape(each.node)) for _, each in rows)
     yield f"trace {answer['trace_id']}, {_time(began)}, {_duration(whole)}"
     for name, (_, each) in zip(names, rows, strict=True):
-        attributes, took = each.attributes, max(0, each.end_ns - each.start_ns)
+        attributes = each.attributes
+        took = max(0, each.end_ns - each.start_ns)
         before = min(BAR_CHARS - 1, (each.start_ns - began) * BAR_CHARS // whole)
         bar = ("·" * before + "█" * max(1, round(took * BAR_CHARS / whole))).ljust(BAR_CHARS, "·")[:BAR_CHARS]
         state = attributes.get("gossamer.task.state")

@@ -20,7 +20,8 @@ class NodeCollector(Collector):
     """Reads the metrics of one node, on the node's loop."""
 
     def __init__(self, metrics: Metrics, may_see: Callable[[str], bool] = lambda namespace: True) -> None:
-        self._metrics, self._may_see = metrics, may_see
+        self._metrics = metrics
+        self._may_see = may_see
 
     def collect(self) -> Iterator[Family]:
         for name, metric in sorted(self._metrics.declared.items()):

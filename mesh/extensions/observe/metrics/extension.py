@@ -13,7 +13,8 @@ from mesh.messaging.content.received import Request
 from mesh.transport.base import Timer
 from mesh.transport.upkeep import UpkeepCall
 
-HISTORY, AGENTS = "mesh/metrics/history", "mesh/metrics/agents"
+HISTORY = "mesh/metrics/history"
+AGENTS = "mesh/metrics/agents"
 
 
 class MetricsExtension(Extension):
@@ -73,7 +74,8 @@ class MetricsExtension(Extension):
         return prometheus_text(self.context.metrics, self.context.rights.may_see)
 
     def _info(self) -> dict[Labels, int]:
-        node, self._version = self.context.node, self._version or own_version()
+        node = self.context.node
+        self._version = self._version or own_version()
         return {(node.mesh_name, node.name, str(node.id), self._version): 1}
 
     def _certificate_remaining(self) -> dict[Labels, float]:

@@ -50,7 +50,8 @@ class History:
     """Points that are ``STEP_S`` apart. ``end_s`` is the monotonic time of the last one."""
 
     def __init__(self, first: Reading, now_s: float) -> None:
-        self._last, self.end_s = first, now_s
+        self._last = first
+        self.end_s = now_s
         self._series = {name: array("f") for name in figures(first, first, STEP_S)}
 
     def add(self, reading: Reading, now_s: float) -> None:
@@ -60,7 +61,8 @@ class History:
             points = self._series[name]
             points.extend([*[nan] * missed, value])
             del points[:-POINTS_MAX]
-        self._last, self.end_s = reading, now_s
+        self._last = reading
+        self.end_s = now_s
 
     def series(self, points: int) -> dict[str, list[float | None]]:
         """At most the latest ``points`` of each series, the oldest first, with six significant digits."""

@@ -15,7 +15,9 @@ def read_figures(metrics: Metrics) -> Reading:
     def finished(state: str) -> Any:
         return sum(count for labels, count in ends.items() if labels[-1] == state)
 
-    network, members, ends = read("network_io_bytes_total"), read("members"), read("tasks_finished_total")
+    network = read("network_io_bytes_total")
+    members = read("members")
+    ends = read("tasks_finished_total")
     responses = read("agent_response_time_seconds").values()
     return Reading(
         cpu_s=read("cpu_usage_seconds_total")[()],

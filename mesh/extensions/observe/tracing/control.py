@@ -109,7 +109,8 @@ async def _resolve(context: Context, given: str) -> tuple[str, list[str]]:
 async def _ask_members(context: Context, name: str, body: Any) -> tuple[list[Report], list[str]]:
     """The reports of the members, and the names of those without one. A member that has left is not counted."""
     context.rights.require_clearance()
-    peers, slots = [*context.peers.values()], asyncio.Semaphore(ASKED_MAX)
+    peers = [*context.peers.values()]
+    slots = asyncio.Semaphore(ASKED_MAX)
     reports: dict[NodeId, Report] = {}
     hidden = (
         [each for each in context.rights.trust.private if not context.rights.may_see(each, context.id)]

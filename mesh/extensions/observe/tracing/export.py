@@ -38,7 +38,8 @@ class Export:
     """Passes the spans of one node to ``provider``, whose sampler and processors decide the rest."""
 
     def __init__(self, context: Context, provider: Any, close: Callable[[], None] = lambda: None) -> None:
-        self._context, self.close = context, close
+        self._context = context
+        self.close = close
         self._tracer = copy(provider.get_tracer("gossamer"))  # the provider gives all nodes the same one
         self._ids = self._tracer.id_generator = _GivenIds()
         self._node = {"gossamer.node": context.node.name}
@@ -46,7 +47,8 @@ class Export:
 
     def begin(self, span: Span, *, is_active: bool) -> Any:
         try:
-            self._ids.trace_id, self._ids.span_id = int(span.trace_id, 16), int(span.span_id, 16)
+            self._ids.trace_id = int(span.trace_id, 16)
+            self._ids.span_id = int(span.span_id, 16)
             offset_ns = span.spans.wall_offset_ns()
             live = self._tracer.start_span(
                 name_of(span.operation, span.subject),
@@ -78,7 +80,8 @@ class Export:
 
     def _parent_of(self, span: Span) -> Any:
         """The context with the parent. Inside of a node's span, the application may have begun one of its own."""
-        active, current = ACTIVE.get(), trace.get_current_span().get_span_context()
+        active = ACTIVE.get()
+        current = trace.get_current_span().get_span_context()
         is_local = active is not None and active.span_id == span.parent_id
         if current.trace_id == self._ids.trace_id and (is_local or f"{current.span_id:016x}" == span.parent_id):
             return None

@@ -15,7 +15,8 @@ from mesh.messaging.content.received import Request
 if TYPE_CHECKING:
     from mesh.extensions.observe.tracing.export import Export
 
-SPANS, LATEST = "mesh/traces/spans", "mesh/traces/latest"
+SPANS = "mesh/traces/spans"
+LATEST = "mesh/traces/latest"
 LISTED_MAX = 200
 SWITCHES = ("OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_TRACES_EXPORTER")
 
@@ -44,7 +45,8 @@ class TracingExtension(Extension):
                 log.warning("traces are not exported: %s. Check the OTEL_* variables", wrong)
 
     def close(self) -> None:
-        export, self._export = self._export, None
+        export = self._export
+        self._export = None
         if export is not None:
             export.close()
         super().close()

@@ -49,14 +49,16 @@ def spans_in(
             attributes={TASK_ID: status.id, **attributes, **({OPEN: True} if end_ms is None else {})},
         )
 
-    name, owner = name_of("task", status.task.name), named(status.epoch[1])
+    name = name_of("task", status.task.name)
+    owner = named(status.epoch[1])
     yield record(own.span_id, name, owner, status.task.at_ms, status.ended_ms, error_of(status), attributes_of(status))
     starts = 0
     for number, line in enumerate(status.timeline, 1):
         starts += line.kind == "started"
         if line.kind not in OPERATIONS or line.at_ms is None or (line.kind == "started" and starts == 1):
             continue
-        name, node = name_of(OPERATIONS[line.kind], line.name), named(line.node)
+        name = name_of(OPERATIONS[line.kind], line.name)
+        node = named(line.node)
         if (status.id, name, node) not in reported:
             end_ms = None if line.outcome == "open" else line.at_ms + (line.duration_ms or 0)
             error = line.text or line.outcome if line.outcome in ("failed", "timeout") else ""

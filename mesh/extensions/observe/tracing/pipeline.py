@@ -64,7 +64,8 @@ class _Watched(SpanExporter):
     """Knows whether an exporter is failing. The exporter retries for seconds before it returns, but logs at once."""
 
     def __init__(self, inner: Any, changed: threading.Event) -> None:
-        self._inner, self._changed = inner, changed
+        self._inner = inner
+        self._changed = changed
         self._logger = logging.getLogger(type(inner).__module__)
         self.is_failing = False
 

@@ -57,9 +57,11 @@ def latest(context: Context, count: int, *, has_failed: bool) -> Report:
 
 
 def _report(context: Context, spans: Iterable[Span]) -> Report:
-    offset_ns, now_ns = context.spans.wall_offset_ns(), context.spans.mono()
+    offset_ns = context.spans.wall_offset_ns()
+    now_ns = context.spans.mono()
     since_ns = context.spans.ended.dropped_ns and context.spans.ended.dropped_ns + offset_ns
-    found, size = list[tuple[str, SpanRecord]](), 0
+    found: list[tuple[str, SpanRecord]] = []
+    size = 0
     for each in spans:
         attributes = attributes_of(each, context)
         record = SpanRecord(

@@ -10,7 +10,8 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
-TASK_ID, OPEN = "gossamer.task.id", "gossamer.open"
+TASK_ID = "gossamer.task.id"
+OPEN = "gossamer.open"
 MISSING = "(missing span)"
 
 Nanoseconds: TypeAlias = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]

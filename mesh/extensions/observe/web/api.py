@@ -42,7 +42,9 @@ VALUES: dict[str, Any] = {
     "space-content": {"rows": [{"value": as_line}], "conflict_rows": [{"shown": as_line, "others": [as_line]}]},
 }
 
-ITEMS_MAX, STREAM_S = 200, 30.0  # of a stream that the page tries; then it is cancelled
+# The limits of a stream that the page tries. Then it is cancelled.
+ITEMS_MAX = 200
+STREAM_S = 30.0
 UNNAMED = "web page"
 PROBE_S = 5.0  # for /readyz and /metrics; Prometheus waits 10 s by default
 PROBES_AT_ONCE = 8  # probes have no rate limit, and must not fill the control socket. Further ones wait, within PROBE_S
@@ -59,7 +61,9 @@ class Api:
     def __init__(
         self, locate: Callable[[], Path], *, may_write: bool = False, actions: Mapping[str, Action] | None = None
     ) -> None:
-        self._locate, self._may_write, self._actions = locate, may_write, actions or {}
+        self._locate = locate
+        self._may_write = may_write
+        self._actions = actions or {}
         self._own = locate if isinstance(locate, OwnNode) else None
         self._probes = asyncio.Semaphore(PROBES_AT_ONCE)
 

@@ -26,7 +26,8 @@ from mesh.state.space import Space
 # Measuring a space blocks the node for up to 20 µs an operation. One with more operations than this is
 # measured only on request.
 MEASURED_OPERATIONS_MAX = 10_000
-PREVIEW_CHARS, VALUE_CHARS = 200, 100_000  # of a value in a list, and by itself
+PREVIEW_CHARS = 200  # of a value in a list
+VALUE_CHARS = 100_000  # of a value that is shown by itself
 PREVIEWED_BYTES_MAX = 64 << 10  # a larger value is read only when it is opened
 CONFLICTS_MAX = 100  # in one answer, which also has their number
 
@@ -100,7 +101,8 @@ class Spaces(ControlQuery, frozen=True, tag="spaces"):
     limit: Limit = 100
 
     async def answer(self, node: CoreNode) -> Any:
-        names, rows = sorted(node.spaces()), []
+        names = sorted(node.spaces())
+        rows = []
         for name in names[: self.limit]:
             await asyncio.sleep(0)
             if (space := node._held(name)) is not None:
@@ -126,13 +128,15 @@ class SpaceContent(SpaceQuery, frozen=True, tag="space-content"):
 
     async def answer(self, node: CoreNode) -> Any:
         space = _existing(node, self.space)
-        keys, found = space.live_keys(), _size(space)
+        keys = space.live_keys()
+        found = _size(space)
         matching = [each for each in keys if self.search in each]
         rows: list[dict[str, Any]] = [{"key": each} for each in heapq.nsmallest(self.limit, matching)]
         found |= {"keys": len(keys), "rows": rows, "has_more": len(matching) > self.limit}
         if not self.measure and found["operations"] > MEASURED_OPERATIONS_MAX:
             return found
-        stats, conflicts = space.stats(), space.conflicts()
+        stats = space.stats()
+        conflicts = space.conflicts()
         for row in rows:
             row |= stats["keys"][row["key"]]
             if row["bytes"] <= PREVIEWED_BYTES_MAX:

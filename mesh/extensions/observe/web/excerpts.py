@@ -10,7 +10,8 @@ MORE = "…"
 
 def excerpt(value: Any, size: int) -> tuple[Any, bool]:
     """The beginning of ``value``, of about ``size`` characters, and whether something was left out."""
-    left, is_cut = size, False
+    left = size
+    is_cut = False
 
     def take(part: Any) -> Any:
         nonlocal left, is_cut

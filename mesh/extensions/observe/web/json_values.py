@@ -39,9 +39,11 @@ def _text(value: Any, indent: str | None, depth: int) -> str:
         return "…"
     if isinstance(value, Mapping):
         items = value.items()
-        ends, parts = "{}", [f"{_text(key, None, depth + 1)}: {_text(each, inner, depth + 1)}" for key, each in items]
+        ends = "{}"
+        parts = [f"{_text(key, None, depth + 1)}: {_text(each, inner, depth + 1)}" for key, each in items]
     elif isinstance(value, list | tuple):
-        ends, parts = "[]", [_text(each, inner, depth + 1) for each in value]
+        ends = "[]"
+        parts = [_text(each, inner, depth + 1) for each in value]
     else:
         return json.dumps(value if isinstance(value, int) else _plain(value, 0), ensure_ascii=False)
     line = ", ".join(parts)

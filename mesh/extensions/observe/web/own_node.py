@@ -20,7 +20,9 @@ class OwnNode:
 
     def on_ready(self, data: Path, metrics: Callable[[], str]) -> None:
         """The node answers at the control socket in ``data``."""
-        self.absence, self._data, self._metrics = "", data, metrics
+        self.absence = ""
+        self._data = data
+        self._metrics = metrics
 
     def on_stopping(self) -> None:
         """The node closes its control socket, and lets running steps finish."""

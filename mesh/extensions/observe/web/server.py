@@ -49,7 +49,8 @@ async def serving(address: str, access: Access, api: Api) -> AsyncIterator[str]:
 
 class _Routes:
     def __init__(self, access: Access, api: Api) -> None:
-        self._access, self._api = access, api
+        self._access = access
+        self._api = api
         self._files = {each.relative_to(STATIC).as_posix(): each for each in STATIC.rglob("*") if each.suffix in TYPES}
 
     def application(self) -> web.Application:

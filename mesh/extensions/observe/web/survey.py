@@ -28,7 +28,8 @@ class Survey:
     """The last report of each member. ``name`` is that of the request."""
 
     def __init__(self, context: Context, name: str) -> None:
-        self._context, self._name = context, name
+        self._context = context
+        self._name = name
         self._reports: dict[NodeId, Report] = {}  # bounded by the member table
         self._next_at = -inf
         self._is_over = asyncio.Event()
@@ -54,7 +55,8 @@ class Survey:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(PATIENCE_S):
                         await self._is_over.wait()
-        peers, now = context.peers, context.clock()
+        peers = context.peers
+        now = context.clock()
         members = [
             {
                 **each.as_dict(),
@@ -72,7 +74,8 @@ class Survey:
         return picture(members, {str(id): each for id, each in reports.items()})
 
     async def _ask_all(self) -> None:
-        context, turns = self._context, asyncio.Semaphore(ASKED_AT_ONCE)
+        context = self._context
+        turns = asyncio.Semaphore(ASKED_AT_ONCE)
 
         async def ask(member: NodeId) -> None:
             async with turns:
