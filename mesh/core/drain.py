@@ -134,10 +134,11 @@ class Drain:
                 "disk, and may be lost. Keep a member with a data directory running"
             )
         elif unconfirmed := self._unconfirmed(check, is_relaying):
-            runtime.left_behind.append(
-                f"{' and '.join(unconfirmed)} within {self._limit_ns / SECOND:g} s. "
-                "If the network is slow, raise the setting messaging.drain_s"
-            )
+            if self._env.mono() >= began + self._limit_ns:
+                cause = f"within {self._limit_ns / SECOND:g} s. If the network is slow, raise messaging.drain_s"
+            else:
+                cause = "before the link ended"
+            runtime.left_behind.append(f"{' and '.join(unconfirmed)} {cause}")
 
     def _message_lanes(self) -> set[Lane]:
         """Return the lanes that may have carried messages of the program."""
