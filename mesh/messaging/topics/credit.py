@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections import deque
 from contextlib import suppress
 
+from mesh.base.loggers import escaping_logger
 from mesh.base.messages import TopicCredit, TopicCreditAsk
 from mesh.messaging.topics.direct_sender import DIRECT_ABOVE, Reach
 from mesh.messaging.topics.pattern import Pattern
@@ -30,6 +31,7 @@ from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.subscription import CREDIT_BYTES_MIN, ENTRY_BYTES
 from mesh.messaging.topics.topiclog import TOPICS, TopicLogs
 from mesh.protocol.effects import slot_of
+from mesh.protocol.members import DOWN, Member
 from mesh.protocol.record import CREDIT_VERSION
 from mesh.transport.base import MILLISECOND, SECOND, Env
 from mesh.transport.identity import NodeId
@@ -38,11 +40,16 @@ AUDIENCE_MAX = 32  # other members that are asked for credit, since each may nee
 VALID_NS = SECOND  # an older answer may lack a subscription that has opened since
 REFRESH_NS = VALID_NS // 2  # after this time an answer is renewed, and an unanswered question is repeated
 ASK_GAP_NS = 5 * MILLISECOND  # the least time between two questions to one member
-PATIENCE_NS = 10 * SECOND  # a member that receives nothing for this time is no longer waited for
+# A member that receives nothing for this time is no longer waited for. Until then it counts even if it is taken for
+# down, since a reader that blocks its event loop looks like that.
+PATIENCE_NS = 60 * SECOND
+WARNING_NS = 5 * SECOND  # a longer wait for one member is logged, once
 # The pause between two checks for credit grows slowly, so that it stays a small part of the whole wait.
 POLL_MIN_S = 0.001
 POLL_GROWTH = 1.25
 POLL_MAX_S = 0.25
+
+log = escaping_logger("gossamer.topics")
 
 
 class _Account:
@@ -53,10 +60,14 @@ class _Account:
         self.received = 0  # the position in that answer
         self.batches: deque[tuple[int, int]] = deque()  # the last sequence and the size of each batch in flight
         self.in_flight = 0  # the sum of their sizes
-        self.asked_at = now - 2 * VALID_NS
+        self.asked_at: int | None = None
         self.answered_at = now - VALID_NS
         self.progressed_at = now  # when an answer last showed that messages arrive
         self.is_lagging = False  # it has exhausted ``PATIENCE_NS``
+        self.is_reported = False  # a long wait for it was logged
+
+    def subscribes(self, topic: str) -> bool:
+        return any(pattern.matches(topic) for pattern, _ in self.credits)
 
     def credit(self, topic: str, now: int) -> int | None:
         """Return the bytes on ``topic`` that may be in flight, or None if this member sets no limit."""
@@ -68,6 +79,8 @@ class _Account:
         return min(credits, default=None)
 
     def should_ask(self, is_running_low: bool, now: int) -> bool:
+        if self.asked_at is None:
+            return True  # before the first message, since the reader may block its loop on that
         is_answered = self.answered_at >= self.asked_at
         if now - self.asked_at < (ASK_GAP_NS if is_answered else REFRESH_NS):
             return False
@@ -111,7 +124,7 @@ class Credit:
         self._readers = readers
         self._logs = logs
         self._publisher = publisher
-        self._accounts: dict[NodeId, _Account] = {}  # of members that are online
+        self._accounts: dict[NodeId, _Account] = {}  # of the members that may be waited for
 
     async def spend(self, topic: str, listed_as: str, items: list[bytes]) -> None:
         """Wait until the subscribers of ``topic`` have space for ``items``, and count these as in flight.
@@ -130,12 +143,12 @@ class Credit:
         needed = min(size, CREDIT_BYTES_MIN)  # a larger batch would never fit into the smallest credit
         limiting: list[_Account] = []
         has_credit = True
-        for node in self._audience(listed_as):
+        for node in self._audience(topic, listed_as):
             account = self._accounts.get(node) or self._accounts.setdefault(node, _Account(now))
             credit = account.credit(topic, now)
             # Asking at half of the credit lets the answer arrive before the other half is used.
             is_running_low = credit is not None and 2 * (account.in_flight + needed) > credit
-            if account.should_ask(is_running_low, now):
+            if account.should_ask(is_running_low, now) and self._table.is_present(node):
                 account.asked_at = now
                 self._tunnel.post(node, TopicCreditAsk(self._logs.own.slot.origin))
             if credit is None:
@@ -144,22 +157,34 @@ class Credit:
             if account.in_flight + needed > credit:
                 has_credit = False
                 account.is_lagging = now - max(began, account.progressed_at) >= PATIENCE_NS
+                if now - began >= WARNING_NS and not account.is_reported:
+                    account.is_reported = True
+                    text = "publish_many on %r waits for %r, whose subscription is behind or which does not answer"
+                    log.warning(text, topic, self._table.name_of(node))
         if has_credit:
             for account in limiting:
                 account.batches.append((self._publisher.last + count, size))
                 account.in_flight += size
         return has_credit
 
-    def _audience(self, topic: str) -> list[NodeId]:
+    def _audience(self, topic: str, listed_as: str) -> list[NodeId]:
         """Return this node, and up to ``AUDIENCE_MAX`` members that may subscribe to ``topic`` and grant credit."""
         table = self._table
         if table.others < DIRECT_ABOVE:  # the directory may list no subscriptions
             members = [member for member in table if member.record.node != table.me]
         else:
-            members = [member for member in map(table.get, self._subscribers.of(topic)) if member is not None]
-        online = [member.record for member in members if member.state.is_present]
-        others = [record.node for record in online if record.version >= CREDIT_VERSION]
+            members = [member for member in map(table.get, self._subscribers.of(listed_as)) if member is not None]
+        others = []
+        for member in members:
+            account = self._accounts.get(member.record.node)
+            is_silent_subscriber = account is not None and self._is_silent(member) and account.subscribes(topic)
+            if is_silent_subscriber or (member.state.is_present and member.record.version >= CREDIT_VERSION):
+                others.append(member.record.node)
         return [table.me, *others[:AUDIENCE_MAX]]
+
+    def _is_silent(self, member: Member) -> bool:
+        """Whether ``member`` has lately ceased to answer, but its process was not seen to end."""
+        return member.state is DOWN and member.cause == "timeout" and self._env.mono() - member.since < PATIENCE_NS
 
     def on_ask(self, peer: NodeId, ask: TopicCreditAsk) -> None:
         slot = slot_of(TOPICS, ask.origin)
@@ -174,8 +199,11 @@ class Credit:
             account.on_answer(answer, self._publisher.last, self._env.mono())
 
     def members_changed(self) -> None:
-        """Forget the members that have gone offline."""
-        self._accounts = {node: account for node, account in self._accounts.items() if self._table.is_present(node)}
+        """Forget the members that are no longer waited for."""
+        for node in list(self._accounts):
+            member = self._table.get(node)
+            if member is None or not (member.state.is_present or self._is_silent(member)):
+                del self._accounts[node]
 
     def renew(self) -> None:
         """Forget all positions, because the publisher has begun a new log."""

@@ -12,6 +12,7 @@ import msgspec
 
 from mesh.base.errors import AccessDenied
 from mesh.base.messages import PATTERNS_MAX
+from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
 from mesh.messaging.topics.envelopes import Envelopes
@@ -33,11 +34,12 @@ class TopicReaders:
     """The open subscriptions of one node. Queueing a frame costs O(1) if all its messages have the same readers."""
 
     def __init__(
-        self, bytes_max: int, *, on_broadcast: Callable[[NodeId, bytes, bytes], None], on_change: Callable[[], None],
-        drop: Drops, check: Callable[[], None], mono: Callable[[], int],
+        self, config: MessagingConfig, *, on_broadcast: Callable[[NodeId, bytes, bytes], None],
+        on_change: Callable[[], None], drop: Drops, check: Callable[[], None], mono: Callable[[], int],
         guard: Guard | None = None, envelopes: Envelopes | None = None,
     ) -> None:  # fmt: skip
-        self._bytes_max = bytes_max  # of each subscription
+        self._bytes_max = config.subscription_bytes_max
+        self._handler_s = config.handler_s
         self._on_broadcast = on_broadcast
         self._on_change = on_change  # a subscription was opened or closed
         self._drop = drop
@@ -78,7 +80,7 @@ class TopicReaders:
         credits = [
             (reader.pattern.text, max(0, share - reader.queued_bytes_from(publisher)))
             for reader in self._readers
-            if not reader.is_stalled(now) and self._may_know(publisher, reader.pattern.text)
+            if not reader.is_stalled(now, self._handler_s) and self._may_know(publisher, reader.pattern.text)
         ]
         return nsmallest(PATTERNS_MAX, credits, key=itemgetter(1))
 

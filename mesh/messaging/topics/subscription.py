@@ -17,7 +17,7 @@ from mesh.messaging.content.body import INVALID, decode_bodies
 from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, read_about
 from mesh.messaging.topics.pattern import TOPIC_BYTES_MAX, Pattern
 from mesh.protocol.reasons import DropReason
-from mesh.transport.base import MILLISECOND, SECOND
+from mesh.transport.base import SECOND
 from mesh.transport.codec import VALUE_BYTES_MAX
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId, Origin
@@ -25,10 +25,8 @@ from mesh.transport.identity import NodeId, Origin
 ENTRY_BYTES = 160  # bytes of memory that a queued message costs beside its body
 READS_PER_TURN = 4096  # before the reader yields to the loop; more than arrive in one turn, so it can catch up
 CREDIT_BYTES_MIN = 256 << 10  # that a publisher may always have unread in a subscription: one full frame
-# Publishers stop waiting for a reader that has not returned for this time, and this much more for each message of its
-# last batch. Both are estimates.
-STALL_NS = 10 * SECOND
-STALL_PER_MESSAGE_NS = 50 * MILLISECOND
+FIRST_READ_S = 10.0  # guess: publishers wait this long for a subscription that has never been read
+BATCH_MESSAGE_S = 1.0  # guess: a reader gets this much more time for each message of its last batch
 
 log = escaping_logger("gossamer.topics")
 
@@ -156,8 +154,8 @@ class Subscription:
         """The size of the messages of ``publisher`` that wait behind the frame that is being read."""
         return sum(chunk.size for chunk in self._chunks if chunk.origin.node == publisher)
 
-    def is_stalled(self, now: int) -> bool:
-        """Whether messages have waited for too long without a read.
+    def is_stalled(self, now: int, handler_s: float) -> bool:
+        """Whether messages have waited for too long without a read. A reader may take as long as a handler.
 
         The time counts from the first call that sees them waiting, so that a read need not look at the clock.
         """
@@ -168,7 +166,8 @@ class Subscription:
         if self._progress is None or self._progress[0] != read:
             self._progress = (read, now)
         _, since = self._progress
-        return now - since >= STALL_NS + STALL_PER_MESSAGE_NS * self._batch_length
+        patience_s = handler_s + BATCH_MESSAGE_S * self._batch_length if read else FIRST_READ_S
+        return now - since >= patience_s * SECOND
 
     def lose(self, count: int) -> None:
         """Count ``count`` messages as lost on the network, whatever their topic. The node calls this."""

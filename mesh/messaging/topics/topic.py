@@ -124,7 +124,7 @@ class Topics:
         self._forget = forget  # removes an evicted log from the protocol stack
         self._lacking = lacking  # the logs of which neighbours have more, and their last sequences
         self._readers = TopicReaders(
-            config.subscription_bytes_max, on_broadcast=on_broadcast, on_change=self._on_readers_changed, drop=drop,
+            config, on_broadcast=on_broadcast, on_change=self._on_readers_changed, drop=drop,
             check=partial(check_home, env, "a subscription"), mono=env.mono, guard=guard, envelopes=envelopes,
         )  # fmt: skip
         self._verifier = Verifier(env, mesh, state, accept=self._accept, is_ready=lambda frame: True)

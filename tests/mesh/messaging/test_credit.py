@@ -138,29 +138,63 @@ def test_a_subscription_that_is_not_read_is_waited_for_only_once(is_own):
 
 
 def test_a_reader_may_take_longer_for_a_longer_batch():
+    config = NodeConfig(messaging=MessagingConfig(subscription_bytes_max=QUEUE_BYTES, handler_s=5))
     with World(1) as world:
-        one, other = start(world, 2)
-        reader = Reader(world, other, "a", seconds=0.04, in_batches=True)
-        world.run_in(one, one.node.publish_many("a", burst(4000, bytes(1000))), within=600)
-        assert reader.has_all(world, [one], 4000)
+        one, other = start(world, 2, config)
+        reader = Reader(world, other, "a", seconds=0.3, in_batches=True)
+        seconds_to_publish(world, one, "a")
+        assert reader.has_all(world, [one])
 
 
-@pytest.mark.parametrize("fault", ["kill", "pause", "stop"])
-def test_a_subscriber_that_fails_is_no_longer_waited_for(fault):
+def test_a_reader_that_hangs_is_waited_for_as_long_as_a_handler(caplog):
+    config = NodeConfig(messaging=MessagingConfig(subscription_bytes_max=QUEUE_BYTES, handler_s=30))
+    with World(1) as world:
+        one, other = start(world, 2, config)
+        Reader(world, other, "a", seconds=10_000)
+        assert 30 <= seconds_to_publish(world, one, "a") < 32
+    (warning,) = [message for message in caplog.messages if "publish_many" in message]
+    assert repr(other.name) in warning
+
+
+@pytest.mark.parametrize("members", [2, 3])
+@pytest.mark.parametrize("seconds", [1, 3, 40])
+def test_a_reader_that_blocks_its_loop_loses_nothing(members, seconds):
+    count = 3 * MessagingConfig().window_bytes // 2 // len(PADDING)  # more than it could fetch afterwards
+    with World(1) as world:
+        one, other, *_ = start(world, members)
+        reader = Reader(world, other, "a")
+        world.start_in(one, one.node.publish_many("a", burst(count)))
+        world.run_until(lambda: reader.numbers)
+        other.pause(seconds)
+        assert reader.has_all(world, [one], count)
+
+
+@pytest.mark.parametrize(("fault", "limit_s"), [("kill", 3), ("stop", 3), ("pause", 62)])
+def test_a_subscriber_that_fails_is_no_longer_waited_for(fault, limit_s):
     with World(1) as world:
         one, other = start(world, 2)
         Reader(world, other, "a", seconds=1)
         publishing = world.start_in(one, one.node.publish_many("a", burst()))
         world.run_for(2)
         getattr(other, fault)()
-        world.run_until(publishing.done, within=8)
+        world.run_until(publishing.done, within=limit_s)
+        assert seconds_to_publish(world, one, "a") < 1
+
+
+def test_a_silent_member_without_a_subscription_is_not_waited_for():
+    with World(1) as world:
+        one, other = start(world, 2)
+        seconds_to_publish(world, one, "a")
+        other.pause()
+        world.run_for(5)
+        assert seconds_to_publish(world, one, "a") < 1
 
 
 def test_a_member_that_never_answers_is_waited_for_only_once(monkeypatch):
     monkeypatch.setattr(credit.Credit, "on_credit", lambda self, peer, answer: None)
     with World(1) as world:
         one, _ = start(world, 2)
-        assert 10 <= seconds_to_publish(world, one, "a") < 12
+        assert 60 <= seconds_to_publish(world, one, "a") < 62
         assert seconds_to_publish(world, one, "a") < 1
 
 
