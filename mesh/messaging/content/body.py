@@ -56,7 +56,9 @@ def encode_body(body: Any) -> bytes:
 
 def encode_bodies(bodies: Iterable[Any]) -> Iterator[list[bytes]]:
     """Yield the ``encode_body`` of each, in slices. ``ValueRefused`` names the index of the body."""
-    if isinstance(bodies, str | bytes | bytearray | Mapping | AsyncIterable):
+    if isinstance(bodies, AsyncIterable):
+        raise TypeError("publish_many() cannot read an async iterator: collect its bodies into lists first")
+    if isinstance(bodies, str | bytes | bytearray | Mapping):
         raise TypeError(f"publish_many() takes a list of bodies, not {type(bodies).__name__}: use publish()")
     is_list = type(bodies) in (list, tuple)
     remaining = iter([*bodies] if is_list else bodies)  # a copy, since other tasks run between two slices

@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections import deque
 from contextlib import suppress
 
+from mesh.base.errors import Closed
 from mesh.base.loggers import escaping_logger
 from mesh.base.messages import TopicCredit, TopicCreditAsk
 from mesh.messaging.topics.direct_sender import DIRECT_ABOVE, Reach
@@ -134,9 +135,12 @@ class Credit:
         size = sum(map(len, items)) + ENTRY_BYTES * len(items)
         began = self._env.mono()
         pause_s = POLL_MIN_S
-        while not self._publisher.is_closed and not self._try_spend(topic, listed_as, size, len(items), began):
+        while not self._publisher.is_closed:
+            if self._try_spend(topic, listed_as, size, len(items), began):
+                return
             await self._env.sleep(pause_s)
             pause_s = min(POLL_GROWTH * pause_s, POLL_MAX_S)
+        raise Closed("node.publish_many()")
 
     def _try_spend(self, topic: str, listed_as: str, size: int, count: int, began: int) -> bool:
         now = self._env.mono()
