@@ -15,12 +15,15 @@ from mesh.transport.base import MILLISECOND, SECOND, Lane
 from mesh.transport.link import EstablishedLink
 
 POLL_S = 0.005  # between checks whether all has arrived
+# A stop waits this many times as long for the program's data on a link that still works. By default that is 10 s, in
+# which 100 kB/s empty the buffers that ``publish`` fills.
+SLOW_LINK_FACTOR = 5
 RELINK_NS = 10 * SECOND  # a node that stops within this time after a stall checks that its neighbours have its data
 CLOSING_NS = 250 * MILLISECOND  # after a stall, a node learns within this time of the links that others have closed
 
 
 class Drain:
-    """Tracks what may not have reached a neighbour. Each of its two waits lasts at most ``limit_s``."""
+    """Tracks what may not have reached a neighbour. Each of its two waits lasts ``limit_s``, unless a link is slow."""
 
     def __init__(self, runtime: NodeParts, timers: Timers, limit_s: float) -> None:
         self._runtime = runtime
@@ -107,6 +110,7 @@ class Drain:
         topics = runtime.topics
         began = self._env.mono()
         check = ArrivalCheck()
+        exceeded_ns = None  # the limit that has ended the wait
         while True:
             check.ask(runtime.dialer.links.values())
             is_serving = runtime.stack.tree.routes.is_behind or (
@@ -116,7 +120,10 @@ class Drain:
             is_relaying = runtime.delivery.out.retransmission.is_draining(began)
             if not (is_serving or is_relaying or self._awaits_answer(check)):
                 break
-            if self._env.mono() >= began + self._limit_ns:
+            is_under_way = any(not link.end_cause for link in self._at_risk(check))
+            limit_ns = self._limit_ns * (SLOW_LINK_FACTOR if is_under_way else 1)
+            if self._env.mono() >= began + limit_ns:
+                exceeded_ns = limit_ns
                 break
             await self._env.sleep(POLL_S)
             if is_serving:
@@ -134,8 +141,8 @@ class Drain:
                 "disk, and may be lost. Keep a member with a data directory running"
             )
         elif unconfirmed := self._unconfirmed(check, is_relaying):
-            if self._env.mono() >= began + self._limit_ns:
-                cause = f"within {self._limit_ns / SECOND:g} s. If the network is slow, raise messaging.drain_s"
+            if exceeded_ns is not None:
+                cause = f"within {exceeded_ns / SECOND:g} s. If the network is slow, raise messaging.drain_s"
             else:
                 cause = "before the link ended"
             runtime.left_behind.append(f"{' and '.join(unconfirmed)} {cause}")
@@ -153,10 +160,14 @@ class Drain:
         """Return the lanes that may have carried writes which members cannot fetch from this node's disk later."""
         return {Lane.BROADCAST, Lane.SYNC} if self._runtime.spaces.holders.only_here() else set()
 
+    def _at_risk(self, check: ArrivalCheck) -> list[EstablishedLink]:
+        """Return the links with unconfirmed data that would be lost with this node."""
+        return check.unconfirmed(self._message_lanes() | self._unstored_lanes())
+
     def _awaits_answer(self, check: ArrivalCheck) -> bool:
         """Whether a peer has yet to confirm frames. A suspected one is awaited only for what could be lost."""
         table = self._runtime.stack.swim.table
-        at_risk = check.unconfirmed(self._message_lanes() | self._unstored_lanes())
+        at_risk = self._at_risk(check)
         open_links = (link for link in check.unconfirmed(DATA_LANES) if not link.end_cause)
         return any(
             table.is_alive(link.peer) or link in at_risk or any(map(link.queued, DATA_LANES)) for link in open_links
