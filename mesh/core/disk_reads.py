@@ -6,6 +6,7 @@ What the neighbours announce is not enough. They may have no disk, and be fetchi
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeAlias
@@ -47,7 +48,7 @@ class DiskReads:
         This node counts as one if it has a disk. The wait has no time limit, but ends if ``check_open`` raises.
         """
         answers: dict[NodeId, Heads] = {}
-        failed: set[NodeId] = set()
+        failures = Counter[NodeId]()  # so that members which have all failed are asked in turn
         while True:
             check_open()
             members = self._members_with_disk(name)
@@ -57,12 +58,12 @@ class DiskReads:
             covered = fetched | {member.machine for member in members if member.id in answers}
             unasked = [member for member in members if member.machine not in covered and _can_answer(member)]
             if unasked and len(covered) < disks:
-                member = min(unasked, key=lambda peer: (peer.id in failed, not self._context.is_linked(peer.id)))
+                member = min(unasked, key=lambda peer: (failures[peer.id], not self._context.is_linked(peer.id)))
                 with suppress(MeshError, msgspec.ValidationError):
                     answer = await self._context.query(member.id, HEADS, name, timeout=ASK_S)
                     answers[member.id] = msgspec.convert(answer, Heads)
                     continue
-                failed.add(member.id)
+                failures[member.id] += 1
             await asyncio.sleep(POLL_S)
 
     def _members_with_disk(self, name: str) -> list[Peer]:
@@ -74,8 +75,8 @@ class DiskReads:
         if member.id == self._context.id:
             return True
         if not _can_answer(member):
-            # The rest of ``ready`` waits for what the neighbours have listed.
-            return member.id not in self._runtime.neighbours or self._runtime.links.is_compared(member.id)
+            # Only as a neighbour does it show what it holds. The rest of ``ready`` waits for the logs in that list.
+            return self._runtime.links.is_compared(member.id)
         return member.id in answers and self._spaces.positions.has_heads(answers[member.id])
 
 

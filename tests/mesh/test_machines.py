@@ -11,6 +11,7 @@ from mesh.base.machines import machine_from
 from mesh.base.placement import rank
 from mesh.control.node_requests import Status
 from mesh.core.diagnosis import diagnose
+from mesh.core.disk_reads import DiskReads
 from mesh.extensions.blobs.extension import BlobsExtension
 from mesh.protocol import record
 from mesh.transport.system.machine_ids import linux_ids
@@ -196,6 +197,37 @@ def test_ready_waits_for_the_data_of_a_disk(world, displays, replicas):
     server.restart()
     world.run_until(reading.done, within=30)
     assert reading.result() == 5
+
+
+@pytest.mark.parametrize("recovering", range(3))
+def test_ready_asks_each_disk_again_after_all_have_failed(world, monkeypatch, recovering):
+    recovers_at = world.now + 20
+
+    async def never_answer(self, request):
+        await asyncio.Event().wait()
+
+    async def answer_later(self, request):
+        return [] if world.now > recovers_at else await never_answer(self, request)
+
+    for number in range(3):
+        monkeypatch.setattr(DiskReads, "_on_heads", answer_later if number == recovering else never_answer)
+        world.spawn(1)
+    (script,) = world.spawn(1, data=None)
+    world.run_in(script, script.node.space().ready(timeout=40, disks=1))
+    assert world.now > recovers_at
+
+
+def test_ready_counts_a_disk_of_protocol_3_only_once_it_has_listed_its_logs(world, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(record, "PROTOCOL_VERSION", 3)
+        (server,) = world.spawn(1)
+    _, script = world.spawn(2, data=None)
+    space = script.node.space()
+    with world.partition([server], [script]):
+        world.run_for(30)
+        with pytest.raises(SpaceNotReady):
+            world.run_in(script, space.ready(timeout=5, disks=1))
+    world.run_in(script, space.ready(timeout=60, disks=1))
 
 
 @pytest.mark.parametrize("level", ["one", "quorum"])
