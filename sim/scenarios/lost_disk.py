@@ -30,7 +30,7 @@ def lost_disk(world: World) -> None:
 
 @scenario(nodes=3, seeds=range(10))
 def restored_backup(world: World) -> None:
-    """A disk is restored from a backup. No write counts twice, no sequence number is reused, and new writes stay."""
+    """A disk is restored from a backup. No write counts twice, and those after the node has caught up stay."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a, b, c = world.nodes
     for _ in range(5):
@@ -111,7 +111,7 @@ def own_rot(world: World) -> None:
             a.node.counter("n").increment()
             world.run_for(0.05)
         world.run(a.node.space("main").flush())
-        a.rot(6, spare=lambda table, key: table != "frames")
+        rotten = a.rot(6, spare=lambda table, key: table != "frames")  # the frames among six random records
         if restarts:
             a.crash()
             a.restart()
@@ -127,14 +127,14 @@ def own_rot(world: World) -> None:
         return
     gone = 221 - a.node.counter("n").value
     assert gone <= missing and len(a.node.space("main").rejected_writes()) <= lost
-    assert gone - len(a.node.space("main").rejected_writes()) <= 6, (
+    assert gone - len(a.node.space("main").rejected_writes()) <= rotten, (
         "what is neither here nor handed back was in a rotten record"
     )
 
 
 @scenario(nodes=3, seeds=range(10))
 def lying_disk(world: World) -> None:
-    """A disk loses commits that it has confirmed. Peers restore what they saw, and no sequence number is reused."""
+    """A disk loses commits that it has confirmed. Peers restore what they saw, and no write counts twice."""
     world.run_until(everybody_sees_everybody, within=10.0)
     a = world.nodes[0]
     a.node.counter("n").increment(1)
@@ -152,4 +152,4 @@ def lying_disk(world: World) -> None:
     a.node.counter("n").increment(1000)
     world.run_until(converged)
     values = {node.node.counter("n").value for node in world.nodes}
-    assert values in ({1111}, {1011}, {1001}), f"counted {values}"  # as after a restored backup
+    assert values in ({1111}, {1011}), f"counted {values}"  # as after a restored backup
