@@ -6,6 +6,8 @@ An entry is looked up in three layers, as in a log-structured merge tree:
     frozen   what was written before the last checkpoint. A thread encodes it meanwhile, so it is only ever copied
     blocks   the last stored checkpoint
 
+Blocks are sorted by *position*, which is the MessagePack of a key. So shorter keys come first.
+
 An object that ``get`` returns from a lower layer is a temporary copy. It stays the same object while it is among the
 few that were read last, which is long enough for a handle to find it, write to it and look at it again.
 """
@@ -192,7 +194,8 @@ class Paged(MutableMapping[str, Slot]):
     def has_live_key(self) -> bool:
         if self._live > len(self.written) + len(self.frozen):
             return True  # even if each changed key has deleted a stored one
-        if any(map(self._shows, chain(reversed(self.written), reversed(self.frozen)))):  # old keys are deleted first
+        # Programs tend to delete their oldest keys, so a search from the newest one ends sooner.
+        if any(map(self._shows, chain(reversed(self.written), reversed(self.frozen)))):
             return True
         return not all(map(self._is_changed, self.stored_keys(flag=LIVE)))
 

@@ -26,7 +26,10 @@ _decode = msgspec.msgpack.Decoder().decode
 
 
 def pack(value: Any, *, limit_depth: bool = True) -> bytes:
-    """The stored form of ``value``. Raises ``Mismatch``, which names the part that has none."""
+    """The stored form of ``value``. Raises ``Mismatch``, which names the part that has none.
+
+    ``limit_depth=False`` is for the kinds of value that have always been accepted beyond ``DEPTH_MAX``.
+    """
     try:
         return _encoded(value) if limit_depth else _encode(plain(value))
     except Exception as error:  # noqa: BLE001 - serializers of the application raise anything
