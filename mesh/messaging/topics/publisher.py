@@ -126,9 +126,9 @@ class Publisher:
             at = now if urgent or self._has_lingered(now) else self._closed_ns + self._linger_ns
             self._timer = self._env.call_at(at, self._on_time)
 
-    async def require_space(self, items: list[bytes]) -> None:
+    async def require_space(self, items: list[bytes], envelope_bytes: int) -> None:
         """Raise ``PublishFull`` unless the queue has space for all ``items``, or ``ValueError`` if it never will."""
-        size = sum(map(len, items)) + ITEM_EXTRA * len(items)
+        size = sum(map(len, items)) + (envelope_bytes + ITEM_EXTRA) * len(items)
         if size > self._pending_max:
             raise ValueError(
                 f"these messages need {size} bytes, and the queue holds {self._pending_max}; none was published. "

@@ -19,7 +19,7 @@ head is unknown, and ``GENESIS`` stands for it. A log has *forked* if its publis
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import repeat
 from typing import Any
@@ -234,18 +234,36 @@ class Topics:
             columns: list[Iterable[object]] = [repeat(topic), raws]
             if about:
                 columns.append(repeat(about))
-            encoded = map(_item, zip(*columns, strict=False))
-            if self._envelopes is not None:
-                encoded = map(partial(_enveloped, self._envelopes, topic), encoded)
-            items += encoded
+            items += map(_item, zip(*columns, strict=False))
+        envelope_bytes = self._check_envelope(topic, items)
         if on_full == "error":
-            await self._publisher.require_space(items)
-        cover = None if self._envelopes is None else self._envelopes.cover(topic)
-        for batch in self._publisher.batches(items):
+            await self._publisher.require_space(items, envelope_bytes)
+        for listed_as, batch in self._batches(topic, items):
             if on_full == "wait":
-                await self._credit.spend(topic, cover or topic, batch)
+                await self._credit.spend(topic, listed_as, batch)
             # With "error", this waits only if another task has taken the space meanwhile.
             await self._publisher.publish_batch(batch, "wait" if on_full == "error" else on_full, urgent)
+
+    def _check_envelope(self, topic: str, items: list[bytes]) -> int:
+        """Return the most bytes that encryption adds to an item. Raises ``ValueRefused`` if one gets too large."""
+        if self._envelopes is None or not items:
+            return 0
+        largest = max(items, key=len)
+        return len(_enveloped(self._envelopes, topic, largest)) - len(largest)
+
+    def _batches(self, topic: str, items: list[bytes]) -> Iterator[tuple[str, list[bytes]]]:
+        """Yield lists that each fill a frame, with the topic that outsiders see.
+
+        Items are encrypted only when their turn has come, since grants may change while a burst waits for its readers.
+        """
+        envelopes = self._envelopes
+        for plain in self._publisher.batches(items):
+            if envelopes is None or (cover := envelopes.cover(topic)) is None:
+                yield topic, plain
+                continue
+            encrypted = [_enveloped(envelopes, topic, item) for item in plain]
+            for batch in self._publisher.batches(encrypted):
+                yield cover, batch
 
     def _check_topic(self, topic: str) -> None:
         check_topic(topic)

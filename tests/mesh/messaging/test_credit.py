@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from gossamer import Closed, NodeConfig
+from gossamer import Closed, NodeConfig, ValueRefused
 from gossamer.sim import World
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.topics import credit
@@ -237,13 +237,46 @@ def test_a_private_topic_is_paced_and_outsiders_learn_no_pattern(monkeypatch):
 
     monkeypatch.setattr(credit.Credit, "on_credit", noting)
     with World(1, invited=True) as world:
-        one, other, outsider = start(world, 3)
-        for host in (one, other):
-            world.grant(host.name, "namespace", "hr", at=one)
-        world.make_private("hr", at=one)
-        world.run_for(3)
+        one, other, outsider = private_mesh(world)
         reader = Reader(world, other, "hr.pay")
         world.run_in(one, one.node.publish_many("hr.pay", burst()))
         world.run_in(outsider, outsider.node.publish_many("news", burst()))
         assert reader.has_all(world, [one])
         assert learned == {bytes(one.node.id): {"hr.pay"}, bytes(outsider.node.id): set()}
+
+
+def private_mesh(world):
+    """Return three members, of which the last is outside the private namespace "hr"."""
+    hosts = start(world, 3)
+    for host in hosts[:2]:
+        world.grant(host.name, "namespace", "hr", at=hosts[0])
+    world.make_private("hr", at=hosts[0])
+    world.run_for(3)
+    return hosts
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_grant_during_a_private_burst_applies_to_its_rest(seed):
+    with World(seed, invited=True) as world:
+        one, other, late = private_mesh(world)
+        reader = Reader(world, other, "hr.pay", seconds=0.02)
+        world.start_in(one, one.node.publish_many("hr.pay", burst()))
+        world.run_for(Random(seed).uniform(0.1, 5))
+        world.grant(late.name, "namespace", "hr", at=one)
+        world.run_for(2)
+        late_reader = Reader(world, late, "hr.pay")
+        assert reader.has_all(world, [one])
+        assert late_reader.subscription.dropped == 0
+        numbers = late_reader.numbers[one.node.id]
+        assert numbers == [*range(numbers[0], COUNT)]
+
+
+def test_a_private_burst_is_refused_whole_if_one_envelope_is_too_large(monkeypatch):
+    monkeypatch.setattr("mesh.messaging.topics.envelopes.ENVELOPE_BYTES_MAX", 2 * len(PADDING))
+    with World(1, invited=True) as world:
+        one, other, _ = private_mesh(world)
+        reader = Reader(world, other, "hr.pay")
+        with pytest.raises(ValueRefused):
+            world.run_in(one, one.node.publish_many("hr.pay", [*burst(20), [20, 2 * PADDING]]))
+        world.run_for(3)
+        assert not reader.numbers
