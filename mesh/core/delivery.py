@@ -35,7 +35,6 @@ from mesh.protocol.facts import Fact
 from mesh.protocol.reasons import DropReason
 from mesh.state.spaces import Spaces
 from mesh.transport.base import Env, Lane, Storage
-from mesh.transport.deadlines import timeout_of
 from mesh.transport.dialer import Dialer
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
@@ -65,7 +64,7 @@ class Delivery:
             has_older_than=has_older_than, on_silent=on_silent,
         )  # fmt: skip
         self.relay = self.out.relay
-        self.direct = Direct(self.out, first=first, timeout=timeout_of(env))
+        self.direct = Direct(env, self.out, first=first, is_in_transaction=spaces.is_in_transaction)
         self.streams = StreamReaders(env, self.out, on_fault=on_fault, first=first)
         self.answers = AnswerStore(env, storage if durable else None, spaces.journal, spaces.batch.add)
         self.begun = asyncio.Event()  # set once the program can use the node

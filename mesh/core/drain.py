@@ -146,6 +146,19 @@ class Drain:
             else:
                 cause = "before the link ended"
             runtime.left_behind.append(f"{' and '.join(unconfirmed)} {cause}")
+        elif self._has_sent_into_closed_link() and not self._has_reported:
+            runtime.left_behind.append(
+                "a member closed its link while this node's event loop was blocked: its last messages may be lost. "
+                "Move blocking calls to asyncio.to_thread, or send with durable=True"
+            )
+
+    def _has_sent_into_closed_link(self) -> bool:
+        """Whether both the last ``send`` and the loss of a link came at the end of a stall."""
+        stalled_at = self._timers.stalled_at
+        sent_at = self._runtime.delivery.direct.sent_at
+        if stalled_at is None or sent_at is None:
+            return False
+        return all(abs(at - stalled_at) <= CLOSING_NS for at in (sent_at, self._unlinked_at))
 
     def _message_lanes(self) -> set[Lane]:
         """Return the lanes that may have carried messages of the program."""

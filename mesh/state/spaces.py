@@ -291,6 +291,10 @@ class Spaces:
         """The names of the spaces that this node holds, in the order in which their replicas were created."""
         return [replica.title for stream, replica in self._replicas.items() if stream not in INTERNAL]
 
+    def is_in_transaction(self) -> bool:
+        """Whether a transaction is open in any space."""
+        return any(replica.doc.is_in_transaction for replica in self._replicas.values())
+
     def of_program(self) -> list[Replica]:
         """Return the replicas of the spaces that are not the mesh's own."""
         return [replica for replica in self._replicas.values() if not is_own_space(replica.title)]

@@ -7,17 +7,19 @@ cancelled when the caller no longer waits.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any, Literal
 
 from mesh.base.dispatch import Handled
 from mesh.base.errors import ON_MESSAGE, AnswerLost, Expired, HandlerFailed, NotReached, RequestTimeout
 from mesh.base.messages import Abandon, Reply, Send
 from mesh.base.messages import Request as RequestMessage
+from mesh.base.state_config import TURN_NS_MAX
 from mesh.messaging.content.failures import failure
 from mesh.messaging.routing.outgoing import Outgoing
-from mesh.transport.base import SECOND, Lane
+from mesh.transport.base import SECOND, Env, Lane
 from mesh.transport.codec import decode_value
-from mesh.transport.deadlines import Timeout
+from mesh.transport.deadlines import timeout_of
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
@@ -36,14 +38,18 @@ class Direct:
     Requests are numbered from ``first``, which differs in each run of a node: a reply to an earlier run may still come.
     """
 
-    def __init__(self, out: Outgoing, *, first: int, timeout: Timeout) -> None:
-        self._timeout = timeout
+    def __init__(self, env: Env, out: Outgoing, *, first: int, is_in_transaction: Callable[[], bool]) -> None:
+        self._env = env
+        self._timeout = timeout_of(env)
         self._out = out
+        self._is_in_transaction = is_in_transaction
+        self._burst_began: int | None = None  # when the first message of this turn of the loop was sent
         # By number: the peer, the name and the answer.
         self._waiting: dict[int, tuple[NodeId, str, asyncio.Future[Any]]] = {}
         self._first = first
         self._number = first  # of the last request
         self.messages_sent = 0
+        self.sent_at: int | None = None  # the end of the last turn with a message, when the link writes its queue
         self.handles: Handled = {Reply: self._on_reply}
 
     @property
@@ -67,14 +73,32 @@ class Direct:
         lane, urgent = _LANES[priority]
         ttl_ns = 0 if ttl_s is None else max(1, int(ttl_s * SECOND))
         out = self._out
-        if out.is_near(peer) and out.link_soon(peer) is None and out.try_send(peer, message, lane, urgent, ttl_ns):
-            return
-        try:
-            async with asyncio.timeout(ttl_s) as scope:
-                await self._out.send_linked(peer, message, lane, urgent, scope.when())
-        except TimeoutError:
-            assert ttl_s is not None
-            raise Expired(peer, ttl_s) from None
+        is_linked = out.is_near(peer) and out.link_soon(peer) is None
+        if not (is_linked and out.try_send(peer, message, lane, urgent, ttl_ns)):
+            try:
+                async with asyncio.timeout(ttl_s) as scope:
+                    await out.send_linked(peer, message, lane, urgent, scope.when())
+            except TimeoutError:
+                assert ttl_s is not None
+                raise Expired(peer, ttl_s) from None
+        await self._yield_in_burst()
+
+    async def _yield_in_burst(self) -> None:
+        """Give the event loop a turn if the caller has been sending for ``TURN_NS_MAX`` without one.
+
+        Small messages take seconds to fill a lane. A loop that only sends would leave all probes unanswered meanwhile,
+        and the peer would close the link with those messages in it.
+        """
+        now = self._env.mono()
+        if self._burst_began is None:
+            self._burst_began = now
+            self._env.call_at(now, self._end_burst)
+        elif now - self._burst_began >= TURN_NS_MAX and not self._is_in_transaction():  # a turn would undo it
+            await self._env.sleep(0)
+
+    def _end_burst(self) -> None:
+        self._burst_began = None
+        self.sent_at = self._env.mono()
 
     async def deliver(
         self, peer: NodeId, body: bytes, about: bytes, timeout_s: float, priority: Priority = "normal"
