@@ -371,7 +371,8 @@ class Messenger:
     ) -> None:  # fmt: skip
         """``publish`` each of ``bodies`` as a message of its own, in order. This is faster than a loop.
 
-        Unlike ``publish``, it waits for subscribers that read slowly, unless ``on_full`` is another than "wait".
+        Unlike ``publish``, it waits for subscribers that read slowly, unless ``on_full`` is another than "wait". A node
+        that has just started first waits until it knows its members, and each has reported its subscriptions.
 
         All bodies are read and encoded first, so ``ValueRefused`` means that none was queued. With ``on_full="error"``,
         it raises ``PublishFull`` and queues none unless the queue has space for all, or ``ValueError`` if it never

@@ -8,6 +8,9 @@ The publisher sends a batch when it fits into the credit of every matching subsc
 flight. So the slowest reader sets the pace. Credit belongs to a subscription and not to a link or a node: a slow reader
 delays no other topic and no write, and a program can publish what it reads without waiting for itself.
 
+A publisher begins without credit. It first waits until it knows the members, and then for the first answer of each.
+So a script that starts, publishes and ends is paced like a server.
+
 Like TCP with a closed window, the publisher asks again until it has credit. So a member remembers nothing about its
 publishers, and a lost question or answer needs no repair.
 
@@ -58,6 +61,7 @@ class _Account:
 
     def __init__(self, now: int) -> None:
         self.credits: list[tuple[Pattern, int]] = []  # of the last answer
+        self.has_answered = False
         self.received = 0  # the position in that answer
         self.batches: deque[tuple[int, int]] = deque()  # the last sequence and the size of each batch in flight
         self.in_flight = 0  # the sum of their sizes
@@ -74,6 +78,8 @@ class _Account:
         """Return the bytes on ``topic`` that may be in flight, or None if this member sets no limit."""
         if self.is_lagging:
             return None
+        if not self.has_answered:
+            return 0
         credits = [credit for pattern, credit in self.credits if pattern.matches(topic)]
         if now - self.answered_at >= VALID_NS:
             credits.append(CREDIT_BYTES_MIN)
@@ -81,7 +87,7 @@ class _Account:
 
     def should_ask(self, is_running_low: bool, now: int) -> bool:
         if self.asked_at is None:
-            return True  # before the first message, since the reader may block its loop on that
+            return True
         is_answered = self.answered_at >= self.asked_at
         if now - self.asked_at < (ASK_GAP_NS if is_answered else REFRESH_NS):
             return False
@@ -91,6 +97,7 @@ class _Account:
 
     def on_answer(self, answer: TopicCredit, last: int, now: int) -> None:
         """Adopt the member's credit. ``last`` is the sequence of the last message that this node has queued."""
+        self.has_answered = True
         self.answered_at = now
         self.credits = []
         for text, credit in answer.credits:
@@ -121,6 +128,7 @@ class Credit:
         self._env = env
         self._table = reach.table
         self._tunnel = reach.tunnel
+        self._joining = reach.joining
         self._subscribers = subscribers
         self._readers = readers
         self._logs = logs
@@ -136,7 +144,8 @@ class Credit:
         began = self._env.mono()
         pause_s = POLL_MIN_S
         while not self._publisher.is_closed:
-            if self._try_spend(topic, listed_as, size, len(items), began):
+            knows_members = not self._joining.awaits("writes")
+            if knows_members and self._try_spend(topic, listed_as, size, len(items), began):
                 return
             await self._env.sleep(pause_s)
             pause_s = min(POLL_GROWTH * pause_s, POLL_MAX_S)
@@ -194,7 +203,7 @@ class Credit:
         slot = slot_of(TOPICS, ask.origin)
         log = self._logs.get(slot)
         received = self._logs.end_of(slot) if log is None else log.head.seq
-        credits = self._readers.credits(peer, members=self._table.size)
+        credits = self._readers.credits(peer, members=self._table.size, is_present=self._table.is_present)
         self._tunnel.post(peer, TopicCredit(ask.origin, received, credits))
 
     def on_credit(self, peer: NodeId, answer: TopicCredit) -> None:

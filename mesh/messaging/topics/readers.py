@@ -72,13 +72,18 @@ class TopicReaders:
         """Whether a subscription matches one of ``topics``. None stands for any topic."""
         return any(topics is None or any(map(Pattern(text).matches, topics)) for text in self.patterns())
 
-    def credits(self, publisher: NodeId, members: int) -> list[tuple[str, int]]:
+    def credits(self, publisher: NodeId, members: int, is_present: Callable[[NodeId], bool]) -> list[tuple[str, int]]:
         """Return the pattern and the credit of each subscription that ``publisher`` should wait for."""
+
+        def uses_its_share(sender: NodeId) -> bool:
+            # A sender that has ended has no share. Otherwise each run of a script would add one to the queue.
+            return sender == publisher or not is_present(sender)
+
         # All members may publish at once, and one more share is left for messages that use no credit.
         share = max(CREDIT_BYTES_MIN, self._bytes_max // (members + 1))
         now = self._mono()
         credits = [
-            (reader.pattern.text, max(0, share - reader.queued_bytes_from(publisher)))
+            (reader.pattern.text, max(0, share - reader.queued_bytes_from(uses_its_share)))
             for reader in self._readers
             if not reader.is_stalled(now, self._handler_s) and self._may_know(publisher, reader.pattern.text)
         ]

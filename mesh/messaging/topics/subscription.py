@@ -150,9 +150,9 @@ class Subscription:
         """The size of the unread messages."""
         return self._bytes
 
-    def queued_bytes_from(self, publisher: NodeId) -> int:
-        """The size of the messages of ``publisher`` that wait behind the frame that is being read."""
-        return sum(chunk.size for chunk in self._chunks if chunk.origin.node == publisher)
+    def queued_bytes_from(self, counts: Callable[[NodeId], bool]) -> int:
+        """The size of the messages that wait behind the frame that is being read, of each sender that ``counts``."""
+        return sum(chunk.size for chunk in self._chunks if counts(chunk.origin.node))
 
     def is_stalled(self, now: int, handler_s: float) -> bool:
         """Whether messages have waited for too long without a read. A reader may take as long as a handler.

@@ -227,6 +227,25 @@ def test_a_stop_ends_the_wait():
         world.run_in(one, publish(one.node))
 
 
+@pytest.mark.parametrize("seed", SEEDS)
+def test_scripts_that_start_publish_and_end_are_paced_together(seed):
+    rng = Random(seed)
+    runs = [1, 6, 14][seed % 3]  # the last have less than one frame of the largest size each
+    count = COUNT // 2 // runs
+    with World(seed) as world:
+        server, *_ = start(world, rng.randint(1, 3))
+        world.latency(rng.uniform(0.001, 0.05))
+        reader = Reader(world, server, "readings", seconds=0.2)
+        expected = {}
+        for _ in range(runs):
+            (script,) = world.spawn(1, data=None)
+            expected[script.node.id] = [*range(count)]
+            world.run_in(script, script.node.publish_many("readings", burst(count)), within=600)
+            script.stop()
+        world.run_until(lambda: reader.numbers == expected or reader.subscription.dropped, within=600)
+        assert reader.numbers == expected
+
+
 def test_a_private_topic_is_paced_and_outsiders_learn_no_pattern(monkeypatch):
     learned = {}
     on_credit = credit.Credit.on_credit
