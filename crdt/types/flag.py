@@ -15,6 +15,7 @@ The type now replicates and is stored in snapshots, but exporting it raises ``In
    ``tests/crdt/test_every_type.py`` check its laws. That test calls the handle's public methods that are annotated
    ``-> None``, if its ``ARGUMENTS`` has the types of their parameters.
 5. In ``crdt/export``, add a case to ``encoder._leaf``, ``values.ValueDecoder._value`` and ``writes._write``.
+   Each must accept the value of an empty store, since an object in a list exists before its first write.
    If 0 or another falsy value differs from a missing key, add one to ``Content.is_empty``, or a restore drops it.
    If writes cannot reach every value, add one to ``writes._can_become``, so that a restore replaces the object.
 6. Give it a method and a public name: see "A value type" in ``CONTRIBUTING.md``.

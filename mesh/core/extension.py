@@ -228,7 +228,7 @@ class Context:
         return self._env.now() // MILLISECOND
 
     def uptime_ms(self) -> int:
-        """Monotonic time that also counts while the machine is suspended."""
+        """Monotonic time that also counts while the machine is suspended. It does not begin with the node."""
         return uptime_ms(self._env)
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:

@@ -186,7 +186,8 @@ def test_a_long_run_with_loss_repeats_disorder_snapshots_and_restored_backups(se
     history.settle()
     require_same(history.docs)
     assert repr(history.docs[0].value) == repr(ordered(value_of(history.operations), history.docs[0].value))
-    assert len({operation.kind for operation in history.operations}) >= len(KINDS) - 2, "a run of too few types"
+    kinds = {operation.kind for operation in history.operations}
+    assert len(kinds) >= len(KINDS) - 2, "too few types: add a new one to random_steps, or lengthen the run"
 
 
 def ordered(value: Any, like: Any) -> Any:
