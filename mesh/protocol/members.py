@@ -83,6 +83,7 @@ class Member(Struct, eq=False, gc=False):
     since: int  # when it entered this state
     unlinked_since: int  # when it was first seen, or its link last closed
     cause: str = ""  # why it is not alive
+    has_changed: bool = False  # false in the state in which it was first seen, which may be much older than ``since``
     accusers: tuple[NodeId, ...] = ()  # at this incarnation, in order of arrival
 
     @property
@@ -278,6 +279,7 @@ class MemberTable:
     def _set_state(self, member: Member, state: State, cause: str, now: int) -> MemberChanged:
         was = member.state
         if state is not was:
+            member.has_changed = True
             member.since = now
         member.state = state
         member.cause = cause

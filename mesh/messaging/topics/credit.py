@@ -9,7 +9,8 @@ flight. So the slowest reader sets the pace. Credit belongs to a subscription an
 delays no other topic and no write, and a program can publish what it reads without waiting for itself.
 
 A publisher begins without credit. It first waits until it knows the members, and then for the first answer of each.
-So a script that starts, publishes and ends is paced like a server.
+So a script that starts, publishes and ends is paced like a server. Each member counts as a subscriber until it has
+answered. One that has just fallen silent cannot be asked, and gets the smallest credit, so it delays only large bursts.
 
 Like TCP with a closed window, the publisher asks again until it has credit. So a member remembers nothing about its
 publishers, and a lost question or answer needs no repair.
@@ -52,6 +53,7 @@ WARNING_NS = 5 * SECOND  # a longer wait for one member is logged, once
 POLL_MIN_S = 0.001
 POLL_GROWTH = 1.25
 POLL_MAX_S = 0.25
+JOIN_POLL_S = 0.02  # between two checks whether a new node knows its members
 
 log = escaping_logger("gossamer.topics")
 
@@ -71,14 +73,14 @@ class _Account:
         self.is_lagging = False  # it has exhausted ``PATIENCE_NS``
         self.is_reported = False  # a long wait for it was logged
 
-    def subscribes(self, topic: str) -> bool:
-        return any(pattern.matches(topic) for pattern, _ in self.credits)
+    def may_subscribe(self, topic: str) -> bool:
+        return not self.has_answered or any(pattern.matches(topic) for pattern, _ in self.credits)
 
-    def credit(self, topic: str, now: int) -> int | None:
+    def credit(self, topic: str, now: int, *, can_be_asked: bool) -> int | None:
         """Return the bytes on ``topic`` that may be in flight, or None if this member sets no limit."""
         if self.is_lagging:
             return None
-        if not self.has_answered:
+        if can_be_asked and not self.has_answered:
             return 0
         credits = [credit for pattern, credit in self.credits if pattern.matches(topic)]
         if now - self.answered_at >= VALID_NS:
@@ -141,11 +143,12 @@ class Credit:
         ``listed_as`` is the topic by which the directory knows these subscribers. It differs for a private one.
         """
         size = sum(map(len, items)) + ENTRY_BYTES * len(items)
+        while self._joining.awaits("writes") and not self._publisher.is_closed:
+            await self._env.sleep(JOIN_POLL_S)
         began = self._env.mono()
         pause_s = POLL_MIN_S
         while not self._publisher.is_closed:
-            knows_members = not self._joining.awaits("writes")
-            if knows_members and self._try_spend(topic, listed_as, size, len(items), began):
+            if self._try_spend(topic, listed_as, size, len(items), began):
                 return
             await self._env.sleep(pause_s)
             pause_s = min(POLL_GROWTH * pause_s, POLL_MAX_S)
@@ -158,10 +161,11 @@ class Credit:
         has_credit = True
         for node in self._audience(topic, listed_as):
             account = self._accounts.get(node) or self._accounts.setdefault(node, _Account(now))
-            credit = account.credit(topic, now)
+            can_be_asked = self._table.is_present(node)
+            credit = account.credit(topic, now, can_be_asked=can_be_asked)
             # Asking at half of the credit lets the answer arrive before the other half is used.
             is_running_low = credit is not None and 2 * (account.in_flight + needed) > credit
-            if account.should_ask(is_running_low, now) and self._table.is_present(node):
+            if can_be_asked and account.should_ask(is_running_low, now):
                 account.asked_at = now
                 self._tunnel.post(node, TopicCreditAsk(self._logs.own.slot.origin))
             if credit is None:
@@ -190,14 +194,15 @@ class Credit:
         others = []
         for member in members:
             account = self._accounts.get(member.record.node)
-            is_silent_subscriber = account is not None and self._is_silent(member) and account.subscribes(topic)
-            if is_silent_subscriber or (member.state.is_present and member.record.version >= CREDIT_VERSION):
+            is_silent_subscriber = self._is_silent(member) and (account is None or account.may_subscribe(topic))
+            if (member.state.is_present or is_silent_subscriber) and member.record.version >= CREDIT_VERSION:
                 others.append(member.record.node)
         return [table.me, *others[:AUDIENCE_MAX]]
 
     def _is_silent(self, member: Member) -> bool:
         """Whether ``member`` has lately ceased to answer, but its process was not seen to end."""
-        return member.state is DOWN and member.cause == "timeout" and self._env.mono() - member.since < PATIENCE_NS
+        is_recent = member.has_changed and self._env.mono() - member.since < PATIENCE_NS
+        return member.state is DOWN and member.cause == "timeout" and is_recent
 
     def on_ask(self, peer: NodeId, ask: TopicCreditAsk) -> None:
         slot = slot_of(TOPICS, ask.origin)

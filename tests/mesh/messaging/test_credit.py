@@ -190,6 +190,34 @@ def test_a_silent_member_without_a_subscription_is_not_waited_for():
         assert seconds_to_publish(world, one, "a") < 1
 
 
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_first_burst_waits_for_a_subscriber_that_has_just_fallen_silent(seed):
+    rng = Random(seed)
+    with World(seed) as world:
+        one, other, *rest = start(world, rng.randint(2, 3))
+        reader = Reader(world, other, "a")
+        with world.partition([other], [one, *rest]):
+            world.run_for(rng.uniform(0, 20))
+            world.run_in(one, one.node.publish_many("small", [1, 2, 3]), within=5)
+            world.start_in(one, one.node.publish_many("a", burst()))
+            world.run_for(rng.uniform(3, 20))
+        assert reader.has_all(world, [one])
+
+
+@pytest.mark.parametrize("is_restart", [False, True])
+def test_a_script_does_not_wait_for_a_member_that_was_down_before_it_began(is_restart):
+    with World(1) as world:
+        _, laptop, script = start(world, 3)
+        script.stop()
+        laptop.pause()
+        world.run_for(100)
+        if is_restart:
+            script.restart()
+        else:
+            (script,) = world.spawn(1, data=None)
+        assert seconds_to_publish(world, script, "a") < 5
+
+
 def test_a_member_that_never_answers_is_waited_for_only_once(monkeypatch):
     monkeypatch.setattr(credit.Credit, "on_credit", lambda self, peer, answer: None)
     with World(1) as world:
