@@ -45,7 +45,9 @@ class Run:
             for line in map(json.loads, re.findall(r'^\{"bench".*', output, re.MULTILINE)):
                 name = f"{line['bench']}: {line['what']}"
                 run.units.setdefault(name, line["unit"])
-                run.figures.setdefault(name, {US: line["seen"], **line["beside"]})
+                # A variant, such as batches, has plain gossamer among its references.
+                references = {who: figure for who, figure in line["beside"].items() if who != US}
+                run.figures.setdefault(name, {US: line["seen"], **references})
         return run
 
     @classmethod
