@@ -186,7 +186,9 @@ async def test_deleted_keys_free_a_volume_that_another_member_has_filled(
         full.map("notes")["new"] = os.urandom(200_000)
         await full.space().flush()
 
-    async with node_in(tmp_path / "b") as other:
+    # However long the restart takes, the other member keeps its log. A snapshot would not fit: see the next test.
+    keeps_log = NodeConfig(state=StateConfig(fold_bytes=1 << 30, fold_frames=1 << 20))
+    async with node_in(tmp_path / "b", config=keeps_log if through == "restarted" else NodeConfig()) as other:
         full = node_in(small_disk / "a", config=CONFIG, bootstrap=other.addresses)
         async with full:
             full.register("keep").set("me")
@@ -214,6 +216,44 @@ async def test_deleted_keys_free_a_volume_that_another_member_has_filled(
     async with node_in(small_disk / "a") as alone:
         assert (dict(photos(alone).items()), alone.register("keep").value) == (kept, "me")
     assert "damaged" not in caplog.text
+
+
+@pytest.mark.slow
+async def test_deletes_on_a_full_node_make_room_for_the_snapshot_that_it_needs(small_disk, tmp_path, caplog):
+    written = {str(number): Photo(os.urandom(12_000)) for number in range(1300)}
+    async with node_in(tmp_path / "b") as other:
+        photos = other.table("photos", Photo)
+        async with node_in(small_disk / "a", config=CONFIG, bootstrap=other.addresses) as full:
+            await other.wait_for_members(2)
+            for id, photo in written.items():
+                photos[id] = photo
+                if int(id) % 50 == 0:
+                    await other.space().flush()
+            await until(lambda: "is read-only" in caplog.text)
+        async with asyncio.timeout(NEVER_S):
+            while other.space()._replica.state.bytes >= 1 << 20:  # until the frames that the full node lacks are folded
+                other.register("tick").set(os.urandom(8))  # a fold that is due may wait for the next commit
+                await asyncio.sleep(0.1)
+
+        caplog.clear()
+        async with full:
+            await until(lambda: "is read-only" in caplog.text)
+            held = full.table("photos", Photo)
+            deleted = set(held)
+            assert set() < deleted < written.keys()
+
+            async def delete() -> None:
+                # The disk may reject the deletes, and the records then return a little later.
+                while deleted.intersection(photos):
+                    for id in deleted.intersection(held):
+                        del held[id]
+                    await full.space().flush()
+
+            await succeeds(delete)
+            rest = {id: photo for id, photo in written.items() if id not in deleted}
+            await until(lambda: set(held) == set(photos) == rest.keys())
+    async with node_in(small_disk / "a") as alone:
+        assert dict(alone.table("photos", Photo).items()) == rest
 
 
 @pytest.mark.slow
