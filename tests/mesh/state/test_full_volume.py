@@ -37,6 +37,7 @@ from mesh.state.disk.journal import JournalEntry, merged, nothing
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.sqlite import SqliteStorage
 from mesh.state.replica import checkpoints, writer
+from tests import inside
 from tests.lan.lan import NEVER_S
 from tests.lan.test_kills import small_disk as small_disk
 from tests.mesh.extensions.backup.test_files import node_in
@@ -231,7 +232,7 @@ async def test_deletes_on_a_full_node_make_room_for_the_snapshot_that_it_needs(s
                     await other.space().flush()
             await until(lambda: "is read-only" in caplog.text)
         async with asyncio.timeout(NEVER_S):
-            while other.space()._replica.state.bytes >= 1 << 20:  # until the frames that the full node lacks are folded
+            while inside.replica(other.space()).state.bytes >= 1 << 20:  # until what the full node lacks is folded
                 other.register("tick").set(os.urandom(8))  # a fold that is due may wait for the next commit
                 await asyncio.sleep(0.1)
 
