@@ -24,7 +24,7 @@ from mesh import Agent, Node, TaskContext
 
 ROOT = Path(__file__).parents[1]
 COMMON: dict[str, Any] = {"secret": "bench-" + "0" * 26, "listen": "127.0.0.1:0", "discovery": False}
-RELEASE = "449e4f3"  # the commit of 0.4
+RELEASE = "e917dea"  # the commit of 0.5
 TURNS = 5
 SHORT, IN_FLIGHT, STEPPED = 3000, 300, 200
 RATE_MIN = 1.15  # times that of the release

@@ -48,9 +48,10 @@ def test_every_module_of_0_1_can_be_imported():
     subprocess.run([sys.executable, "-W", "ignore", "-c", program, *names], check=True)
 
 
-def test_a_pickle_of_0_4_finds_each_public_class():
+@pytest.mark.parametrize("homes", sorted(ROOT.glob("tests/released/*/homes.txt")), ids=lambda path: path.parent.name)
+def test_a_pickle_of_a_release_finds_each_public_class(homes):
     """A pickled error begins with ``_blank``, and a process may have imported nothing before."""
-    names = ["gossamer.root._blank", *(ROOT / "tests/released/0.4/homes.txt").read_text().split()]
+    names = ["gossamer.root._blank", *homes.read_text().split()]
     program = "import io, pickle, sys; find = pickle.Unpickler(io.BytesIO()).find_class\n"
     program += "for name in sys.argv[1:]: find(*name.rsplit('.', 1))"
     subprocess.run([sys.executable, "-W", "ignore", "-c", program, *names], check=True)

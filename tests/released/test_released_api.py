@@ -14,8 +14,12 @@ from tests.released.checks import HERE, RELEASES, holds, run
 pytestmark = pytest.mark.released
 
 EARLY, LATER = RELEASES[:2], RELEASES[2:]  # from 0.3 on, a release has its own ``read_api.py``
-PARTS = [(release, part) for release in LATER for part in ("names", "secret", "invited")]
-PARTS += [(release, "config") for release in LATER[1:]]  # from 0.4 on
+PARTS = [
+    (release, part)
+    for release in LATER
+    for part in json.loads((release / "api.json").read_text(encoding="utf-8"))
+    if part in ("names", "secret", "invited", "config")
+]
 
 
 @pytest.fixture(scope="module")
