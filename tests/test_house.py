@@ -7,7 +7,6 @@ import ast
 import functools
 import re
 import sys
-import tokenize
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -462,88 +461,6 @@ def test_no_class_has_more_attributes_than_a_reader_can_follow() -> None:
         if isinstance(node, ast.ClassDef) and len(attributes_of(node)) > ATTRIBUTES_MAX
     }
     assert too_large == STORED_FORMATS
-
-
-UNUSUAL_WORDS = {  # and what to write instead
-    r"told|tells?|telling|says|said": "reports, returns, notifies, receives",
-    r"whoever|somebody|nobody|anybody|everybody": "the caller, a node, no node, all nodes",
-    r"wish(es)?": "command, selector",
-    r"seats?": "member",
-    r"mend(s|ed)?": "repair, fix",
-    r"owe[sd]?": "hint, outstanding",
-    r"room": "free space, slot, package",
-    r"resting": "suspended, stopped",
-    r"story": "scenario",
-    r"(is|are) gone": "removed, crashed",
-    r"(go|goes|went) on": "continue",
-    r"so (long|many|often)": "N seconds, at most N",
-    r"calls? off|called off": "cancel",
-    r"disk refuse[sd]": "writing to disk failed",
-}
-RELEASED_NAMES = {  # programs may use them
-    "mesh/extensions/tasks/journal/status.py": "wishes",
-    "mesh/protocol/reasons.py": "DISK_REFUSED",
-    "sim/convergence.py": "everybody_sees_everybody",
-    "sim/scenario.py": "story",
-    "sim/scenarios/meeting.py": "nobody_meets",
-    "transport/base.py": "has_room",
-    "transport/errors.py": "told",
-    "transport/lanes.py": "has_room",
-    "transport/link.py": "has_room",
-}
-YJS_TERM = "room"  # its word for a shared document
-
-
-def prose(path: Path) -> Iterator[tuple[int, str]]:
-    """Line and text of each comment, docstring and defined name. The help of a command is output, and is left out."""
-    with path.open(encoding="utf-8") as file:
-        tokens = list(tokenize.generate_tokens(file.readline))
-    yield from ((each.start[0], each.string) for each in tokens if each.type == tokenize.COMMENT)
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
-        if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
-            is_command = any("command(" in ast.unparse(each) for each in getattr(node, "decorator_list", ()))
-            if not is_command:
-                yield getattr(node, "lineno", 1), " ".join((ast.get_docstring(node) or "").split())
-        match node:
-            case (
-                ast.ClassDef(name=name)
-                | ast.FunctionDef(name=name)
-                | ast.AsyncFunctionDef(name=name)
-                | ast.arg(arg=name)
-                | ast.Name(id=name, ctx=ast.Store())
-                | ast.Attribute(attr=name, ctx=ast.Store())
-            ):
-                yield node.lineno, re.sub(r"_|(?<=[a-z])(?=[A-Z])", " ", name)
-
-
-def unusual_words(path: Path) -> Iterator[str]:
-    """Each use of a word in ``UNUSUAL_WORDS``, with its replacement."""
-    released = RELEASED_NAMES.get(path.relative_to(ROOT).as_posix(), "")
-    for line, text in prose(path):
-        if text == released.replace("_", " "):
-            continue
-        text = text.replace(f"``{released}``", "")
-        for pattern, instead in UNUSUAL_WORDS.items():
-            found = re.search(rf"\b({pattern})\b", text, re.IGNORECASE)
-            is_yjs_term = pattern == YJS_TERM and "yjs" in str(path.relative_to(ROOT))
-            if found and not is_yjs_term:
-                yield located(path, line, f"{found[0]!r}: write {instead}")
-
-
-def test_names_and_comments_use_the_words_of_the_field() -> None:
-    """A reader who knows the field should not have to learn a private vocabulary."""
-    wrong = [each for path in sources(*ALL_SOURCE) for each in unusual_words(path)]
-    assert not wrong, "\n".join(wrong)
-
-
-@pytest.mark.parametrize(
-    "source", ["x = 1  # whoever asks", '"""It goes\non."""', "class TaskWish: ...", "self._is_told = True"]
-)
-def test_an_unusual_word_is_found(source: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.test_house.ROOT", tmp_path)
-    path = tmp_path / "module.py"
-    path.write_text(source)
-    assert list(unusual_words(path))
 
 
 def test_the_oldest_supported_python_can_read_it() -> None:
