@@ -9,6 +9,8 @@ STAMP  := $(VENV)/.installed
 READY  := $(VENV)/.ready
 SERVICES := .venv-services
 WINDOWS := .venv-windows
+PREVIOUS_COMMIT := e917dea
+PREVIOUS := .venv-$(PREVIOUS_COMMIT)
 PYTHON ?= $(shell for p in python3.14 python3.13 python3.12 python3.11 python3 python; do \
             $$p -c 'import sys, venv, ensurepip; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null \
             && { echo $$p; break; }; done)
@@ -47,7 +49,10 @@ test: $(STAMP)
 	$(BIN)/python -m pytest --numprocesses auto --dist loadfile $(TESTS)
 
 test-releases: $(STAMP)
-	$(BIN)/python -m pytest --numprocesses auto -m released tests/released $(TESTS)
+	$(BIN)/python -m pytest --numprocesses auto -m 'released and not previous' tests/released $(TESTS)
+
+test-previous: $(STAMP) $(PREVIOUS)/.installed
+	GOSSAMER_PREVIOUS_PYTHON=$(abspath $(PREVIOUS))/bin/python $(BIN)/python -m pytest --numprocesses auto -m previous tests/released $(TESTS)
 
 test-services soak: export PATH := $(PATH):$(abspath $(SERVICES))/bin
 
@@ -129,3 +134,10 @@ $(WINDOWS)/.installed: pyproject.toml .ci/install-windows
 	echo "make: installing Wine, and Python for Windows into $(WINDOWS), once" >&2
 	.ci/install-windows $(WINDOWS)
 	touch $(WINDOWS)/.installed
+
+$(PREVIOUS)/.installed:
+	echo "make: installing the previous release into $(PREVIOUS), once" >&2
+	$(PYTHON) -m venv $(PREVIOUS)
+	git archive --prefix=source/ $(PREVIOUS_COMMIT) | tar -x -C $(PREVIOUS)
+	$(PREVIOUS)/bin/pip install --quiet './$(PREVIOUS)/source[a2a,mcp,test]'
+	touch $@

@@ -8,7 +8,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import sysconfig
 import tarfile
 from collections.abc import Iterator
 from contextlib import suppress
@@ -38,12 +37,12 @@ def expected(folder: str) -> list[Any]:
     ]  # fmt: skip
 
 
-def run(*command: Any, cwd: Path) -> str:
-    """What it prints. Fails the test if it fails."""
+def run(*command: Any, cwd: Path, python: str = sys.executable) -> str:
+    """What it prints, with the gossamer that is installed for ``python``. Fails the test if it fails."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("GOSSAMER_", "OTEL_"))}
-    environment |= {"PYTHON": sys.executable, "XDG_STATE_HOME": str(cwd)}
+    environment |= {"PYTHON": python, "XDG_STATE_HOME": str(cwd)}
     environment |= {"NO_PROXY": "127.0.0.1", "no_proxy": "127.0.0.1", "PYTHONUTF8": "1"}
-    environment["PATH"] = f"{sysconfig.get_path('scripts')}:{environment['PATH']}"  # where our ``gossamer`` is
+    environment["PATH"] = f"{Path(python).parent}:{environment['PATH']}"  # where its ``gossamer`` is
     pipes: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen(command, cwd=cwd, env=environment, start_new_session=True, text=True, **pipes) as process:
         try:

@@ -1,3 +1,14 @@
 """The programs of releases are run as their users run them, also those that are tests."""
 
+import os
+
+import pytest
+
 collect_ignore_glob = ["*/programs/*"]
+
+
+@pytest.fixture
+def previous_python():
+    python = os.environ.get("GOSSAMER_PREVIOUS_PYTHON")
+    assert python, "GOSSAMER_PREVIOUS_PYTHON is not set; use `make test-previous`"
+    return python
