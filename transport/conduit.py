@@ -1,24 +1,27 @@
-"""One open WebSocket connection, driven by the callbacks of its socket. ``websocket.py`` opens and accepts them.
+"""One open WebSocket connection. ``websocket.py`` opens and accepts them.
 
-aiohttp offers coroutines for reading and writing. A task that awaits them costs a future and a turn of the loop for
-each message. So the conduit takes aiohttp's place as the socket's protocol. aiohttp still parses and frames all
-messages, but its coroutines are only called when they have no reason to wait.
+aiohttp parses and frames all messages. The conduit stands between it and the socket, as the socket's protocol, because
+a link must know two things that aiohttp does not report: that a part of a message has arrived, and that the socket
+is full.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 from weakref import WeakKeyDictionary
 
-from aiohttp import ClientError, ClientWebSocketResponse, EofStream, WebSocketError, WSCloseCode, WSMessage, WSMsgType
+from aiohttp import ClientError, ClientWebSocketResponse, WebSocketError, WSCloseCode, WSMessage, WSMsgType
 
 from .address import is_public
+from .aiohttp_internals import send_now
 from .base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX
 from .sockets import abort
+from .tasks import start_later
 
 if TYPE_CHECKING:
     from aiohttp.web import WebSocketResponse
@@ -31,8 +34,6 @@ OPENING_MESSAGES = 2  # that a dialer sends in the handshake; after the second i
 SLICE_S = 0.002
 READ_BYTES = 256 << 10  # decrypted at a time; asyncio reads as much from the socket
 _REASON_BYTES_MAX = 120  # RFC 6455 5.5: a control frame carries 125 bytes, two of them the code
-
-T = TypeVar("T")
 
 # The conduits of a loop share one buffer, since the TLS layer fills it and hands it over in one step.
 _read_buffers = WeakKeyDictionary[asyncio.AbstractEventLoop, memoryview]()
@@ -60,9 +61,6 @@ class WebSocketConduit(asyncio.BufferedProtocol):
         self._loop = asyncio.get_running_loop()
         self._socket = socket
         self._transport = transport
-        self._writer = cast(Any, socket._writer)
-        self._parsed: Any = socket._reader  # aiohttp's queue of messages; it stops reading the socket while it is full
-        self._aiohttp = self._writer.protocol
         if self._loop not in _read_buffers:
             _read_buffers[self._loop] = memoryview(bytearray(READ_BYTES))
         self._buffer = _read_buffers[self._loop]
@@ -73,14 +71,13 @@ class WebSocketConduit(asyncio.BufferedProtocol):
         self._queue: deque[tuple[bytes, WSMsgType]] = deque()  # waits while the socket is full
         self._queued_bytes = 0
         self._is_full = False
-        self._is_reading = False  # false until ``run``, and during a pause
-        self._rested_at = 0.0  # by then, other work has had as much time as this peer's messages
         self._reason: str | None = None  # why its owner has closed it
         self._close_timer: asyncio.TimerHandle | None = None
         self._ended: asyncio.Future[str] = self._loop.create_future()
-        if self._aiohttp.transport is None or transport.is_closing():
+        if transport.is_closing():
             self._end("connection lost")
         else:
+            self._aiohttp = cast(asyncio.Protocol, transport.get_protocol())
             transport.set_protocol(self)
             transport.set_write_buffer_limits(high=1, low=0)  # full from the first byte that TLS cannot pass on
 
@@ -119,16 +116,18 @@ class WebSocketConduit(asyncio.BufferedProtocol):
     async def run(self) -> None:
         """Deliver messages until it ends, and then call ``on_close``. Cancelling this aborts the socket."""
         reason = "aborted"
+        reader = start_later(self._read(), f"reader {self.remote}")
         try:
-            self._resume_reading()
             reason = await self._ended
         finally:
-            if not self._loop.is_closed():  # else the garbage collector has ended this coroutine
+            if not isinstance(sys.exception(), GeneratorExit):  # else the garbage collector has ended this coroutine
                 self._end(reason)
-                if isinstance(self._socket, ClientWebSocketResponse):
-                    self._socket._response.close()  # else aiohttp warns of a leak
+                reader.cancel()
                 self.on_close(self._reason or reason)
                 self.on_message = self.on_part = self.on_drained = self.on_close = _ignore
+                await asyncio.wait([reader])
+                if isinstance(self._socket, ClientWebSocketResponse):
+                    await self._socket.close()  # else aiohttp warns of a leak
 
     def _end(self, reason: str) -> None:
         if not self._ended.done():
@@ -139,10 +138,10 @@ class WebSocketConduit(asyncio.BufferedProtocol):
         self._queued_bytes = 0
         abort(self._transport)
 
-    def _as_owner(self, work: Callable[[], None]) -> None:
+    def _as_owner(self, work: Callable[..., None], *arguments: object) -> None:
         """Run ``work``, which calls the owner. An exception there ends the conduit, and ``run`` raises it."""
         try:
-            self._context.run(work)
+            self._context.run(work, *arguments)
         except Exception as bug:
             if self._ended.done():
                 raise
@@ -161,35 +160,27 @@ class WebSocketConduit(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self._aiohttp.data_received(self._buffer[:nbytes].tobytes())
-        self._is_mid_message = not self._parsed._buffer
-        self._as_owner(self._read)
 
     def connection_lost(self, error: Exception | None) -> None:
         self._aiohttp.connection_lost(error)  # that ends its queue, behind the messages that are still in it
-        self._as_owner(self._read)
 
-    def _resume_reading(self) -> None:
-        self._is_reading = True
-        self._as_owner(self._read)
-
-    def _read(self) -> None:
-        parsed = self._parsed
-        while (parsed._buffer or parsed.is_eof()) and self._is_reading and not self._ended.done():
-            began = self._loop.time()
+    async def _read(self) -> None:
+        """Pass each message to the owner. While this pauses, aiohttp fills its queue, and then stops reading."""
+        rested_at = 0.0  # by then, other work has had as much time as this peer's messages
+        while not self._ended.done():
             try:
-                message = _without_waiting(parsed.read())
-            except (EofStream, OSError, ClientError):
+                message = await self._socket.receive()
+            except TimeoutError:  # of TCP; aiohttp returns all other errors as messages
                 self._end("connection lost")
-            except WebSocketError as error:
-                self._send_close(error.code)
-                self._end(f"broken: {printable(str(error))}")
-            else:
-                self._on_parsed(message)
+            if self._ended.done():
+                return
+            self._is_mid_message = False
+            began = self._loop.time()
+            self._as_owner(self._on_parsed, message)
             now = self._loop.time()
-            self._rested_at = max(self._rested_at, began) + 2 * (now - began)
-            if self._rested_at - now > SLICE_S:
-                self._is_reading = False
-                self._loop.call_later(self._rested_at - now, self._resume_reading)
+            rested_at = max(rested_at, began) + 2 * (now - began)
+            if rested_at - now > SLICE_S:
+                await asyncio.sleep(rested_at - now)
 
     def _on_parsed(self, message: WSMessage) -> None:
         if message.type is WSMsgType.BINARY:
@@ -204,6 +195,10 @@ class WebSocketConduit(asyncio.BufferedProtocol):
             if self._reason is None:
                 self._send_close(WSCloseCode.OK)
             self._end(CLOSED_BY_PEER + printable(message.extra or ""))
+        elif isinstance(message.data, WebSocketError):
+            self._end(f"broken: {printable(str(message.data))}")
+        elif message.type in (WSMsgType.CLOSING, WSMsgType.CLOSED, WSMsgType.ERROR):
+            self._end("connection lost")
         else:
             # No node sends text, ping or pong. To answer a ping would make reading depend on writing.
             self._end(f"broke the rule: {message.type.name.lower()} is not spoken here")
@@ -239,18 +234,9 @@ class WebSocketConduit(asyncio.BufferedProtocol):
 
     def _write(self, payload: bytes, kind: WSMsgType) -> None:
         try:
-            _without_waiting(self._writer.send_frame(payload, kind))
+            send_now(self._socket, payload, kind)
         except (OSError, ClientError):
             abort(self._transport)  # ``connection_lost`` follows, and an unread message may have the reason
-
-
-def _without_waiting(call: Coroutine[Any, Any, T]) -> T:
-    try:
-        call.send(None)
-    except StopIteration as returned:
-        result: T = returned.value
-        return result
-    raise RuntimeError(f"this version of aiohttp waits in {call!r}, where a conduit cannot")
 
 
 def _ignore(*_: object) -> None:

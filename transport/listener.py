@@ -21,6 +21,7 @@ from aiohttp.web_server import Server
 from aiohttp.web_ws import WebSocketResponse
 
 from .address import is_loopback, join_address
+from .aiohttp_internals import has_paused_reading
 from .base import MESSAGE_BYTES_MAX
 from .conduit import CLOSE_S, WebSocketConduit
 from .connection_limits import UPGRADE_S, Acceptor
@@ -50,15 +51,7 @@ class WebSocketListener:
         self._serve_conduit = serve  # runs an accepted conduit until it ends
         self._free_slot = free_slot  # aborts a conduit that is closing anyway; returns False if there is none
         self._open: set[WebSocketConduit] = set()
-        self._server = server = _Server(
-            self._serve,
-            access_log=None,
-            logger=_silent,
-            keepalive_timeout=UPGRADE_S,
-            lingering_time=0.0,
-            max_line_size=1024,
-            max_field_size=2048,
-        )
+        self._server = server = _Server(self._serve)
         self._acceptor = server.acceptor = Acceptor(listeners, context, server)
 
     @property
@@ -97,7 +90,9 @@ class WebSocketListener:
 
     async def _serve(self, request: BaseRequest) -> StreamResponse:
         assert isinstance(request.protocol, _Handler)
-        upgrade = WebSocketResponse(timeout=CLOSE_S, autoping=False, compress=False, max_msg_size=MESSAGE_BYTES_MAX + 1)
+        upgrade = WebSocketResponse(
+            timeout=CLOSE_S, autoclose=False, autoping=False, compress=False, max_msg_size=MESSAGE_BYTES_MAX + 1
+        )
         # A browser always sends an Origin, and a node never does. So no web page can reach its visitor's node.
         if request.path != PATH or "Origin" in request.headers or not upgrade.can_prepare(request).ok:
             self._acceptor.counts["http"] += 1
@@ -153,7 +148,7 @@ class _Handler(RequestHandler):
         self._allowance = None
         if self.transport is not None:
             clamp_window(self.transport.get_extra_info("socket"), WINDOW_BYTES)
-            if was_paused and not self._reading_paused:
+            if was_paused and not has_paused_reading(self):
                 self.transport.resume_reading()
 
 
@@ -163,7 +158,16 @@ class _Server(Server):
     acceptor: Acceptor
 
     def __call__(self) -> _Handler:
-        return _Handler(self, loop=self._loop, **self._kwargs)
+        return _Handler(
+            self,
+            loop=asyncio.get_running_loop(),
+            access_log=None,
+            logger=_silent,
+            keepalive_timeout=UPGRADE_S,
+            lingering_time=0.0,
+            max_line_size=1024,
+            max_field_size=2048,
+        )
 
     def connection_lost(self, handler: Any, exc: BaseException | None = None) -> None:
         self.acceptor.lost(handler)

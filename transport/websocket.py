@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, NoReturn
 
@@ -19,6 +19,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from .address import ALL_INTERFACES, split_address
+from .aiohttp_internals import Connector, transport_of
 from .base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed, DialFault
 from .certificate import binding_of, client_context, server_context
 from .conduit import CLOSE_S, WebSocketConduit, printable
@@ -30,9 +31,6 @@ from .process_forks import hold
 from .sockets import open_listeners, tune_socket
 from .system.network import close_quietly
 from .tasks import start_later
-
-LET_GO_S = 0.25  # how long a cancelled dial may continue to connect in the background (an estimate)
-END_S = 0.1  # the same limit when the transport closes
 
 
 class WebSocketTransport:
@@ -46,7 +44,7 @@ class WebSocketTransport:
         self._conduits: dict[WebSocketConduit, None] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._session: aiohttp.ClientSession | None = None
-        self._connector: _Connector  # there is one when there is a session
+        self._connector: Connector  # there is one when there is a session
         self._context: tuple[ssl.SSLContext, bytes] | None = None
         self._closed = False
         self._abandoned = False
@@ -171,11 +169,12 @@ class WebSocketTransport:
         socket_ = await self._client().ws_connect(
             URL.build(scheme="wss", host=host, port=port, path=PATH),
             timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_S),
+            autoclose=False,
             autoping=False,
             compress=0,
             max_msg_size=MESSAGE_BYTES_MAX + 1,
         )
-        transport = _transport_of(socket_)
+        transport = transport_of(socket_)
         certificate = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
         tune_socket(transport.get_extra_info("socket"))
         return WebSocketConduit(socket_, transport, remote=address, binding=binding_of(certificate))
@@ -184,7 +183,7 @@ class WebSocketTransport:
         if self._session is None:
             no_redirects = aiohttp.TraceConfig()
             no_redirects.on_request_redirect.append(_refuse_redirect)
-            self._connector = _Connector(
+            self._connector = Connector(
                 ssl=client_context(), limit=0, use_dns_cache=False, force_close=True, resolver=_Resolver(self._names),
                 socket_factory=_socket_for,
             )  # fmt: skip
@@ -220,60 +219,10 @@ class _Resolver(AbstractResolver):
         """Do nothing: the resolver outlives the transport."""
 
 
-def _scoped(address: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Return the address with a numeric scope, because asyncio resolves a host with a scope in its text like a name.
-
-    Other loops keep the text, since uvloop discards the number.
-    """
-    host, _, scope = address[0].partition("%")
-    if not scope or not isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop):
-        return address
-    return host, address[1], 0, int(scope) if scope.isdigit() else socket.if_nametoindex(scope)
-
-
 def _socket_for(place: tuple[Any, ...]) -> socket.socket:
     """Create the socket for a row of ``getaddrinfo``."""
     family, kind, protocol, _, _ = place
     return hold(close_quietly(socket.socket(family, kind, protocol)))
-
-
-class _Connector(aiohttp.TCPConnector):
-    """A connector that lets the TLS handshake of a cancelled dial finish, and then closes the connection.
-
-    If a handshake completes in the turn in which it is cancelled, uvloop 0.23 writes to the closed socket and logs a
-    fatal error. The overridden method is private in aiohttp. If it is removed, that error returns to the log.
-    """
-
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**options)
-        self._let_go: set[asyncio.Task[Any]] = set()  # cancelled dials that are still connecting
-
-    async def _wrap_create_connection(self, *args: Any, addr_infos: Sequence[tuple[Any, ...]], **options: Any) -> Any:
-        places: list[Any] = [(*row, _scoped(address)) for *row, address in addr_infos]
-        connecting = start_later(super()._wrap_create_connection(*args, addr_infos=places, **options), "connecting")
-        try:
-            await asyncio.wait([connecting])  # ``shield`` would log an unawaited failure, from Python 3.14 on
-        except asyncio.CancelledError:
-            self._let_go.add(connecting)
-            patience = self._loop.call_later(LET_GO_S, connecting.cancel)
-            connecting.add_done_callback(lambda _: patience.cancel())
-            connecting.add_done_callback(self._discard_connection)
-            raise
-        return connecting.result()
-
-    def _discard_connection(self, connecting: asyncio.Task[Any]) -> None:
-        self._let_go.discard(connecting)
-        if not connecting.cancelled() and connecting.exception() is None:
-            transport, _ = connecting.result()
-            transport.abort()
-
-    async def finish(self) -> None:
-        """Give the cancelled dials ``END_S`` to finish their handshakes, and then abort them."""
-        if self._let_go:
-            await asyncio.wait(self._let_go, timeout=END_S)
-        for connecting in self._let_go:
-            connecting.cancel()
-        await asyncio.gather(*self._let_go, return_exceptions=True)
 
 
 class _Dial:
@@ -294,13 +243,6 @@ class _Dial:
 async def _refuse_redirect(*_: object) -> NoReturn:
     """A node never redirects; following one would let a stranger send our requests anywhere."""
     raise aiohttp.ClientError("answered with a redirect")
-
-
-def _transport_of(socket_: aiohttp.ClientWebSocketResponse) -> asyncio.Transport:
-    """Return the TLS transport under a client's WebSocket, from a private attribute of aiohttp."""
-    writer: Any = socket_._writer
-    transport: asyncio.Transport = writer.transport
-    return transport
 
 
 def _fault_of(failed: Exception) -> tuple[DialFault, str]:
