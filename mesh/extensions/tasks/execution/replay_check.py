@@ -55,6 +55,7 @@ class ReplayCheck:
         self.is_certain = False  # a second replay cannot remove all of them
         self.decision_reason = ""  # why it is held, if other code would not help
         self.failed_once = ""  # one that differs and has no result, so the deploy may be its fix
+        self.has_other_data = False  # a question was answered for other data than it shows now
         self.tolerated = ""  # the first difference that does not hold the task
         self._called: set[str] = set()
         # The calls of other code that this replay has not made yet.
@@ -216,6 +217,7 @@ class ReplayCheck:
             if alike or is_doubted:
                 self.differences.append(_difference(record.entry, alike or paths))
                 self.is_certain |= bool(alike)
+                self.has_other_data = True
 
     def _may_be_reworded(self, call: CallDigested) -> bool:
         """Return whether ``call`` is an answered question without a name, at whose place the replay may be."""

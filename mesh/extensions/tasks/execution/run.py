@@ -452,6 +452,8 @@ class TaskRun:
             f"cancel the task. `gossamer task resolve {self.status.id} --accept` continues it with this code: recorded "
             "calls keep their outcomes, and new ones run"
         )
+        if check.has_other_data:
+            reason += ". If a question shows live values, read them in a step, so that each replay has the same ones"
         if check.failed_once:
             command = f"gossamer task resolve {self.status.id} {quote(check.failed_once):.200} --run-again"
             reason += (
