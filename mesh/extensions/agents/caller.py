@@ -35,7 +35,7 @@ from mesh.extensions.agents.provider_choice import LIMIT_USUAL, SECOND, Provider
 from mesh.extensions.agents.records import AgentEntry, may_call
 from mesh.extensions.agents.results import Marked, as_type
 from mesh.extensions.agents.spaces import SPACE
-from mesh.extensions.agents.waiting import CURRENT_TRY
+from mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
 from mesh.extensions.agents.wire import FULL, INVALID, SENT, Answer, Ask, as_body, handler_name
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded
@@ -89,7 +89,7 @@ class _Attempts:
     failed: MeshError | None = None
     repeated: int = 0
     is_patient: bool = False  # it would rather wait than go to a provider that keeps failing
-    is_retry: bool = False  # of a step, which has few tries, and must not spend them on trials
+    step_try: CurrentTry | None = None  # that makes the call
     waits_until: float = -inf  # while providers are full
     reserve_max_s: float = 0.0  # the wait ends at most this much earlier, to leave time for the answer
     rounds: int = 0  # in which they were
@@ -191,7 +191,7 @@ class Caller:
         step_left_s = step_try.deadline - asyncio.get_running_loop().time()
         wait_s = min(step_left_s, STEP_WAIT_MAX_S if timeout is None else timeout)
         return _Attempts(
-            is_patient=True, is_retry=step_try.is_retry, waits_until=self._clock() + wait_s, reserve_max_s=wait_s / 2
+            is_patient=True, step_try=step_try, waits_until=self._clock() + wait_s, reserve_max_s=wait_s / 2
         )
 
     async def _wait_for_slot(self, selector: Selector, tries: _Attempts) -> Offer:
@@ -199,6 +199,8 @@ class Caller:
         while tries.full and (left_s := self._wait_left_s(tries)) > 0:
             tries.rounds += 1
             pause_s = self.pause_after(tries.rounds)
+            if tries.step_try is not None:
+                tries.step_try.on_provider_wait(min(pause_s, left_s))
             await asyncio.sleep(min(pause_s, left_s))
             # The answer that has freed a slot may have shown that the rest of the time is too short.
             if self._wait_left_s(tries) < -LAST_ROUND_S:
@@ -208,6 +210,8 @@ class Caller:
             tries.begin_round()
             if offer := self._choose(selector, tries):
                 return offer
+        if tries.step_try is not None and tries.rounds:
+            tries.step_try.renew(asyncio.get_running_loop().time())
         raise self._refusal(selector, tries)
 
     def _wait_left_s(self, tries: _Attempts) -> float:
@@ -293,7 +297,8 @@ class Caller:
         failing = self._breakers.failing(work, [*map(_key, usable)], self._clock())
         if selector.conversation is not None:
             failing -= {selector.conversation.provider}  # it stays with its agent
-        if tries.is_retry:
+        # A step has few tries, and must not spend them on trials.
+        if tries.step_try is not None and tries.step_try.is_retry:
             return failing
         now = self._clock()
         return {key for key in failing if self.scheduler.in_flight(key) or self._breakers.is_paused(work, key, now)}

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
-from typing import Any, NamedTuple, Protocol, TypeVar
+from dataclasses import dataclass
+from math import inf
+from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
 
@@ -21,11 +23,31 @@ HOLDER: ContextVar[Callable[[], SlotHolder | None] | None] = ContextVar("gossame
 """A weak reference to the attempt whose function is running."""
 
 
-class CurrentTry(NamedTuple):
-    """One try of a step."""
+@dataclass(slots=True)
+class CurrentTry:
+    """One try of a step. Its times are those of the loop.
 
-    deadline: float  # the loop time at which it times out, or ``inf``
+    A call in it waits while all providers are full. That must leave the step time for its fallback.
+    """
+
+    began: float
+    timeout_s: float  # or ``inf``
     is_retry: bool
+    enclosing: CurrentTry | None  # the try around it, if that one's timeout ends this one too
+    on_provider_wait: Callable[[float], None]  # receives the length of each pause before it begins
+    renewed: float | None = None
+
+    @property
+    def deadline(self) -> float:
+        """Calls wait for a provider until then. A renewal does not move it, or they would use up the new time too."""
+        return min(self.began + self.timeout_s, inf if self.enclosing is None else self.enclosing.deadline)
+
+    def renew(self, now: float) -> None:
+        """Begin the timeout anew, since a call has waited in vain. Only the first time counts, so the try ends."""
+        if self.renewed is None:
+            self.renewed = now
+        if self.enclosing is not None:
+            self.enclosing.renew(now)
 
 
 CURRENT_TRY: ContextVar[CurrentTry | None] = ContextVar("gossamer.current_try", default=None)

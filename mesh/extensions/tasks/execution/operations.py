@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -295,7 +296,7 @@ class Step:
         operation.inner_order = None
         operation.is_cut_short = False
         step_token = STEP.set(operation)
-        try_token = CURRENT_TRY.set(CurrentTry(self._deadline(), self._name in attempt.status.operations.failed_tries))
+        try_token = CURRENT_TRY.set(self._new_try())
         scope = Scope(attempt.scheduler, self._name)
         operation.scope = scope
         scope_token = OBSERVER.set(scope)
@@ -330,12 +331,16 @@ class Step:
             # The function has caught the engine's cancel. Its fallback or partial result must not be replayed as done.
             raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
 
-    def _deadline(self) -> float:
-        """Return the loop time at which this try times out, or a step around it."""
-        deadline = self._operation.try_began + (self._policy.timeout_s or inf)
-        enclosing = CURRENT_TRY.get()
-        # The timeout of an enclosing step waits for a ``once``.
-        return deadline if enclosing is None or self._operation.is_once else min(deadline, enclosing.deadline)
+    def _new_try(self) -> CurrentTry:
+        operation = self._operation
+        return CurrentTry(
+            began=operation.try_began,
+            timeout_s=self._policy.timeout_s or inf,
+            is_retry=self._name in self._attempt.status.operations.failed_tries,
+            # The timeout of an enclosing step waits for a ``once``.
+            enclosing=None if operation.is_once else CURRENT_TRY.get(),
+            on_provider_wait=partial(_on_provider_wait, weakref.ref(self._attempt), self._name),
+        )
 
     def _encode(self, value: Any) -> None:
         """Encode what the function has returned. Raises ``UnfitValue``."""
@@ -410,6 +415,9 @@ class Step:
         operation = self._operation
         loop = asyncio.get_running_loop()
         await asyncio.sleep(at - loop.time())
+        this_try = CURRENT_TRY.get()
+        if this_try is not None and this_try.renewed is not None:
+            await asyncio.sleep(this_try.renewed + this_try.timeout_s - loop.time())
         operation.is_overdue = True
         try:
             while attempt.has_once_below(operation):
@@ -479,6 +487,14 @@ class Step:
                 schema = values.answer_schema(self._wanted)
                 return schema if len(values.encode(schema)) <= SCHEMA_BYTES_MAX else None
         return None
+
+
+def _on_provider_wait(reference: weakref.ref[RunningAttempt], step: str, seconds: float) -> None:
+    # Asyncio tasks that the step starts inherit its try. They must not keep the attempt in memory.
+    attempt = reference()
+    if attempt is not None and attempt.why is None:
+        computing = (call.name for call in attempt.branches if not call.waits and not call.children)
+        attempt.limits.excuse(step, seconds, computing)
 
 
 async def require_kind(attempt: RunningAttempt, name: str, kind: str) -> None:

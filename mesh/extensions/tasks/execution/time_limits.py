@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from math import inf
 from typing import NamedTuple
 
 from mesh.extensions.tasks.journal.errors import TookTooLong
 
 ROUNDING_S = 1e-6  # a smaller rest counts as none, since a timer for it might not move the clock
+EXCUSED_MAX_S = 3600.0  # of one attempt, so that a step that asks full providers for ever still times out
+ROUND_TRIP_S = 0.2  # guess: between two pauses of one call, in which it asks the providers again
 
 
 class Deadline(NamedTuple):
@@ -36,6 +39,9 @@ class TimeLimits:
         self._progress_at = 0.0  # in counted seconds
         self._resumed_at: float | None = None  # in loop time; None while it is paused
         self._timer: asyncio.TimerHandle | None = None
+        self._pause_ends: dict[str, float] = {}  # by step, in loop time; see ``excuse``
+        self._excused_until = 0.0
+        self._excused_s = 0.0
 
     def _counted_s(self) -> float:
         if self._resumed_at is None:
@@ -52,6 +58,19 @@ class TimeLimits:
         self._resumed_at = None
         if self._timer is not None:
             self._timer.cancel()
+
+    def excuse(self, step: str, seconds: float, computing: Iterable[str]) -> None:
+        """Do not count the next ``seconds``, in which ``step`` waits for a provider, if all of ``computing`` do so."""
+        if self._resumed_at is None:
+            return
+        now = self._loop.time()
+        self._pause_ends[step] = now + seconds
+        # Pauses that overlap count once.
+        gain_s = min(now + seconds - max(now, self._excused_until), EXCUSED_MAX_S - self._excused_s)
+        if gain_s > 0 and all(self._pause_ends.get(name, -inf) + ROUND_TRIP_S > now for name in computing):
+            self._excused_until = now + seconds
+            self._excused_s += gain_s
+            self._used_s -= gain_s
 
     def heartbeat(self) -> None:
         """Note that the task has made progress. The timer stays, and finds the later deadline when it fires."""

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossamer import Agent, HandlerFailed, ProvidersBusy, TaskContext
+from gossamer import Agent, HandlerFailed, ProvidersBusy, TaskContext, TaskFailed
 from gossamer.blocking import BlockingTaskContext
 from gossamer.sim import World
 from mesh.extensions.agents.breakers import Breakers
@@ -103,6 +104,51 @@ def test_a_step_that_sheds_load_is_not_failed_by_a_late_slot(world: World, mesh,
 
     occupy(world, mesh, 0)
     assert set(result_of(world, mesh[0], agent)) == {0, 20}
+
+
+@pytest.mark.parametrize("branches", [1, 20])
+@pytest.mark.parametrize("limited", ["timeout", "stalled", "step", "outer step"])
+def test_a_fallback_has_its_time_after_the_wait(world: World, mesh, limited, branches) -> None:
+    agent = Agent("coordinator")
+
+    async def ask() -> str:
+        for _ in ("large", "medium"):
+            with suppress(ProvidersBusy):
+                return await agent.node.call("sleep", 1, timeout=8)
+        await asyncio.sleep(4)
+        return "small"
+
+    @agent.task("job", retries=0, **({} if "step" in limited else {limited: 5}))
+    async def job(ctx: TaskContext) -> list[str]:
+        async def ask_all() -> list[str]:
+            options = ctx.options(timeout=5 if limited == "step" else None)
+            return await asyncio.gather(*(options.step(f"ask-{number}", ask) for number in range(branches)))
+
+        return await ctx.options(timeout=5 if limited == "outer step" else None).step("all", ask_all)
+
+    occupy(world, mesh, 1000)
+    assert result_of(world, mesh[0], agent) == ["small"] * branches
+
+
+@pytest.mark.parametrize(("task_s", "step_s", "ends_s"), [(10, None, 10), (None, 10, 20)])
+def test_a_waiting_call_does_not_switch_timeouts_off(world: World, mesh, task_s, step_s, ends_s) -> None:
+    agent = Agent("coordinator")
+
+    async def ask_for_ever() -> None:
+        while True:
+            with suppress(ProvidersBusy):
+                await agent.node.call("sleep", 1)
+            await asyncio.sleep(1)
+
+    @agent.task("job", retries=0, timeout=task_s)
+    async def job(ctx: TaskContext) -> None:
+        await asyncio.gather(ctx.options(timeout=step_s).step("ask", ask_for_ever), ctx.step("hang", asyncio.sleep, 99))
+
+    occupy(world, mesh, 1000)
+    began = world.now
+    with pytest.raises(TaskFailed, match="TookTooLong"):
+        result_of(world, mesh[0], agent)
+    assert world.now - began == pytest.approx(ends_s, abs=1)
 
 
 def test_other_calls_fail_at_once_also_in_a_function_that_a_step_calls(world: World, mesh) -> None:
