@@ -8,9 +8,8 @@ call. An operation with a name passes through these methods of ``RunningAttempt`
 3. ``deliver`` waits until the function may see that outcome, which must be in the same order in every run.
 4. ``recorded`` encloses the last two, and records the cancel if the function cancels the call.
 
-The engine ends an attempt early with ``interrupt``. After a cancel of the task, or the timeout of its last attempt, the
-function may still run steps in its ``finally`` and ``except`` blocks: the *clean-up*. ``cleanup_replay`` decides where
-it begins, and ``Phase`` lists what the function may do before and after.
+The engine ends an attempt early with ``interrupt``. ``Phase`` lists what the function may do before and after, and
+``cleanup`` decides about the steps in its ``finally`` and ``except`` blocks.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from mesh.extensions.agents.fingerprints import Fingerprint
 from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
 from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Phase, StateRecorder
 from mesh.extensions.tasks.execution.call_order import CallOrder
-from mesh.extensions.tasks.execution.cleanup_replay import CleanupReplay
+from mesh.extensions.tasks.execution.cleanup import BEGAN_AFTER, CLEANUP_S, WITH_CLEANUP, Cleanup
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.pace import SAME_MS
 from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Interruption, Operation
@@ -56,8 +55,6 @@ if TYPE_CHECKING:
     from mesh.extensions.consensus.recipes.lease import Claim
     from mesh.extensions.consensus.recipes.lock import Lock
 
-CLEANUP_S = 10.0  # for a clean-up outside of its calls, and for a ``once`` that outlives its attempt
-CLEANUP_MAX_S = 3600.0  # for a whole clean-up
 UNWIND_S = 1.0  # for a function that may run no further step
 ONCE_S = 3600.0  # a replay waits this long for a running ``once``, which may need a branch that is blocked; a guess
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
@@ -66,15 +63,11 @@ POLL_S = 0.05  # the first pause while another branch may still make a recorded 
 POLL_MAX_S = 1.0
 IDLE_POLLS = 5  # after this many in a row without a sign of such a branch, the call counts as skipped
 BRANCH_S = 300.0  # a guess: the longest wait for a branch that is not known to lead to the call
-WITH_CLEANUP = ("canceled", "timeout")  # the interruptions after which the function gets ``CLEANUP_S``
 
 T = TypeVar("T")
 
 STEP: ContextVar[Operation | None] = ContextVar("gossamer.step", default=None)
 """The step whose function is running."""
-
-BEGAN_AFTER: ContextVar[RunningAttempt | None] = ContextVar("gossamer.cleanup", default=None)
-"""Set in branches that the function began after this attempt was interrupted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,15 +153,12 @@ class RunningAttempt:
         self.why: Interruption | None = None  # once it is interrupted, what the function returns is no result
         self.end = AttemptEnd(status)
         self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
-        first_replay = None if first is None else first.cleanup_replay
-        self.cleanup_replay: CleanupReplay = CleanupReplay(status, self._loop.time(), first_replay)
-        self.phase = Phase.RUNNING if self.cleanup_replay.since is None else Phase.REPLAYING
+        self.cleanup: Cleanup = Cleanup(self, None if first is None else first.cleanup)
+        self.phase = Phase.RUNNING if self.cleanup.replay.since is None else Phase.REPLAYING
         self._is_last = status.tries >= retries  # no attempt follows if this one takes too long
         self._must_replay = False  # see ``_replay_soon``
         self._over: asyncio.Future[None] = self._loop.create_future()
-        self._end_timer: asyncio.TimerHandle | None = None  # limits a clean-up, a replay, or the wait for a ``once``
-        self._once_timer: asyncio.TimerHandle | None = None  # ends the grace of a ``once`` after a cancel,
-        self._force_timer: asyncio.TimerHandle | None = None  # and after a forced one
+        self._replay_timer: asyncio.TimerHandle | None = None  # limits the wait of a replay for a ``once``
 
         self.has_calls = False  # ``calls`` exists
         if not status.is_bare:
@@ -236,7 +226,7 @@ class RunningAttempt:
         self.main = main
         main.add_done_callback(self._stop_waiting)
         self.limits.resume()
-        self._extend_replay()
+        self.cleanup.on_progress()
         try:
             await self._over
             # A result must not count if the function may have reached it only because a pause used up its timeout.
@@ -245,8 +235,8 @@ class RunningAttempt:
             if self._must_replay:
                 await self.own.wait(lambda: self.why is not None)
             # ``gather`` raises as soon as one branch does, so the function can end while others still clean up.
-            while self._is_cleaning():
-                await self.own.wait(lambda: not self._is_cleaning())
+            while self.cleanup.is_running:
+                await self.own.wait(lambda: not self.cleanup.is_running)
             self._close()
             if self.branches:
                 await self._end_branches()
@@ -313,45 +303,17 @@ class RunningAttempt:
         if not self._over.done():
             self._over.set_result(None)
 
-    def _is_cleaning(self) -> bool:
-        has_time = self.why in WITH_CLEANUP and not self.end.is_out_of_time
-        return has_time and any(operation.is_cleanup and operation.name for operation in self.branches)
-
-    def _time_cleanup(self) -> None:
-        """Count the time outside of calls. A wait for an answer or a signal counts too: an ended task takes none."""
-        if self.phase is not Phase.CLEANING_UP:
-            return
-        status = self.status
-        calls = (operation.name for operation in self.branches if operation.is_cleanup)
-        if self.state.backoffs or any(
-            name not in status.question_records.own and name not in status.inbox.waits for name in calls
-        ):
-            self.limits.pause()
-        elif not self.end.is_out_of_time:
-            self.limits.resume()
-
-    def _lacks_majority_to_clean_up(self) -> bool:
-        is_waiting = any(operation.is_cleanup and operation.waits for operation in self.branches)
-        return is_waiting and (self.journal.lacks_majority() or bool(self.status.submission.key_obstacle))
-
-    def _on_time_over(self, was_cut_off: bool = False) -> None:
-        """Stop waiting for an interrupted function, unless its clean-up was waiting for a majority."""
-        is_cut_off = self.why in WITH_CLEANUP and self._lacks_majority_to_clean_up()
-        assert self._end_timer is not None
-        self._end_timer.cancel()
-        if is_cut_off or was_cut_off:
-            # Without a majority the task cannot end, so giving up would only lose the clean-up. It gets one whole
-            # period after the majority has returned.
-            self._end_timer = self._loop.call_later(CLEANUP_S, self._on_time_over, is_cut_off)
-        else:
-            self.end.is_out_of_time = True
-            self.own.notify()
-            self._stop_waiting()
+    def give_up(self) -> None:
+        """Stop waiting for an interrupted function."""
+        self.end.is_out_of_time = True
+        self.own.notify()
+        self._stop_waiting()
 
     def _close(self) -> None:
         self.phase = Phase.CLOSED
         self.limits.pause()
-        for timer in (self._end_timer, self._update_timer, self._once_timer, self._force_timer):
+        self.cleanup.close()
+        for timer in (self._update_timer, self._replay_timer):
             if timer is not None:
                 timer.cancel()
 
@@ -402,9 +364,12 @@ class RunningAttempt:
 
     # -- interruptions -----------------------------------------------------------------------------------------------
 
-    def interrupt(self, why: Interruption) -> None:
+    def interrupt(self, why: Interruption, *, is_forced: bool = False) -> None:
         """Raise ``CancelledError`` in the function, and limit the time that it has left."""
         if self.is_closed or self.main is None:
+            return
+        if is_forced:
+            self._interrupt(why, Phase.SKIPPING_CLEANUP, UNWIND_S)
             return
         # A second cancel would end the clean-up. Only a change of owner may do that, since the next one continues it.
         if self.why is not None and why in WITH_CLEANUP:
@@ -423,8 +388,8 @@ class RunningAttempt:
     def _interrupt(self, why: Interruption, phase: Phase, seconds: float) -> None:
         self.why = why
         self.phase = phase
-        if self._end_timer is not None:
-            self._end_timer.cancel()
+        if self._replay_timer is not None:
+            self._replay_timer.cancel()
         self.limits.pause()
         # The function now leaves its recorded path, so an outcome would wait in vain for the calls on that path.
         for order in self._open_orders():
@@ -441,21 +406,17 @@ class RunningAttempt:
             # The function itself may be the caller, and its context cannot be entered while it runs.
             self._loop.call_soon(self._cancel_main)
             self.scheduler.on_callback()
-        if phase is Phase.CLEANING_UP and seconds:
-            self.limits = TimeLimits(seconds, None, lambda _: self._on_time_over())
-            self.limits.resume()
-            seconds = CLEANUP_MAX_S
-        self._end_timer = self._loop.call_later(seconds, self._on_time_over)
-        if why == "canceled":
-            self.cleanup_replay.on_cancel(self.branches)
-            if self._listener is not None:
-                self._listener.on_canceled()
+        self.cleanup.on_interrupt(seconds)
         self.own.notify()
+
+    def report_cancel(self) -> None:
+        if self._listener is not None:
+            self._listener.on_canceled()
 
     def _cancel_main(self) -> None:
         assert self.main is not None
         # A branch copies the context when it begins, so only branches that begin from now on see this.
-        self._context.run(BEGAN_AFTER.set, self)
+        self._context.run(BEGAN_AFTER.set, self.cleanup)
         self.main.cancel()
 
     def _on_timeout(self, error: TookTooLong) -> None:
@@ -477,13 +438,6 @@ class RunningAttempt:
     async def stop_here(self, why: Interruption) -> None:
         """Interrupt the attempt from one of its operations. This never returns: it waits until it is cancelled."""
         self.interrupt(why)
-        await self._loop.create_future()
-
-    async def stop_for_cancel(self, operation: Operation) -> None:
-        """``stop_here``, but a ``once`` that runs beside ``operation`` keeps its grace."""
-        self.update()
-        if operation.is_in_once or not self._spares_once():
-            self.interrupt("canceled")
         await self._loop.create_future()
 
     # -- a replay after the engine has used up a timeout -------------------------------------------------------------
@@ -514,8 +468,8 @@ class RunningAttempt:
             self.interrupt("moved")
         elif not self._must_replay:
             self._must_replay = True
-            if self._end_timer is None:
-                self._end_timer = self._loop.call_later(ONCE_S, self.interrupt, "moved")
+            if self.why is None:
+                self._replay_timer = self._loop.call_later(ONCE_S, self.interrupt, "moved")
 
     async def _block_until_end(self, operation: Operation) -> None:
         """Return when the end of the attempt has cancelled ``operation``. Cancels by the function are ignored."""
@@ -537,85 +491,17 @@ class RunningAttempt:
                 await self._block_until_end(operation)
             raise asyncio.CancelledError("the attempt has ended")
 
-    # -- a replay for the clean-up -----------------------------------------------------------------------------------
-
-    @property
-    def is_catching_up(self) -> bool:
-        """Whether the task is canceled or overdue, and the function has not yet come back to where it stood."""
-        return self.phase is Phase.REPLAYING and bool(self.cleanup_replay.unreached)
-
-    def _extend_replay(self) -> None:
-        """Restart the timer that ends a replay for the clean-up, if this is one.
-
-        It takes a timer, since the function may have stood in code of its own, which the journal does not show.
-        """
-        if self.phase is not Phase.REPLAYING:
-            return
-        if self._end_timer is not None:
-            self._end_timer.cancel()
-        seconds = self.cleanup_replay.patience_s(self.branches, self._loop.time())
-        self._end_timer = self._loop.call_later(seconds, self._end_replay)
-
-    def _end_replay(self) -> None:
-        if self._spares_once():
-            # Its end restarts the timer.
-            return
-        is_replaying = any(
-            operation.name in self.status.outcomes or operation.is_held_back or operation.is_detour
-            for operation in self.branches
-            if not self._is_withheld(operation)
-        )
-        has_time = self._loop.time() < self.cleanup_replay.deadline
-        if self.cleanup_replay.is_standing and is_replaying and has_time:
-            # One branch has arrived, but another may not have entered its ``try`` yet.
-            self._extend_replay()
-        else:
-            self.interrupt(self.cleanup_replay.interruption)
-
-    def _is_withheld(self, operation: Operation) -> bool:
-        return self.why is None and self.cleanup_replay.withholds(operation, self.status, self.calls.position)
-
     # -- the state of the task ---------------------------------------------------------------------------------------
 
     def update(self) -> None:
         """React to a change: a request came, the node wants to stop, or an operation began or ceased to wait."""
         if self.is_closed:
             return
-        if self.status.request.do == "cancel" and self.cleanup_replay.since is None:
-            self._on_cancel()
-        if self.status.request.is_forced:
-            if not self._has_once():
-                self._skip_cleanup()
-            elif self._force_timer is None:
-                self._force_timer = self._loop.call_later(self.own.grace_s, self._skip_cleanup)
-        self._time_cleanup()
+        self.cleanup.update()
         may_change = self.activity.waiting or self.state.is_busy or self.state.is_backing_off or self.own.must_stop
         if self._update_timer is None and (may_change or self._must_replay):
             # Between two steps nothing computes for a moment. That should neither cost the slot nor write entries.
             self._update_timer = self._loop.call_later(SUSPEND_S, self._update)
-
-    def _on_cancel(self) -> None:
-        self.cleanup_replay.since = self._loop.time()
-        if self.phase is Phase.RUNNING:
-            self.phase = Phase.REPLAYING
-        if self._spares_once():
-            self._once_timer = self._loop.call_later(self.own.grace_s, self.interrupt, "canceled")
-            if self._listener is not None:
-                self._listener.on_canceled()
-        elif self.cleanup_replay.unreached:
-            # A cancel now would miss the ``finally`` blocks of each ``try`` that the replay has yet to enter.
-            self._extend_replay()
-        else:
-            self.interrupt("canceled")
-
-    def _spares_once(self) -> bool:
-        """Return whether a cancel waits for a ``once``. Without its result, the clean-up could not undo its effect."""
-        return self.why is None and any(call.has_run_once and not self._is_withheld(call) for call in self.branches)
-
-    def _skip_cleanup(self) -> None:
-        # After a move or a change of owner, the function has no clean-up here that could be skipped.
-        if self.phase is not Phase.SKIPPING_CLEANUP and self.why in (None, *WITH_CLEANUP):
-            self._interrupt("canceled", Phase.SKIPPING_CLEANUP, UNWIND_S)
 
     @property
     def _may_move(self) -> bool:
@@ -642,23 +528,6 @@ class RunningAttempt:
 
     # -- beginning and ending operations -----------------------------------------------------------------------------
 
-    def is_cleanup(self, handled: BaseException | None) -> bool:
-        """Return whether a call after an interruption belongs to the clean-up.
-
-        ``handled`` is the exception that the caller is handling. A function that has swallowed its cancel handles
-        none, and must not continue its work.
-        """
-        while handled is not None:
-            if isinstance(handled, asyncio.CancelledError):
-                return True
-            handled = handled.__context__
-        step = STEP.get()
-        if step is not None and step.is_cleanup:
-            return True
-        # A branch that a ``finally`` block starts, as with ``gather``, handles no exception itself.
-        is_new_branch = BEGAN_AFTER.get() is self and asyncio._get_running_loop() is not None
-        return is_new_branch and asyncio.current_task() is not self.main
-
     def operation(
         self, name: str, *, is_cleanup: bool, handles_error: bool = False
     ) -> AbstractContextManager[Operation]:
@@ -670,13 +539,9 @@ class RunningAttempt:
         self._check(operation)
         self.calls.errors.begin(operation)
         self.branches[operation] = task
-        if is_cleanup and name:
-            self.end.cleanups.append(name)
-        self.cleanup_replay.on_call(operation, is_interrupted=self.why is not None)
         self.activity.change(operation, is_open=True)
         self.calls.position.on_call(name)
-        self._time_cleanup()
-        self._extend_replay()
+        self.cleanup.on_call(operation)
         # The timers that the engine starts in this call are not the function's.
         scope = OBSERVER.set(self.scheduler)
         if name:
@@ -694,7 +559,7 @@ class RunningAttempt:
         del self.branches[operation]
         self.activity.change(operation, is_open=False)
         if operation.has_run_once:
-            self._extend_replay()
+            self.cleanup.on_progress()
         self.update()
         # ``notify`` tests every waiter, and only in these cases can one be waiting for the end of an operation.
         if self.is_ending or operation.parent is not None:
@@ -739,12 +604,8 @@ class RunningAttempt:
         # A ``once`` gets time to finish after the function has returned, and may need further calls for that.
         if self.why is None and (not self.is_closed or operation.is_in_once):
             return
-        is_admitted = self.cleanup_replay.admit(operation.name, self.status)
-        if self.phase is Phase.CLEANING_UP and operation.is_cleanup and is_admitted:
-            return
-        if self.why == "canceled" and self.is_closed and operation.name:
-            self.end.left_out.append(operation.name)
-        raise asyncio.CancelledError(f"the attempt has ended: {self.why or 'its function returned'}")
+        if not self.cleanup.admit(operation):
+            raise asyncio.CancelledError(f"the attempt has ended: {self.why or 'its function returned'}")
 
     # -- waiting, and the slot ---------------------------------------------------------------------------------------
 
@@ -854,11 +715,7 @@ class RunningAttempt:
         """Return when new work may begin. Raises ``CancelledError`` if the attempt ends first."""
         if self.calls.replay_check.differences and not operation.is_in_once:
             await self._stop_for_differences(operation)
-        if self.phase is Phase.REPLAYING and not (operation.is_detour or operation.is_in_once):
-            # A replay for the clean-up must do no new work. The branch stays here until it is interrupted.
-            self.cleanup_replay.is_standing = True
-            self._extend_replay()
-            await self._loop.create_future()
+        await self.cleanup.before_work(operation)
         if self.calls.cancel_write is not None and not self.calls.cancel_write.done():
             # This work may follow from that cancel. If a crash lost the entry, a replay would take the other path too.
             await self.written(operation, self.calls.cancel_write)
@@ -937,17 +794,13 @@ class RunningAttempt:
         self.calls.leave_turnstile(operation)
         is_new = is_repeated or operation.name not in self.status.outcomes
         if is_new:
-            if self.phase is Phase.REPLAYING and self.status.call_records.last_waits:
-                operation.is_detour = self.calls.position.admit_detour(operation.name, operation.passable_as)
-                self._extend_replay()
+            self.cleanup.consider_detour(operation)
             await self.safe_point(operation)
             await self._admit_new_call(operation)
             if self.leases is not None:
                 await self.leases.guard(operation)
             self.calls.is_replaying = False
-            # In a clean-up it stays, so that the task's error can report that the replay fell short.
-            if not operation.is_cleanup and not operation.is_detour:
-                self.cleanup_replay.unreached = ""
+            self.cleanup.on_new_work(operation)
             outcome = await perform()
         else:
             outcome = self.status.outcomes[operation.name]
@@ -956,13 +809,7 @@ class RunningAttempt:
             # With the outcome the function could enter a ``finally`` block, which a cancel in the pause would end.
             operation.was_paused = True
             await self.wait(operation, lambda: not self._is_held_by_pause(operation))
-        if self._is_withheld(operation):
-            # In line it would block the result of a spared ``once``.
-            self.calls.leave_turnstile(operation)
-            self.cleanup_replay.is_standing = True
-            self._extend_replay()
-            await self.own.wait(lambda: not self._is_withheld(operation))
-            self.calls.join_turnstile(operation, outcome)
+        await self.cleanup.before_outcome(operation, outcome)
         return outcome
 
     async def _admit_new_call(self, operation: Operation) -> None:
@@ -1028,8 +875,8 @@ class RunningAttempt:
         await self.calls.turnstile_of(operation).enter(self.calls.tickets[operation], branch, is_alone=is_alone)
         if self.why is not None:
             await self._let_cancel_arrive(operation)
-        elif self.status.is_spared(operation.name) and operation.parent is None:
-            self.cleanup_replay.spared = operation.name
+        else:
+            self.cleanup.on_delivered(operation)
         self.calls.position.on_outcome(outcome.position)
         order.saw(operation)
         self.calls.errors.saw(operation)
@@ -1108,7 +955,7 @@ class RunningAttempt:
             # The entry may put a signal back, for which another branch waits.
             self.calls.cancel_write.add_done_callback(lambda _: self.own.notify())
             self.calls.errors.unused_cancels.add(operation.name)
-        self._extend_replay()
+        self.cleanup.on_progress()
         try:
             await self.resume(operation)
         finally:

@@ -288,7 +288,7 @@ class TaskContext(BaseTaskContext, Steps):
         # The exception that a plain function is handling is in its thread, where ``sys.exception`` does not look.
         thread = threads.waiting_thread()
         handled = thread.handled if thread else sys.exception()
-        is_cleanup = attempt.why is not None and attempt.is_cleanup(handled)
+        is_cleanup = attempt.why is not None and attempt.cleanup.includes(handled, STEP.get())
         return self._run(lambda: name_in(STEP.get()), work, is_cleanup, handles_error=handled is not None)
 
     def now(self, name: str | None = None) -> Coroutine[Any, Any, datetime]:
@@ -374,7 +374,7 @@ class TaskContext(BaseTaskContext, Steps):
 
         async def work(operation: Operation) -> None:
             # The replay of a canceled task must get to where the task stood, or it would miss ``finally`` blocks.
-            if not self._attempt.is_catching_up:
+            if not self._attempt.cleanup.is_catching_up:
                 await self._attempt.safe_point(operation)
 
         return self._operate(_unnamed, work)
@@ -598,7 +598,7 @@ class TaskContext(BaseTaskContext, Steps):
             call = replace(call, handles_error=True)
         run = partial(self._run, name, work, digest=digest, call=call, handles_error=handles_error)
         # This is decided now: the coroutine may run in another asyncio task, which sees no exception being handled.
-        is_cleanup = attempt.why is not None and attempt.is_cleanup(sys.exception())
+        is_cleanup = attempt.why is not None and attempt.cleanup.includes(sys.exception(), STEP.get())
         if not attempt.is_plain:
             pending = run(is_cleanup)
             step = STEP.get()
@@ -610,7 +610,7 @@ class TaskContext(BaseTaskContext, Steps):
             return pending
         if loop is self._loop:
             # The caller is an async step of a plain function. To block here would stop the event loop.
-            return run(attempt.is_cleanup(sys.exception()))
+            return run(attempt.cleanup.includes(sys.exception(), STEP.get()))
         if attempt.is_closed and STEP.get() is None:
             # A thread can be interrupted only in its calls of the context.
             raise asyncio.CancelledError("the attempt has ended")

@@ -142,7 +142,7 @@ class _DryAttempt(RunningAttempt):
 
     async def safe_point(self, operation: Operation) -> None:
         # A loop with checkpoints may do its work outside of steps, so it must not get beyond what is recorded.
-        if operation.name or not self.cleanup_replay.unreached:
+        if operation.name or not self.cleanup.replay.unreached:
             await self._stand(operation)
 
     async def _stand(self, operation: Operation) -> NoReturn:
@@ -185,7 +185,7 @@ class _DryAttempt(RunningAttempt):
     def _is_idle(self) -> bool:
         if any(operation not in self._standing for operation in self.branches):
             return False
-        if self.cleanup_replay.unreached or self.calls.replay_check.missing():
+        if self.cleanup.replay.unreached or self.calls.replay_check.missing():
             return bool(self._standing) and not (self.has_own_work and self.calls.replay_check.missing())
         return True
 

@@ -278,7 +278,8 @@ class Step:
             # An empty write detects it. The rounds are limited, so that a slow link cannot prevent the step.
             entry = None
         if attempt.status.request.do == "cancel" and not operation.is_cleanup:
-            await attempt.stop_for_cancel(operation)
+            attempt.update()
+            await attempt.cleanup.stop_for_cancel(operation)
         await attempt.check(operation)
 
     async def _try(self) -> None:
@@ -756,7 +757,7 @@ async def _resume_wait(
 
 async def checkpoint(attempt: RunningAttempt, operation: Operation, raw: bytes) -> int:
     """Record a checkpoint, and return its number of copies."""
-    if attempt.is_catching_up:
+    if attempt.cleanup.is_catching_up:
         # A safe point would end the replay for the clean-up before the function is back where it stood.
         attempt.calls.names.checkpoint()
         # A loop of checkpoints must let the timer fire that limits this replay.
@@ -774,7 +775,7 @@ async def checkpoint(attempt: RunningAttempt, operation: Operation, raw: bytes) 
     else:
         if attempt.leases is not None:
             await attempt.leases.guard(operation)
-        attempt.cleanup_replay.unreached = ""
+        attempt.cleanup.replay.unreached = ""
         attempt.calls.is_replaying = False
         entry = Checkpoint(Raw(raw), attempt.calls.reuse.take(), signals=signals)
     copies = await attempt.write(operation, entry, with_grace=True)

@@ -27,8 +27,9 @@ from mesh.extensions.agents.task_function import TaskFunction, choose
 from mesh.extensions.audit.extension import AuditExtension
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.extensions.tasks.execution.arguments import read_arguments
-from mesh.extensions.tasks.execution.attempt import CLEANUP_S, SLOW_WRITE_S, RunningAttempt
+from mesh.extensions.tasks.execution.attempt import SLOW_WRITE_S, RunningAttempt
 from mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
+from mesh.extensions.tasks.execution.cleanup import CLEANUP_S
 from mesh.extensions.tasks.execution.cleanup_replay import CATCH_UP_S
 from mesh.extensions.tasks.execution.context import TaskContext, new_leases
 from mesh.extensions.tasks.execution.ownership import Ownership
@@ -428,7 +429,7 @@ class TaskRun:
             raise asyncio.CancelledError
         if attempt.has_calls and attempt.calls.replay_check.differences and attempt.why != "canceled":
             return await self._release_for_differences(attempt)
-        if attempt.cleanup_replay.needs_second(attempt.why, self.status):
+        if attempt.cleanup.replay.needs_second(attempt.why, self.status):
             return await self._attempt(function, arguments, attempt)
         if first is not None and attempt.why != "moved":
             attempt.end.cleanups += first.end.cleanups
@@ -501,7 +502,7 @@ class TaskRun:
         # next attempt, or the clean-up would never run.
         self._needs_cleanup = attempt.why == "timeout" and self.status.tries < function.retries
         if self._is_cancel_requested and not self._needs_cleanup:
-            return self._canceled(attempt, _cleanup_note(attempt) if attempt.cleanup_replay.unreached else "")
+            return self._canceled(attempt, _cleanup_note(attempt) if attempt.cleanup.replay.unreached else "")
         return self._judge_failure(function, attempt, error, now_ms)
 
     def _judge_failure(
@@ -694,9 +695,9 @@ def _cleanup_note(attempt: RunningAttempt) -> str:
         return f"its clean-up failed in {attempt.end.error.step!r:.200}"
     if attempt.end.error is not None:
         return f"its clean-up failed: {failures.describe(attempt.end.error).text}"
-    if attempt.cleanup_replay.unreached and attempt.cleanup_replay.is_standing:
+    if attempt.cleanup.replay.unreached and attempt.cleanup.replay.is_standing:
         return "a part of its clean-up may not have run: a replay enters no unfinished step, and stopped before one"
-    if attempt.cleanup_replay.unreached:
+    if attempt.cleanup.replay.unreached:
         return f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
     if attempt.end.is_out_of_time:
         return f"its clean-up did not end within {CLEANUP_S:g} s outside of its steps, or within an hour"
@@ -713,8 +714,8 @@ def _note_of_both(first: RunningAttempt, second: RunningAttempt) -> str:
     if second.end.error or second.end.is_out_of_time:
         return _cleanup_note(second)
     if first.why is None:
-        return f"the `once` {first.cleanup_replay.spared!r:.200} has had its effect"
-    if first.cleanup_replay.has_cut_handler and second.cleanup_replay.awaited_calls:
+        return f"the `once` {first.cleanup.replay.spared!r:.200} has had its effect"
+    if first.cleanup.replay.has_cut_handler and second.cleanup.replay.awaited_calls:
         return _cleanup_note(first) or "it was handling an error, and that was cut short"
     return _cleanup_note(first)
 

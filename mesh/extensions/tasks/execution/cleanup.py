@@ -1,0 +1,276 @@
+"""Lets the function of a canceled or overdue task run the steps in its ``finally`` and ``except`` blocks.
+
+This module decides when the attempt is interrupted, which calls the function may make afterwards, and how long they may
+take. ``cleanup_replay`` finds the place for the interruption. The attempt reports its calls, and knows none of this.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from contextvars import ContextVar
+from typing import Any, Protocol
+
+from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Phase, StateRecorder
+from mesh.extensions.tasks.execution.cleanup_replay import CleanupReplay
+from mesh.extensions.tasks.execution.ownership import Ownership
+from mesh.extensions.tasks.execution.replay import Interruption, Operation
+from mesh.extensions.tasks.execution.time_limits import TimeLimits
+from mesh.extensions.tasks.journal.status import Outcome, Status
+
+CLEANUP_S = 10.0  # for a clean-up outside of its calls, and for a ``once`` that outlives its attempt
+CLEANUP_MAX_S = 3600.0  # for a whole clean-up
+WITH_CLEANUP = ("canceled", "timeout")  # the interruptions after which the function gets ``CLEANUP_S``
+
+BEGAN_AFTER: ContextVar[Cleanup | None] = ContextVar("gossamer.cleanup", default=None)
+"""Set in the branches that a function has begun after its interruption."""
+
+
+class Interruptible(Protocol):
+    """The members of ``RunningAttempt`` that a clean-up uses. They are documented there."""
+
+    own: Ownership
+    main: asyncio.Task[Any] | None
+    phase: Phase
+    why: Interruption | None
+    branches: dict[Operation, asyncio.Task[Any]]
+    state: StateRecorder
+    end: AttemptEnd
+
+    @property
+    def calls(self) -> AttemptCalls: ...
+    def interrupt(self, why: Interruption, *, is_forced: bool = False) -> None: ...
+    def report_cancel(self) -> None: ...
+    def give_up(self) -> None: ...
+
+
+class Cleanup:
+    """The clean-up of one attempt. A second attempt for it gets that of the ``first``."""
+
+    def __init__(self, attempt: Interruptible, first: Cleanup | None) -> None:
+        # A cycle of references would keep each attempt in memory until the garbage collector runs.
+        self._attempt: Interruptible = weakref.proxy(attempt)
+        self._own = attempt.own
+        self._loop = asyncio.get_running_loop()
+        self.replay: CleanupReplay = CleanupReplay(self._status, self._loop.time(), first.replay if first else None)
+        self._idle_limit: TimeLimits | None = None  # for the time outside of calls
+        self._end_timer: asyncio.TimerHandle | None = None  # limits the replay, and then the interrupted function
+        self._once_timer: asyncio.TimerHandle | None = None  # ends the grace of a ``once`` after a cancel,
+        self._force_timer: asyncio.TimerHandle | None = None  # and after a forced one
+
+    @property
+    def _status(self) -> Status:
+        return self._own.journal.status
+
+    # -- what the attempt reports ------------------------------------------------------------------------------------
+
+    def update(self) -> None:
+        """React to a request, or to an operation that has begun or ceased to wait."""
+        request = self._status.request
+        if request.do == "cancel" and self.replay.since is None:
+            self._on_cancel()
+        if request.is_forced:
+            if not any(operation.is_once for operation in self._attempt.branches):
+                self._skip()
+            elif self._force_timer is None:
+                self._force_timer = self._loop.call_later(self._own.grace_s, self._skip)
+        self._count_idle_time()
+
+    def on_call(self, operation: Operation) -> None:
+        if operation.is_cleanup and operation.name:
+            self._attempt.end.cleanups.append(operation.name)
+        self.replay.on_call(operation, is_interrupted=self._attempt.why is not None)
+        self._count_idle_time()
+        self.on_progress()
+
+    def on_new_work(self, operation: Operation) -> None:
+        # In a clean-up it stays, so that the task's error can report that the replay fell short.
+        if not operation.is_cleanup and not operation.is_detour:
+            self.replay.unreached = ""
+
+    def on_delivered(self, operation: Operation) -> None:
+        if self._status.is_spared(operation.name) and operation.parent is None:
+            self.replay.spared = operation.name
+
+    def on_progress(self) -> None:
+        """Restart the timer that ends a replay for the clean-up, if this is one.
+
+        It takes a timer, since the function may have stood in code of its own, which the journal does not show.
+        """
+        if self._attempt.phase is Phase.REPLAYING:
+            self._stop_timers()
+            seconds = self.replay.patience_s(self._attempt.branches, self._loop.time())
+            self._end_timer = self._loop.call_later(seconds, self._end_replay)
+
+    def on_interrupt(self, seconds: float) -> None:
+        """Give the function ``seconds`` to end. The calls of a clean-up do not count for that."""
+        self._stop_timers()
+        if self._attempt.phase is Phase.CLEANING_UP and seconds:
+            self._idle_limit = TimeLimits(seconds, None, lambda _: self._on_time_over())
+            self._idle_limit.resume()
+            seconds = CLEANUP_MAX_S
+        self._end_timer = self._loop.call_later(seconds, self._on_time_over)
+        if self._attempt.why == "canceled":
+            self.replay.on_cancel(self._attempt.branches)
+            self._attempt.report_cancel()
+
+    def close(self) -> None:
+        self._stop_timers()
+        for timer in (self._once_timer, self._force_timer):
+            if timer is not None:
+                timer.cancel()
+
+    # -- what the attempt asks ---------------------------------------------------------------------------------------
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the task is canceled or overdue, and the function has not yet come back to where it stood."""
+        return self._attempt.phase is Phase.REPLAYING and bool(self.replay.unreached)
+
+    @property
+    def is_running(self) -> bool:
+        attempt = self._attempt
+        has_time = attempt.why in WITH_CLEANUP and not attempt.end.is_out_of_time
+        return has_time and any(operation.is_cleanup and operation.name for operation in attempt.branches)
+
+    def includes(self, handled: BaseException | None, step: Operation | None) -> bool:
+        """Return whether a call after an interruption belongs to the clean-up.
+
+        ``handled`` is the exception that the caller is handling, in ``step``. A function that has swallowed its cancel
+        handles none, and must not continue its work.
+        """
+        while handled is not None:
+            if isinstance(handled, asyncio.CancelledError):
+                return True
+            handled = handled.__context__
+        if step is not None and step.is_cleanup:
+            return True
+        # A branch that a ``finally`` block starts, as with ``gather``, handles no exception itself.
+        is_new_branch = BEGAN_AFTER.get() is self and asyncio._get_running_loop() is not None
+        return is_new_branch and asyncio.current_task() is not self._attempt.main
+
+    def admit(self, operation: Operation) -> bool:
+        """Return whether a function that was interrupted, or has returned, may begin ``operation``."""
+        attempt = self._attempt
+        is_admitted = self.replay.admit(operation.name, self._status)
+        if attempt.why == "canceled" and attempt.phase is Phase.CLOSED and operation.name:
+            attempt.end.left_out.append(operation.name)
+        return attempt.phase is Phase.CLEANING_UP and operation.is_cleanup and is_admitted
+
+    # -- where an operation stops during the replay ------------------------------------------------------------------
+
+    def consider_detour(self, operation: Operation) -> None:
+        """Let a new call pass ``before_work`` if a deploy has put it on the way: see ``position``."""
+        attempt = self._attempt
+        if attempt.phase is Phase.REPLAYING and self._status.call_records.last_waits:
+            operation.is_detour = attempt.calls.position.admit_detour(operation.name, operation.passable_as)
+            self.on_progress()
+
+    async def before_work(self, operation: Operation) -> None:
+        """Keep a branch from new work until it is interrupted."""
+        if self._attempt.phase is Phase.REPLAYING and not (operation.is_detour or operation.is_in_once):
+            self.replay.is_standing = True
+            self.on_progress()
+            await self._loop.create_future()
+
+    async def before_outcome(self, operation: Operation, outcome: Outcome) -> None:
+        """Keep a branch from an outcome that came after the cancel."""
+        if self._is_withheld(operation):
+            calls = self._attempt.calls
+            # In line it would block the result of a spared ``once``.
+            calls.leave_turnstile(operation)
+            self.replay.is_standing = True
+            self.on_progress()
+            await self._own.wait(lambda: not self._is_withheld(operation))
+            calls.join_turnstile(operation, outcome)
+
+    async def stop_for_cancel(self, operation: Operation) -> None:
+        """Wait for the interruption, which comes at once unless a ``once`` runs beside ``operation``."""
+        if operation.is_in_once or not self._spares_once():
+            self._attempt.interrupt("canceled")
+        await self._loop.create_future()
+
+    # -- before the interruption -------------------------------------------------------------------------------------
+
+    def _on_cancel(self) -> None:
+        attempt = self._attempt
+        self.replay.since = self._loop.time()
+        if attempt.phase is Phase.RUNNING:
+            attempt.phase = Phase.REPLAYING
+        if self._spares_once():
+            self._once_timer = self._loop.call_later(self._own.grace_s, attempt.interrupt, "canceled")
+            attempt.report_cancel()
+        elif self.replay.unreached:
+            # A cancel now would miss the ``finally`` blocks of each ``try`` that the replay has yet to enter.
+            self.on_progress()
+        else:
+            attempt.interrupt("canceled")
+
+    def _end_replay(self) -> None:
+        if self._spares_once():
+            # Its end restarts the timer.
+            return
+        is_replaying = any(
+            operation.name in self._status.outcomes or operation.is_held_back or operation.is_detour
+            for operation in self._attempt.branches
+            if not self._is_withheld(operation)
+        )
+        has_time = self._loop.time() < self.replay.deadline
+        if self.replay.is_standing and is_replaying and has_time:
+            # One branch has arrived, but another may not have entered its ``try`` yet.
+            self.on_progress()
+        else:
+            self._attempt.interrupt(self.replay.interruption)
+
+    def _is_withheld(self, operation: Operation) -> bool:
+        attempt = self._attempt
+        return attempt.why is None and self.replay.withholds(operation, self._status, attempt.calls.position)
+
+    def _spares_once(self) -> bool:
+        """Return whether a cancel waits for a ``once``. Without its result, the clean-up could not undo its effect."""
+        calls = self._attempt.branches
+        return self._attempt.why is None and any(call.has_run_once and not self._is_withheld(call) for call in calls)
+
+    def _skip(self) -> None:
+        attempt = self._attempt
+        # After a move or a change of owner, the function has no clean-up here that could be skipped.
+        if attempt.phase is not Phase.SKIPPING_CLEANUP and attempt.why in (None, *WITH_CLEANUP):
+            attempt.interrupt("canceled", is_forced=True)
+
+    # -- after it ----------------------------------------------------------------------------------------------------
+
+    def _count_idle_time(self) -> None:
+        """Count the time outside of calls. A wait for an answer or a signal counts too: an ended task takes none."""
+        attempt = self._attempt
+        if self._idle_limit is None or attempt.phase is not Phase.CLEANING_UP:
+            return
+        status = self._status
+        calls = (operation.name for operation in attempt.branches if operation.is_cleanup)
+        if attempt.state.backoffs or any(
+            name not in status.question_records.own and name not in status.inbox.waits for name in calls
+        ):
+            self._idle_limit.pause()
+        elif not attempt.end.is_out_of_time:
+            self._idle_limit.resume()
+
+    def _lacks_majority(self) -> bool:
+        is_waiting = any(operation.is_cleanup and operation.waits for operation in self._attempt.branches)
+        return is_waiting and (self._own.journal.lacks_majority() or bool(self._status.submission.key_obstacle))
+
+    def _on_time_over(self, was_cut_off: bool = False) -> None:
+        """Stop waiting for an interrupted function, unless its clean-up was waiting for a majority."""
+        is_cut_off = self._attempt.why in WITH_CLEANUP and self._lacks_majority()
+        assert self._end_timer is not None
+        self._end_timer.cancel()
+        if is_cut_off or was_cut_off:
+            # Without a majority the task cannot end, so giving up would only lose the clean-up. It gets one whole
+            # period after the majority has returned.
+            self._end_timer = self._loop.call_later(CLEANUP_S, self._on_time_over, is_cut_off)
+        else:
+            self._attempt.give_up()
+
+    def _stop_timers(self) -> None:
+        if self._end_timer is not None:
+            self._end_timer.cancel()
+        if self._idle_limit is not None:
+            self._idle_limit.pause()
