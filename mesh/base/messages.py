@@ -316,7 +316,8 @@ class Durable(LinkMessage, frozen=True, tag=28):
 
     ``absent`` lists members that are offline. It begins with those that the sender knows only from its disk, since no
     record of them is flooded and the receiver has to wait for them too. Some others follow, since the receiver may not
-    know for how long they have been offline. ``non_voters`` are those among them with ``keeper=False``.
+    know for how long they have been offline. ``non_voters`` are those among them with ``keeper=False``, and
+    ``older`` those with an earlier version of the protocol than the sender.
     """
 
     relayed = True
@@ -325,6 +326,7 @@ class Durable(LinkMessage, frozen=True, tag=28):
     entries: Annotated[list[Have], Meta(max_length=ENTRIES_MAX)]
     absent: ABSENT = []
     non_voters: KEYS = []
+    older: KEYS = []
 
 
 class ConfirmAsk(LinkMessage, frozen=True, tag=29):
@@ -346,6 +348,7 @@ class DurableAsk(LinkMessage, frozen=True, tag=32):
     entries: Annotated[list[Have], Meta(max_length=ENTRIES_MAX)]
     absent: ABSENT = []
     non_voters: KEYS = []
+    older: KEYS = []
 
 
 class Evidence(LinkMessage, frozen=True, tag=30):

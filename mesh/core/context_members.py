@@ -146,6 +146,14 @@ class ContextMembers:
         was_removed = self._runtime.spaces.is_retired(member) or self._rights.is_revoked(member)
         return was_removed and not self._runtime.stack.is_present(member)
 
+    def older(self) -> list[NodeId]:
+        """Return the members that run an earlier release, or did when they went offline. New forms must wait for them.
+
+        An offline member with a disk is listed until it returns upgraded, or is retired. ``Context.on_members`` reports
+        the end of each. A node that is still joining may not know all members, so call ``Context.catch_up`` first.
+        """
+        return self._quorum.older()
+
     def voters(self) -> list[NodeId]:
         """Return the other members that count for ``space.confirm``."""
         return self._quorum.counted()

@@ -25,7 +25,7 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Suite, verify
 
 PURPOSE = b"member"  # covered by the signature, so that it is not valid for anything but a record
-PROTOCOL_VERSION = 4
+PROTOCOL_VERSION = 5  # each release raises it, and sends its new forms once ``Quorum.older`` is empty
 BLOCKS_VERSION = 4  # from here on, the member reads snapshots whose large maps are in blocks
 MACHINES_VERSION = 4  # from here on, it reads ``machine`` and ``keeping``
 CREDIT_VERSION = 4  # from here on, it answers ``TopicCreditAsk``

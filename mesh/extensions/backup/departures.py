@@ -57,8 +57,7 @@ class Departures:
         has_successor = any(_stays(peer) and peer.keeping == "yes" for peer in others)
         is_empty = has_successor and not self._keeps_data()
         for peer in others:
-            if peer.version >= me.version:  # an earlier protocol would count the note as a dropped message
-                context.send(peer.id, DEPARTURE_NOTE, IS_EMPTY if is_empty else KEEPS_DATA)
+            context.send(peer.id, DEPARTURE_NOTE, IS_EMPTY if is_empty else KEEPS_DATA)
 
     def _keeps_data(self) -> bool:
         context = self._context

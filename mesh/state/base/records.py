@@ -19,6 +19,7 @@
     store   name of a store, key       what an application keeps for itself (``store.py``)
     counted node                       flags (1 byte), seconds away (5 bytes) and name of a member (``quorum.py``)
     former  node                       the name of a member with a disk that no longer counts (``former_disks.py``)
+    older   b"members"                 a protocol version (2 bytes), and the members with an earlier one (``older.py``)
     absent  node, or b"clock"          the running time in ms since which a writer is absent (``absences.py``)
     meta    b"probe"                   written to test whether commits succeed again
 
@@ -44,6 +45,7 @@ STORE = "store"
 ENDS = "ends"
 ABSENT = "absent"
 FORMER = "former"
+OLDER = "older"
 UNSENT = "unsent"
 FOLDED = "folded"
 UNDONE = "undone"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 
 from mesh.state.base import records
 from mesh.transport.base import Cut, Put, Records
@@ -17,6 +17,9 @@ class FormerDisks:
     def __init__(self, is_retired: Callable[[NodeId], bool]) -> None:
         self._is_retired = is_retired
         self._names: dict[NodeId, str] = {}
+
+    def __iter__(self) -> Iterator[NodeId]:
+        return iter(self._names)
 
     def load(self, storage: Records) -> None:
         """Read the stored names. Raises ``StorageFault``."""

@@ -25,7 +25,8 @@ from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
 from mesh.state.members.former_disks import FormerDisks
 from mesh.state.members.majority import shortfall
-from mesh.transport.base import SECOND, Put, Timer
+from mesh.state.members.older import OlderMembers
+from mesh.transport.base import SECOND, Cut, Put, Timer
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
 
@@ -83,6 +84,7 @@ class Quorum:
         self._unheard: set[NodeId] = set()  # the subset that is not in the member table
         self._stored: dict[NodeId, StoredMember] = {}
         self.former = FormerDisks(is_retired)
+        self._older = OlderMembers(services)
         self._timer: Timer | None = None
         self._is_closed = False
         self._is_stopping = False
@@ -117,6 +119,7 @@ class Quorum:
                 votes=not bits & NON_VOTER,
             )
             self._unheard.add(node)
+        self._older.load([*self._stored, *self.former])
         self._set_timer()
 
     def members(self, standings: Iterable[tuple[NodeId, str, bool, int]]) -> list[NodeId]:
@@ -194,10 +197,13 @@ class Quorum:
             stored = self._stored.pop(node)
             if stored.bits & records.DURABLE:
                 former[node] = stored.name or node.short
+        cuts: list[Cut] = []
         if puts or gone:
             former_puts, cuts = self.former.update(former, current=self._stored)
             puts += former_puts
             cuts += [(records.COUNTED, bytes(node), bytes(node) + b"\0") for node in gone]
+        puts += self._older.update([*self._stored, *self.former])
+        if puts or cuts:
             self._services.journal.append(puts, cuts, saved=nothing)
 
     def _to_store(self, standing: MemberStanding) -> StoredMember:
@@ -277,10 +283,13 @@ class Quorum:
         reported = [*unheard, *others[:REPORTED_MAX]][:most]
         return [(bytes(standing.node), standing.durable, self._away_ns(standing) // SECOND) for standing in reported]
 
-    def learn(self, absent: Iterable[tuple[bytes, bool, int]], non_voters: Iterable[bytes] = ()) -> None:
+    def learn(
+        self, absent: Iterable[tuple[bytes, bool, int]], non_voters: Iterable[bytes] = (), older: Iterable[bytes] = ()
+    ) -> None:
         """Merge the absent members of a report. No absence becomes shorter by it, so every lease ends eventually."""
         is_news = False
         without_vote = set(non_voters)
+        older_keys = set(older)
         for key, durable, away_s in absent:
             node = NodeId(key)
             since = self._services.env.mono() - away_s * SECOND
@@ -296,6 +305,8 @@ class Quorum:
                     self._members[node] = standing
                     is_news = True
                     self._unheard.add(node)
+                    if key in older_keys:
+                        self._older.add(node)
         if is_news:
             self._store()
             self._set_timer()
@@ -323,6 +334,21 @@ class Quorum:
             return member.record.keeping != "no"
         standing = self._members.get(node)
         return standing is None or standing.votes
+
+    def is_older(self, node: NodeId) -> bool:
+        """Whether ``node`` was last known with an earlier version of the protocol."""
+        return node in self._older
+
+    def older(self) -> list[NodeId]:
+        """Return the other members with an earlier version of the protocol that are present or may return.
+
+        A member with a disk may return until it is retired, and any other one while it counts.
+        """
+        # A large mesh updates ``_members`` with a delay, so the present members come from the table.
+        present = {member.record.node for member in self._services.network.table if member.state.is_present}
+        disks = {node for node in self._members if self.has_disk(node) and not self._is_retired(node)}
+        remaining = {*present, *disks, *self.counted(), *self.former.names()} - {self._services.identity.id}
+        return sorted(filter(self.is_older, remaining))
 
     def stopped_disks(self) -> list[NodeId]:
         """Return the members with a disk that have left, and are not retired."""

@@ -52,7 +52,9 @@ class Reports:
 
     def on_report(self, peer: NodeId, report: Durable | DurableAsk) -> None:
         """Record what ``peer`` has on disk, and which absent members it knows."""
-        self._quorum.learn(report.absent, report.non_voters)
+        # An older peer does not report which members are newer than itself.
+        older = [key for key, _, _ in report.absent] if self._quorum.is_older(peer) else report.older
+        self._quorum.learn(report.absent, report.non_voters, older)
         known = self._known.setdefault(peer, {})
         now = self._services.env.mono()
         for entry in report.entries:
@@ -201,9 +203,11 @@ class Reports:
         """Return this node's report on ``logs``, which also names the absent members."""
         return Durable(number, [have(log) for log in logs], *self._absent())
 
-    def _absent(self) -> tuple[list[tuple[bytes, bool, int]], list[bytes]]:
+    def _absent(self) -> tuple[list[tuple[bytes, bool, int]], list[bytes], list[bytes]]:
         absent = self._quorum.absent(ENTRIES_MAX)
-        return absent, [key for key, _, _ in absent if not self._quorum.votes(NodeId(key))]
+        non_voters = [key for key, _, _ in absent if not self._quorum.votes(NodeId(key))]
+        older = [key for key, _, _ in absent if self._quorum.is_older(NodeId(key))]
+        return absent, non_voters, older
 
     def close(self) -> None:
         for poll in list(self._polls.values()):

@@ -70,5 +70,5 @@ def damaged_disk_taken_for_an_older_copy() -> Iterator[None]:
 @mutant("newcomer-in-a-split", 1, by="folded")
 def the_absent_are_kept_to_oneself() -> Iterator[None]:
     """Who joins by a member just started does not learn who else has to be waited for (``chaos-folding``, seed 32)."""
-    with patch.object(Quorum, "learn", lambda self, absent, non_voters=(): None):
+    with patch.object(Quorum, "learn", lambda self, *report: None):
         yield
