@@ -11,11 +11,13 @@ import weakref
 from contextvars import ContextVar
 from typing import Any, Protocol
 
+from mesh.base.loggers import escaping_logger
 from mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Phase, StateRecorder
 from mesh.extensions.tasks.execution.cleanup_replay import CleanupReplay
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.replay import Interruption, Operation
 from mesh.extensions.tasks.execution.time_limits import TimeLimits
+from mesh.extensions.tasks.journal.entries import shown_names
 from mesh.extensions.tasks.journal.status import Outcome, Status
 
 CLEANUP_S = 10.0  # for a clean-up outside of its calls, and for a ``once`` that outlives its attempt
@@ -24,6 +26,8 @@ WITH_CLEANUP = ("canceled", "timeout")  # the interruptions after which the func
 
 BEGAN_AFTER: ContextVar[Cleanup | None] = ContextVar("gossamer.cleanup", default=None)
 """Set in the branches that a function has begun after its interruption."""
+
+log = escaping_logger("gossamer.tasks")
 
 
 class Interruptible(Protocol):
@@ -57,6 +61,7 @@ class Cleanup:
         self._end_timer: asyncio.TimerHandle | None = None  # limits the replay, and then the interrupted function
         self._once_timer: asyncio.TimerHandle | None = None  # ends the grace of a ``once`` after a cancel,
         self._force_timer: asyncio.TimerHandle | None = None  # and after a forced one
+        self._warning_timer: asyncio.TimerHandle | None = None
 
     @property
     def _status(self) -> Status:
@@ -109,6 +114,7 @@ class Cleanup:
             self._idle_limit = TimeLimits(seconds, None, lambda _: self._on_time_over())
             self._idle_limit.resume()
             seconds = CLEANUP_MAX_S
+            self._warn_after(CLEANUP_S)
         self._end_timer = self._loop.call_later(seconds, self._on_time_over)
         if self._attempt.why == "canceled":
             self.replay.on_cancel(self._attempt.branches)
@@ -116,7 +122,7 @@ class Cleanup:
 
     def close(self) -> None:
         self._stop_timers()
-        for timer in (self._once_timer, self._force_timer):
+        for timer in (self._once_timer, self._force_timer, self._warning_timer):
             if timer is not None:
                 timer.cancel()
 
@@ -252,6 +258,24 @@ class Cleanup:
             self._idle_limit.pause()
         elif not attempt.end.is_out_of_time:
             self._idle_limit.resume()
+
+    def _warn_after(self, seconds: float, named: str = "") -> None:
+        if self._warning_timer is not None:
+            self._warning_timer.cancel()
+        self._warning_timer = self._loop.call_later(seconds, self._warn, seconds, named)
+
+    def _warn(self, pause_s: float, named: str) -> None:
+        """Name the steps that delay the end, unless they were ``named`` last time. A later one may be what hangs."""
+        names = shown_names(operation.name for operation in self._attempt.branches)
+        if names and names != named:
+            log.warning(
+                "the task %s (%s) is still cleaning up in %s, and can keep its slot for up to an hour. Limit that "
+                "step with `ctx.options(timeout=…)`, or end it with `task.cancel(force=True)`",
+                self._status.id,
+                self._status.task.name,
+                names,
+            )
+        self._warn_after(2 * pause_s, names)
 
     def _lacks_majority(self) -> bool:
         is_waiting = any(operation.is_cleanup and operation.waits for operation in self._attempt.branches)

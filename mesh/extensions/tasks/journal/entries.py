@@ -16,6 +16,7 @@ that reopens a failed task.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import IntEnum
 from functools import reduce
 from operator import or_
@@ -42,6 +43,7 @@ WriteResult: TypeAlias = tuple[int, int, tuple[str, int, int] | None]
 
 INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
 FIRED_TIMERS_MAX = 10_000  # of one function; older ones run in real time on replay
+NAMES_SHOWN = 5  # operations that a message lists
 EMPTY_NAME = '""'  # is recorded for a step that is named "", since "" stands for the task's own function
 NOTHING = Raw(b"\xc0")  # None in MessagePack
 
@@ -765,3 +767,10 @@ def is_unnamed(operation: str) -> bool:
     These are numbered from the last checkpoint, so their names are used again after the next one.
     """
     return operation.startswith(TIMER) and not operation.startswith(NAMED, len(TIMER))
+
+
+def shown_names(operations: Iterable[str]) -> str:
+    """List the steps, questions and children among ``operations`` for a message. Returns "" if there is none."""
+    names = [name for name in dict.fromkeys(operations) if name and not name.startswith(TIMER)]
+    text = ", ".join(f"{name!r:.200}" for name in names[:NAMES_SHOWN])
+    return text if len(names) <= NAMES_SHOWN else f"{text} and {len(names) - NAMES_SHOWN} more"
