@@ -42,7 +42,7 @@ _NAMES = {
     "mesh.extensions.agents.caller": "Answers",
     "mesh.extensions.agents.config": "ScoreWeights",
     "mesh.extensions.agents.conversation": "Conversation",
-    "mesh.extensions.agents.errors": "NoProvider NotPrivate ProvidersBusy QuotaExceeded UnexpectedResult",
+    "mesh.extensions.agents.errors": "NoProvider NotPrivate ProvidersBusy QuotaExceeded RetryAfter UnexpectedResult",
     "mesh.extensions.agents.pools": "Pool",
     "mesh.extensions.agents.records": "AgentRecord Capability",
     "mesh.extensions.archive.config": "ArchiveConfig",

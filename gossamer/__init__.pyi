@@ -36,7 +36,9 @@ from mesh.extensions.agents.call import (Call)
 from mesh.extensions.agents.caller import (Answers)
 from mesh.extensions.agents.config import (ScoreWeights)
 from mesh.extensions.agents.conversation import (Conversation)
-from mesh.extensions.agents.errors import (NoProvider, NotPrivate, ProvidersBusy, QuotaExceeded, UnexpectedResult)
+from mesh.extensions.agents.errors import (
+    NoProvider, NotPrivate, ProvidersBusy, QuotaExceeded, RetryAfter, UnexpectedResult,
+)
 from mesh.extensions.agents.pools import (Pool)
 from mesh.extensions.agents.records import (AgentRecord, Capability)
 from mesh.extensions.archive.config import (ArchiveConfig)
@@ -163,20 +165,20 @@ __all__ = [
     "PeerRefused", "PendingLetter", "PlumtreeConfig", "Pool", "Principal", "ProberConfig", "ProvidersBusy",
     "PublishFull", "Quota", "QuotaExceeded", "QuotaOverdrawn", "QuotaReclaimed", "QuotaRevoked", "Range", "Record",
     "RecordChange", "RecordFenced", "RecordsRefused", "Register", "Registry", "RegistryEntry", "Remote", "Reply",
-    "Request", "RequestTimeout", "RightDenied", "Route", "RouteCounts", "RouteEnded", "RouteLost", "RouteNotDurable",
-    "RouteRejected", "RouteResumed", "RouteStopped", "RouteWaiting", "RowRefused", "Scan", "ScoreWeights", "Set",
-    "SignalsFull", "Space", "SpaceDropped", "SpaceNotReady", "SpaceReadOnly", "SpaceRemoved", "SpaceRestoring",
-    "SpaceStalled", "StackConfig", "StateConfig", "StateDamaged", "StateDiverged", "StateIncomplete", "StateLost",
-    "StateRepaired", "StepOptions", "StorageFailed", "StorageFault", "StorageInUse", "Store", "Subscription",
-    "SuspicionConfig", "SwimConfig", "Table", "TableWatch", "TaskCanceled", "TaskContext", "TaskDuplicated",
-    "TaskEvent", "TaskFailed", "TaskHandle", "TaskList", "TaskOver", "TaskStatus", "TaskSummary", "TasksEvicted",
-    "TasksFull", "Text", "TimelineEntry", "Timer", "TooFewCopies", "TooManySpaces", "TookTooLong", "TopicMessage",
-    "Trace", "Traced", "Transaction", "TransactionOpen", "TransactionSpansAwait", "TryAgain", "Turn", "TypeClash",
-    "Uncertain", "UnexpectedResult", "UnfitValue", "UnknownBlob", "UnknownDataFormat", "UnknownMember", "UnknownRecord",
-    "UnknownTask", "Url", "UsageError", "ValueChange", "ValueRefused", "VersionMismatch", "Voter", "VoterFailed",
-    "VoterGroup", "Voters", "VotersChanged", "VotersConflict", "VotersLeaderChanged", "Watch", "WritesLost",
-    "WritesRefused", "WritesUndone", "create_backup", "register_archive", "register_broker", "register_registry",
-    "register_type", "restore_backup", "verify_backup",
+    "Request", "RequestTimeout", "RetryAfter", "RightDenied", "Route", "RouteCounts", "RouteEnded", "RouteLost",
+    "RouteNotDurable", "RouteRejected", "RouteResumed", "RouteStopped", "RouteWaiting", "RowRefused", "Scan",
+    "ScoreWeights", "Set", "SignalsFull", "Space", "SpaceDropped", "SpaceNotReady", "SpaceReadOnly", "SpaceRemoved",
+    "SpaceRestoring", "SpaceStalled", "StackConfig", "StateConfig", "StateDamaged", "StateDiverged", "StateIncomplete",
+    "StateLost", "StateRepaired", "StepOptions", "StorageFailed", "StorageFault", "StorageInUse", "Store",
+    "Subscription", "SuspicionConfig", "SwimConfig", "Table", "TableWatch", "TaskCanceled", "TaskContext",
+    "TaskDuplicated", "TaskEvent", "TaskFailed", "TaskHandle", "TaskList", "TaskOver", "TaskStatus", "TaskSummary",
+    "TasksEvicted", "TasksFull", "Text", "TimelineEntry", "Timer", "TooFewCopies", "TooManySpaces", "TookTooLong",
+    "TopicMessage", "Trace", "Traced", "Transaction", "TransactionOpen", "TransactionSpansAwait", "TryAgain", "Turn",
+    "TypeClash", "Uncertain", "UnexpectedResult", "UnfitValue", "UnknownBlob", "UnknownDataFormat", "UnknownMember",
+    "UnknownRecord", "UnknownTask", "Url", "UsageError", "ValueChange", "ValueRefused", "VersionMismatch", "Voter",
+    "VoterFailed", "VoterGroup", "Voters", "VotersChanged", "VotersConflict", "VotersLeaderChanged", "Watch",
+    "WritesLost", "WritesRefused", "WritesUndone", "create_backup", "register_archive", "register_broker",
+    "register_registry", "register_type", "restore_backup", "verify_backup",
 ]
 
 __version__: str

@@ -1530,6 +1530,7 @@ class BlockingTaskContext:
         backoff: float | timedelta = 1.0,
         fatal: type[BaseException] | Iterable[type[BaseException]] = ...,
         process: bool = False,
+        retry_for: float | timedelta | None = None,
     ) -> BlockingStepOptions: ...
     @overload
     def submit(

@@ -6,9 +6,17 @@ Without OPENAI_BASE_URL and OPENAI_API_KEY the stand-in answers, always the same
 
 import json
 import os
+import time
 from collections.abc import AsyncIterator
+from contextlib import suppress
+from email.utils import mktime_tz, parsedate_tz
 
 import aiohttp
+
+from gossamer import RetryAfter
+
+BUSY_STATUSES = (429, 502, 503, 504)
+BUSY_PAUSE_S = 5.0  # if a busy service names no pause
 
 
 def base_url() -> str | None:
@@ -39,6 +47,8 @@ async def tokens(question: str) -> AsyncIterator[str]:
     url = f"{base.rstrip('/')}/chat/completions"
     headers = {"Authorization": f"Bearer {key}"} if key else {}
     async with aiohttp.ClientSession() as session, session.post(url, json=request, headers=headers) as response:
+        if response.status in BUSY_STATUSES:
+            raise RetryAfter(pause_s(response.headers.get("Retry-After", "")))
         if response.status != 200:
             raise RuntimeError(f"{url} answered {response.status}: {(await response.text())[:200]}")
         if response.content_type == "application/json":  # the service does not stream
@@ -57,6 +67,14 @@ async def tokens(question: str) -> AsyncIterator[str]:
             yield choice.get("delta", {}).get("content") or ""
         if not is_complete:
             raise RuntimeError(f"{url} sent no complete answer")
+
+
+def pause_s(retry_after: str) -> float:
+    """Read a Retry-After header, which has seconds or a date."""
+    with suppress(ValueError):
+        return float(retry_after)
+    date = parsedate_tz(retry_after)
+    return BUSY_PAUSE_S if date is None else mktime_tz(date) - time.time()
 
 
 def first_choice(body: dict, url: str) -> dict:

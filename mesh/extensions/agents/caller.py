@@ -28,7 +28,7 @@ from mesh.core.extension import CATCH_UP_S, JOIN_S, Context, wait_while
 from mesh.extensions.agents.breakers import Breakers
 from mesh.extensions.agents.conversation import Conversation
 from mesh.extensions.agents.directory import Directory, Offer
-from mesh.extensions.agents.errors import NoProvider, ProvidersBusy
+from mesh.extensions.agents.errors import NoProvider, ProvidersBusy, RetryAfter
 from mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack
 from mesh.extensions.agents.metrics import AgentMetrics
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
@@ -36,7 +36,7 @@ from mesh.extensions.agents.records import AgentEntry, may_call
 from mesh.extensions.agents.results import Marked, as_type
 from mesh.extensions.agents.spaces import SPACE
 from mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
-from mesh.extensions.agents.wire import FULL, INVALID, SENT, Answer, Ask, as_body, handler_name
+from mesh.extensions.agents.wire import FULL, INVALID, RETRY_AFTER, SENT, Answer, Ask, as_body, handler_name
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded
 from mesh.transport.backoff import pause_after
@@ -398,6 +398,7 @@ class Caller:
             acting_for=selector.acting_for,
             transfer=transfer.id,
             is_parts=None if selector.is_external else is_parts(arguments),  # a client's are plain values already
+            is_in_step=CURRENT_TRY.get() is not None,
         )
         if (conversation := selector.conversation) is not None:
             conversation.id = conversation.id or f"{self._rng.getrandbits(128):032x}"
@@ -415,7 +416,9 @@ class Caller:
         return as_body(replace(ask, arguments=None, is_large=True))
 
     def _value(self, offer: Offer, selector: Selector, answer: Answer) -> Any:
-        """Return the function's result. Raises ``BodyInvalid``."""
+        """Return the function's result. Raises ``BodyInvalid`` and ``RetryAfter``."""
+        if answer.code == RETRY_AFTER:
+            raise RetryAfter(answer.value)
         if answer.code == INVALID:
             raise BodyInvalid(offer[0], offer[2].name, str(answer.value))
         if (conversation := selector.conversation) is not None:
@@ -450,7 +453,7 @@ class Caller:
         """Record the outcome for the provider: an ``Answer``, an error, or None if the caller gave up."""
         now, running = self._now(), outcome.running if isinstance(outcome, Answer) else None
         has_failed = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed)
-        has_succeeded = isinstance(outcome, Answer) and outcome.code not in (FULL, INVALID)
+        has_succeeded = isinstance(outcome, Answer) and outcome.code not in (FULL, INVALID, RETRY_AFTER)
         took_ns = now - started_ns if has_failed or has_succeeded else None
         self.scheduler.ended(_key(offer), now, took_ns=took_ns, succeeded=has_succeeded, running=running)
         if has_failed:

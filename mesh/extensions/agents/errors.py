@@ -3,12 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
 
 from crdt.core.root_errors import TryAgain, UsageError
+from mesh.base import durations
 from mesh.base.errors import MeshError
 from mesh.transport.identity import NodeId
 
 __all__ = ["NoProvider", "ProvidersBusy", "QuotaExceeded", "UnexpectedResult"]
+
+
+class RetryAfter(TryAgain):
+    """Raise this in a step to set the pause before its next try to ``seconds``, as a `Retry-After` header asks.
+
+    The try counts like any other that fails, and a ``once`` is not repeated. Outside of steps, it sets the pause before
+    the task's next attempt. If a capability raises it, so does the ``call`` in a step; other callers get
+    ``HandlerFailed``.
+    """
+
+    def __init__(self, seconds: float | timedelta) -> None:
+        self.seconds = durations.seconds("the pause of RetryAfter", seconds)
+        super().__init__(f"try again in {self.seconds:g} s")
 
 
 class NoProvider(TryAgain):

@@ -20,6 +20,7 @@ from mesh.core.extension import Context
 from mesh.core.function_threads import HERE
 from mesh.extensions.agents.agent import Agent, Function, Hook, Loop
 from mesh.extensions.agents.call import Answered, Call, NotRun, Observers
+from mesh.extensions.agents.errors import RetryAfter
 from mesh.extensions.agents.hooks import Hooks
 from mesh.extensions.agents.large_values import as_message, fetch_arguments, send_result
 from mesh.extensions.agents.metrics import CallMetrics
@@ -29,7 +30,7 @@ from mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from mesh.extensions.agents.records import AgentEntry, may_call
 from mesh.extensions.agents.results import marked
 from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
-from mesh.extensions.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body, handler_name
+from mesh.extensions.agents.wire import FULL, INVALID, OK, RETRY_AFTER, SENT, Answer, Ask, as_body, handler_name
 from mesh.messaging.content.received import Declined, Encoded, Request
 from mesh.messaging.content.spans import ACTIVE
 from mesh.transport.backoff import Backoff
@@ -206,6 +207,8 @@ class Runner:
             return Declined(as_body(Answer(FULL, str(refused), self.running)))
         except BaseException as raised:
             error = raised
+            if isinstance(raised, RetryAfter) and ask is not None and ask.is_in_step:
+                return Declined(as_body(Answer(RETRY_AFTER, raised.seconds, self.running)))
             raise
         finally:
             metrics.record(self._clock() - began, has_failed)

@@ -13,6 +13,7 @@ STOPPING = "mesh/stopping"  # a request to a caller, which answers once it knows
 
 OK, FULL, INVALID = 0, 1, 2  # FULL: nothing ran, ask another provider; INVALID: the arguments are wrong everywhere
 SENT = 3  # like OK, but the result was too large for the answer, and the caller has received it already
+RETRY_AFTER = 4  # the function has raised ``RetryAfter``, and the value is its seconds; only for ``Ask.is_in_step``
 
 
 def handler_name(namespace: str, agent: str, function: str) -> str:
@@ -37,6 +38,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     is_large: bool = False
     is_parts: bool | None = None
     acting_for: Annotated[str, Meta(max_length=256)] = ""  # the name of a client, or of the caller of a gateway
+    is_in_step: bool = False
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):
@@ -58,4 +60,4 @@ class Answer(msgspec.Struct, array_like=True, frozen=True):
 def as_body(message: Ask | Answer) -> list[Any]:
     """Encode a message as a MessagePack value."""
     fields = list(msgspec.structs.astuple(message))
-    return fields[:-1] if isinstance(message, Ask) and not message.acting_for else fields
+    return fields[:-2] if isinstance(message, Ask) and not (message.acting_for or message.is_in_step) else fields

@@ -124,13 +124,16 @@ class TaskContext(BaseTaskContext, Steps):
         backoff: float | timedelta = 1.0,
         fatal: type[BaseException] | Iterable[type[BaseException]] = (),
         process: bool = False,
+        retry_for: float | timedelta | None = None,
     ) -> StepOptions:
         """Options for steps: ``await ctx.options(retries=5, timeout=30).step("fetch", fetch, url)``.
 
         - ``retries``: the number of tries after the first one. The default is the task's ``retries``.
+        - ``retry_for``: try again until this many seconds after the first try began, also across restarts. The task's
+          ``retries`` do not apply then. If you pass ``retries`` too, the first limit counts.
         - ``timeout``: the time limit of one try, in seconds. A try that takes longer fails with ``TookTooLong``.
         - ``backoff``: the pause before the second try, in seconds. It is doubled for each further one, up to 5 minutes.
-          A longer one stays as it is.
+          A longer one stays as it is. A step that raises ``RetryAfter`` sets its next pause itself.
         - ``fatal``: classes of errors after which the step is not tried again.
         - ``process``: run each try in a new process, which is killed at the ``timeout``, at a cancel, and with the
           node. The function and its arguments are pickled, and can use neither ``ctx`` nor the node.
@@ -141,7 +144,7 @@ class TaskContext(BaseTaskContext, Steps):
         A process first imports the function's module, which does not count for ``timeout``. It prints to the node's
         standard error. In the simulator, the function shares the program's memory.
         """
-        return StepOptions(self._step, policy_of(retries, timeout, backoff, fatal, process))
+        return StepOptions(self._step, policy_of(retries, timeout, backoff, fatal, process, retry_for))
 
     @overload
     def submit(

@@ -179,8 +179,11 @@ class Step:
         """Try the function until it returns or has no try left, and record the outcome."""
         attempt = self._attempt
         operation = self._operation
-        failed, last_try = attempt.status.operations.failed_tries.get(self._name, (0, None))
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        failed, last_try, first_ms = attempt.status.operations.failed_tries.get(self._name, (0, None, 0))
         if last_try is not None:
+            began -= max(0, attempt.own.wall_ms() - first_ms) / 1000
             # An earlier attempt was interrupted, perhaps in its pause. The clock of its node may have been ahead, so
             # the rest is at most the whole pause.
             pause_ends_ms = last_try.at_ms + last_try.duration_ms + last_try.pause_ms
@@ -198,7 +201,7 @@ class Step:
             error = self._error
             if error is None:
                 return await self._record()
-            pause_s = self._policy.pause_s(error, failed, attempt.retries)
+            pause_s = self._policy.pause_s(error, failed, attempt.retries, loop.time() - began)
             if pause_s is None:
                 return await self._record()
             failed += 1

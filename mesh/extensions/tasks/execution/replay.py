@@ -11,6 +11,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 from mesh.base import error_texts
+from mesh.extensions.agents.errors import RetryAfter
 from mesh.extensions.tasks.execution.position import Passable
 from mesh.extensions.tasks.journal import failures
 from mesh.extensions.tasks.journal.entries import (
@@ -300,11 +301,13 @@ class Errors:
             cleared.extend(self.unseen)
             return Ended("failed", now_ms, error=text, clears=bounded_names(cleared), step=step, traceback=trace)
 
-        pause_s = pause_after(status.tries + 1, RETRY_S, RETRY_MAX_S, rng)
+        requested_s = requested_pause_s(error)
+        pause_s = pause_after(status.tries + 1, RETRY_S, RETRY_MAX_S, rng) if requested_s is None else requested_s
+        next_ms = now_ms + int(pause_s * 1000)
         # The timeout of a question stays. Otherwise each attempt would ask again, and accept a late answer.
         cleared = [cause.operation for cause in causes if cause.kind != "question" and self._is_unused(cause, chain)]
         cleared = [operation for operation in cleared if not self._was_followed(operation, status)]
-        return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), bounded_names(cleared), step, trace)
+        return AttemptFailed(text, now_ms, next_ms, bounded_names(cleared), step, trace, requested_s is not None)
 
     def _was_followed(self, operation: str, status: Status) -> bool:
         """Return whether an earlier run has recorded further calls behind the failure or cancel of ``operation``."""
@@ -326,6 +329,11 @@ class Errors:
             elif raised.kind == "cancel" and (has_cause or (is_timeout_or_group and self._is_unused(raised, chain))):
                 involved.append(raised)
         return involved
+
+
+def requested_pause_s(error: BaseException) -> float | None:
+    """Return the pause of a ``RetryAfter``, or the longest in a group of errors."""
+    return max((part.seconds for part in error_texts.leaves(error) if isinstance(part, RetryAfter)), default=None)
 
 
 def _chain_ids(error: BaseException) -> set[int]:

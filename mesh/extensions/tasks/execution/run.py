@@ -373,16 +373,21 @@ class TaskRun:
 
     async def _make_attempts(self, function: TaskFunction, arguments: bytes) -> Ended | Released:
         """Call the function until no further attempt is due on this node, and return the last entry of the run."""
+        failed = self.status.retry.requested_pause
         while True:
+            if failed is not None:
+                await self._back_off(failed)
+                if self._is_cancel_requested and not self._needs_cleanup:
+                    return canceled(self.status.request.by, self._context.now_ms())
+                if self.own.is_leaving:
+                    return Released(NODE_IS_LEAVING)
+                self._journal.add(StateChanged("processing"))
             verdict = await self._attempt(function, arguments)
             if not isinstance(verdict, AttemptFailed):
                 return verdict
-            await self._back_off(verdict)
-            if self._is_cancel_requested and not self._needs_cleanup:
-                return canceled(self.status.request.by, self._context.now_ms())
-            if self.own.is_leaving:
-                return Released(NODE_IS_LEAVING)
-            self._journal.add(StateChanged("processing"))
+            failed = verdict
+            await self._wait_for_keepers(self.own.write(failed))
+            self.metrics.retries += 1
 
     async def _attempt(
         self, function: TaskFunction, arguments: bytes, first: RunningAttempt | None = None
@@ -463,12 +468,11 @@ class TaskRun:
         return replace(self._release_for_other_code(reason), is_held=True)
 
     async def _back_off(self, failed: AttemptFailed) -> None:
-        """Record a failed attempt, and wait until the next one is due, or the task has to end or move."""
+        """Wait until the next attempt is due, or the task has to end or move."""
         own = self.own
-        await self._wait_for_keepers(own.write(failed))
-        self.metrics.retries += 1
         own.give_slot()
-        pause_s = (failed.next_ms - failed.at_ms) / 1000
+        # An earlier owner may have begun the pause, with a clock that was ahead.
+        pause_s = (failed.next_ms - max(failed.at_ms, own.wall_ms())) / 1000
         await own.wait(self._is_leaving_or_canceled, pause_s)
         # A thread cannot be cancelled. Without this wait the next attempt would run beside the rest of the last one.
         await own.wait(lambda: self._is_leaving_or_canceled() or not own.threads, CLEANUP_S)

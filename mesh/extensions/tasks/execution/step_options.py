@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
+from math import inf
 from typing import Any, ParamSpec, TypeVar, overload
 
 from mesh.base import error_texts
 from mesh.base.durations import positive_seconds, seconds, to_seconds
-from mesh.extensions.tasks.execution.replay import FATAL, RETRY_MAX_S, RETRY_S
+from mesh.extensions.tasks.execution.replay import FATAL, RETRY_MAX_S, RETRY_S, requested_pause_s
 
+PAUSE_MIN_S = 0.1  # where no count limits the tries, each of which adds to the journal
 DOUBLINGS_MAX = 30  # so that the pause after very many tries does not overflow
 
 P = ParamSpec("P")
@@ -19,26 +21,35 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The checked options of a step. If ``retries`` is None, those of the task apply."""
+    """The checked options of a step. Without ``retries`` and ``retry_for_s``, the task's retries apply."""
 
     retries: int | None = None
     timeout_s: float | None = None
     backoff_s: float = RETRY_S
     fatal: tuple[type[BaseException], ...] = FATAL
     has_process: bool = False
+    retry_for_s: float | None = None
 
-    def pause_s(self, error: BaseException, failed: int, task_retries: int) -> float | None:
-        """Return the pause after ``error``, or None if no try follows. ``failed`` tries have failed before it."""
-        retries = task_retries if self.retries is None else self.retries
-        if failed >= retries:
+    def pause_s(self, error: BaseException, failed: int, task_retries: int, elapsed_s: float = 0.0) -> float | None:
+        """Return the pause after ``error``, or None if no try follows.
+
+        ``failed`` tries have failed before it, and the first try began ``elapsed_s`` ago.
+        """
+        default_retries = task_retries if self.retry_for_s is None else inf
+        retries = default_retries if self.retries is None else self.retries
+        left_s = inf if self.retry_for_s is None else round(self.retry_for_s - elapsed_s, 3)
+        if failed >= retries or left_s <= 0:
             return None
         # A ``TaskGroup`` in the step wraps a fatal error in a group.
         if any(isinstance(part, self.fatal) for part in (error, *error_texts.leaves(error))):
             return None
-        # The manual promises these exact lengths, so this is not the shared back-off, which has jitter.
-        doubled_s = self.backoff_s * 2.0 ** min(failed, DOUBLINGS_MAX)
-        limit_s = max(RETRY_MAX_S, self.backoff_s)
-        return min(doubled_s, limit_s)
+        pause_s = requested_pause_s(error)
+        if pause_s is None:
+            # The manual promises these exact lengths, so this is not the shared back-off, which has jitter.
+            doubled_s = self.backoff_s * 2.0 ** min(failed, DOUBLINGS_MAX)
+            limit_s = max(RETRY_MAX_S, self.backoff_s)
+            pause_s = min(doubled_s, limit_s, left_s)
+        return max(pause_s, PAUSE_MIN_S) if retries == inf else pause_s
 
 
 def policy_of(
@@ -47,6 +58,7 @@ def policy_of(
     backoff: float | timedelta,
     fatal: type[BaseException] | Iterable[type[BaseException]],
     process: bool = False,
+    retry_for: float | timedelta | None = None,
 ) -> Policy:
     """Check the arguments of ``ctx.options``. Raises ``ValueError`` and ``TypeError``."""
     if retries is not None and (type(retries) is not int or retries < 0):
@@ -58,7 +70,8 @@ def policy_of(
     backoff_s = seconds("backoff", backoff)
     if to_seconds(backoff) < 0:
         raise ValueError(f"backoff is a number of seconds from 0, not {backoff!r}")
-    return Policy(retries, timeout_s, backoff_s, (*FATAL, *classes), bool(process))
+    retry_for_s = None if retry_for is None else positive_seconds("retry_for", retry_for)
+    return Policy(retries, timeout_s, backoff_s, (*FATAL, *classes), bool(process), retry_for_s)
 
 
 class Steps:

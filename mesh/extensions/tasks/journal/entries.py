@@ -648,6 +648,7 @@ class AttemptFailed(TimedEntry, frozen=True, tag="attempt"):
     clears: tuple[str, ...] = ()  # the operations that ended this attempt, and that run again in the next
     step: str = ""  # the step, question or child whose error led to this one
     traceback: str = ""
+    is_pause_requested: bool = False  # by ``RetryAfter``, so the next owner keeps it too
 
 
 class Parked(JournalEntry, frozen=True, tag="parked"):

@@ -454,6 +454,7 @@ def _on_started(status: Status, entry: Started) -> None:
     if not status.is_bare:
         _take_over_operations(status, entry)
     status.owner.leave_attempt()
+    status.owner.backoff = status.retry.requested_pause
     text = status.retry.text if status.retry.is_pending else start_text(entry.cause, status.owner.released)
     status.epoch = (entry.epoch, entry.node)
     status.starts += 1
@@ -490,6 +491,7 @@ def _on_state_changed(status: Status, entry: StateChanged) -> None:
     status.owner.backoff = None
     if entry.state == "processing":
         status.owner.waits.clear()
+        status.retry.requested_pause = None
     question = status.first_question
     if status.owner.is_paused or question is None:
         _event(status, f"by {entry.by}" if entry.by else "")
@@ -520,6 +522,7 @@ def _on_attempt_failed(status: Status, entry: AttemptFailed) -> None:
     status.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
     status.tries += 1
     status.owner.backoff = entry
+    status.retry.requested_pause = entry if entry.is_pause_requested else None
     status.retry.overdue = None
     _forget_failures(status, entry.clears)
     status.call_records.forget_error_path()

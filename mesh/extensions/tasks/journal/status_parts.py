@@ -106,6 +106,7 @@ class RetryState:
     text: str = ""  # for the event of that start
     was_resolved: bool = False  # the last retry came with a ``Resolved`` or an ``Accepted``
     overdue: Overdue | None = None  # the last attempt has taken too long, so only a retry can continue the task
+    requested_pause: AttemptFailed | None = None  # until the next attempt begins
 
     def begin(self, text: str) -> None:
         self.count += 1
@@ -128,6 +129,7 @@ class FailedTries(NamedTuple):
 
     total: int
     last: TryFailed
+    first_ms: int  # when its first try began
 
 
 @dataclass(slots=True)
@@ -156,7 +158,8 @@ class OperationRecords:
     def add_failed_try(self, entry: TryFailed) -> None:
         earlier = self.failed_tries.get(entry.name)
         total = 1 if earlier is None else earlier.total + 1
-        self.failed_tries[entry.name] = FailedTries(total, entry)
+        first_ms = entry.at_ms if earlier is None else earlier.first_ms
+        self.failed_tries[entry.name] = FailedTries(total, entry, first_ms)
         self.frontier = entry.name
 
     def add_cancel(self, entry: Cancelled, position: int) -> None:

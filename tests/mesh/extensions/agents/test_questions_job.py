@@ -13,11 +13,13 @@ import urllib.request
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from email.utils import formatdate
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 
 import pytest
+from aiohttp import web
 
 from gossamer import Agent, Node
 from gossamer.sim import World
@@ -32,7 +34,7 @@ ANSWER_S = 2.0  # on average, at a healthy worker
 @pytest.fixture
 def example(monkeypatch) -> Iterator[SimpleNamespace]:
     monkeypatch.syspath_prepend(EXAMPLE)
-    names = ("files", "coordinator")
+    names = ("files", "coordinator", "model", "worker")
     yield SimpleNamespace(**{name: importlib.import_module(name) for name in names})
     for name in names:
         del sys.modules[name]
@@ -99,6 +101,46 @@ def test_a_thousand_questions_are_answered_once_among_bad_workers(example, tmp_p
     broken_share, relative_time = run_job(example, tmp_path / "answers.jsonl", seed, 1000)
     assert broken_share < 0.1
     assert relative_time <= 1.5
+
+
+@pytest.mark.parametrize("form", ["seconds", "date", "no header", "wrong key"])
+def test_a_rate_limit_fails_no_question_and_a_wrong_key_fails_soon(example, tmp_path, monkeypatch, form) -> None:
+    monkeypatch.setattr(example.model, "base_url", lambda: "http://api:8000/v1")
+    questions = [f"What is {number}?" for number in range(6)]
+    refused, ended = [], []
+
+    async def complete(request):
+        if form == "wrong key":
+            return web.Response(status=401)
+        left_s = 40 - world.now
+        if left_s <= 0:
+            return web.json_response({"choices": [{"message": {"content": "tea"}}]})
+        refused.append(world.now)
+        header = {"seconds": str(int(left_s) + 1), "date": formatdate(time.time() + left_s + 1, usegmt=True)}.get(form)
+        return web.Response(status=429, headers={"Retry-After": header} if header else {})
+
+    async def serve() -> None:
+        runner = web.ServerRunner(web.Server(complete))
+        await runner.setup()
+        await web.TCPSite(runner, port=8000).start()
+        await asyncio.Event().wait()
+
+    async def coordinate() -> None:
+        async with Node("coordinator", secret="the secret of this job", data="data") as node:
+            node.add(example.worker.agent)
+            await example.coordinator.answer_all(node, questions, example.files.AnswersFile(tmp_path / "answers"))
+            ended.append(world.now)
+
+    with World(seed=1) as world:
+        world.host("api", serve)
+        world.host("coordinator", coordinate)
+        world.run_until(lambda: bool(ended), within=60)
+    written = records(tmp_path / "answers")
+    if form == "wrong key":
+        assert ["401" in record["error"] for record in written] == [True] * 6
+    else:
+        assert [record.get("answer") for record in written] == ["tea"] * 6
+        assert (len(refused) == 6) == (form != "no header")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
