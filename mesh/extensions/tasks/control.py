@@ -22,6 +22,7 @@ from mesh.core.node import CoreNode
 from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.tasks.api.handle import TaskHandle, signal_untyped
 from mesh.extensions.tasks.extension import TasksExtension
+from mesh.extensions.tasks.journal.advice import advice_on
 from mesh.extensions.tasks.journal.entries import Asked, StepFailed
 from mesh.extensions.tasks.journal.errors import TaskOver, UnknownTask
 from mesh.extensions.tasks.journal.head import State
@@ -492,7 +493,7 @@ def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
     status = task.known
     epoch, owner = status.epoch
     steps = list(status.steps)
-    can_resolve = status.state == "failed" and not status.is_final
+    can_resolve = status.can_retry and not status.is_resumable
     unresolved = sorted(status.onces.begun.difference(steps)) if can_resolve else []
     return {
         "id": task.id,
@@ -507,6 +508,8 @@ def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
         "held": _is_held(status),
         "result": status.result,
         "error": status.error,
+        "advice": advice_on(status),
+        "can_retry": status.can_retry,
         "parent": status.parent,
         "agent": status.task.agent,
         "attempts": [

@@ -5,6 +5,7 @@
     3  task records that name their keepers
     4  snapshots with pruned logs
     5  large maps in blocks
+    6  tasks with undos, and clean-ups that can be retried
 
 Formats 1 and 2 stored no number. Raise ``FORMAT`` when a node may store something that the last release would misread.
 
@@ -22,7 +23,7 @@ from pathlib import Path
 from mesh.base.errors import StorageFault, UnknownDataFormat
 from mesh.transport.system.files import replace, sync_folder
 
-FORMAT = 5
+FORMAT = 6
 FILE = "state.format"
 UNFINISHED_RESTORE = b"unfinished restore\n"  # in place of the number
 _BYTES_MAX = 64

@@ -21,6 +21,7 @@ from mesh.extensions.agents.results import as_type
 from mesh.extensions.agents.waiting import without_slot
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob, UnknownRecord
 from mesh.extensions.tasks.journal import values
+from mesh.extensions.tasks.journal.advice import advice_on, failed_once
 from mesh.extensions.tasks.journal.entries import (
     Accepted,
     Answered,
@@ -403,10 +404,11 @@ class TaskHandle(Generic[Result]):
             with self._errors():
                 return await source.load(status.end.stored)
         kind = TaskCanceled if status.state == "canceled" else TaskFailed
-        failed_onces = (step for step in status.end.clears if step in status.onces.begun and status.has_failed(step))
-        once = next(failed_onces, None)
-        can_retry = status.is_finished and not status.is_final
-        raise kind(self.id, status.task.name, status.state, status.error, once, can_retry=can_retry)
+        can_retry = status.can_retry and not status.end.cleaned_up
+        once = failed_once(status)
+        raise kind(
+            self.id, status.task.name, status.state, status.error, once, can_retry=can_retry, note=advice_on(status)
+        )
 
     async def events(self, after: int = 0) -> AsyncGenerator[TaskEvent, None]:
         """Iterate over the task's events with a number above ``after``, until it ends. Raises ``UnknownTask``."""
@@ -476,6 +478,8 @@ class TaskHandle(Generic[Result]):
 
     async def retry(self, by: str = "", *, from_step: str | None = None) -> None:
         """Run a failed task again. The step that failed it runs again, and all other outcomes are kept.
+
+        For a canceled task, this continues a clean-up that has failed or was cut short.
 
         With ``from_step``, that step runs again too, and so do the steps, questions and sleeps that ended after it.
         Each ``once`` and child keeps its outcome. Raises ``UsageError`` if the task cannot go back to that step.

@@ -30,6 +30,7 @@ _SHOWN_APART = (
     "result_schemas",
     "awaited_signals",
     "held",
+    "can_retry",
     "running",
     "timeline",
     "children",

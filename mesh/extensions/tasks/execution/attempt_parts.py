@@ -149,6 +149,8 @@ class AttemptEnd:
         self.running_step = ""  # the step that ran when it took too long
         self.unfit = ""  # why the code here cannot continue the task
         self.cleanups: list[str] = []  # the operations that its clean-up has begun
+        self.handlers: dict[str, int] = {}  # the calls that handle an error or a timeout, with their numbers
+        self.interrupted: list[str] = []  # the calls in which a cancel has arrived
         self.left_out: list[str] = []  # steps that were refused after a cancel
         self.cut_short = ""  # the last call of the clean-up that the function has cancelled
         self.is_out_of_time = False  # the function did not end in its time after an interruption

@@ -402,7 +402,9 @@ class Children:
         except TaskFailed as failed:
             obstacle = obstacle_to(handle.known, self._status)
             error = f"{failed.error[:ERROR_CHARS_MAX]}. {obstacle}" if obstacle else failed.error
-            return ChildEnded(name, id, failed.state, handle.known.ended_ms or 0, error=error)
+            end = handle.known.end
+            assert end is not None
+            return ChildEnded(name, id, failed.state, end.at_ms, error=error, has_cleaned_up=bool(end.cleaned_up))
         except UnknownTask as unknown:
             return ChildEnded(name, id, "unknown", 0, error=str(unknown))
         except Closed:

@@ -82,8 +82,11 @@ class Cleanup:
         self._count_idle_time()
 
     def on_call(self, operation: Operation) -> None:
+        end = self._attempt.end
         if operation.is_cleanup and operation.name:
-            self._attempt.end.cleanups.append(operation.name)
+            end.cleanups.append(operation.name)
+        if operation.is_cleanup or operation.handles_error:
+            end.handlers[operation.name] = operation.number
         self.replay.on_call(operation, is_interrupted=self._attempt.why is not None)
         self._count_idle_time()
         self.on_progress()
@@ -118,6 +121,7 @@ class Cleanup:
         self._end_timer = self._loop.call_later(seconds, self._on_time_over)
         if self._attempt.why == "canceled":
             self.replay.on_cancel(self._attempt.branches)
+            self._attempt.end.interrupted += [operation.name for operation in self._attempt.branches]
             self._attempt.report_cancel()
 
     def close(self) -> None:

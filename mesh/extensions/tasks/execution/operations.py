@@ -262,7 +262,12 @@ class Step:
         operation.is_once = True
         operation.has_run_once = True
         attempt.end.unsure.add(self._name)
-        await self._try()
+        try:
+            await self._try()
+        except asyncio.CancelledError:
+            text = "the `once` %.200r of the task %s was interrupted, and may have had its effect"
+            log.warning(text, self._name, attempt.status.id)
+            raise
         return await self._record()
 
     async def _commit_start(self) -> None:

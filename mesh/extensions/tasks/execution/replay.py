@@ -257,6 +257,11 @@ class Errors:
             raised.operation for raised in self._raised if raised.operation in names and id(raised.error) in chain
         )
 
+    def first_cause(self, error: BaseException) -> int:
+        """Return the number of the first operation whose error led to ``error``, or 0."""
+        chain = _chain_ids(error)
+        return min((raised.number for raised in self._raised if id(raised.error) in chain), default=0)
+
     def is_own_timeout(self, error: BaseException) -> bool:
         """Return whether a timeout has led to ``error``, and no operation has."""
         chain = _chain_ids(error)

@@ -26,11 +26,11 @@ from mesh.extensions.agents.parameters import ArgumentsRefused
 from mesh.extensions.agents.task_function import TaskFunction, choose
 from mesh.extensions.audit.extension import AuditExtension
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
+from mesh.extensions.tasks.execution import end_notes
 from mesh.extensions.tasks.execution.arguments import read_arguments
 from mesh.extensions.tasks.execution.attempt import SLOW_WRITE_S, RunningAttempt
 from mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
 from mesh.extensions.tasks.execution.cleanup import CLEANUP_S
-from mesh.extensions.tasks.execution.cleanup_replay import CATCH_UP_S
 from mesh.extensions.tasks.execution.context import TaskContext, new_leases
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.parking import Parking
@@ -39,6 +39,7 @@ from mesh.extensions.tasks.execution.takeover import Quarantine, grace_left_s, i
 from mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
 from mesh.extensions.tasks.journal import failures, values
 from mesh.extensions.tasks.journal.entries import (
+    NAMES_SHOWN,
     AttemptFailed,
     Defaulted,
     Ended,
@@ -49,8 +50,9 @@ from mesh.extensions.tasks.journal.entries import (
     StateChanged,
     StepFailed,
     large_of,
+    shown_names,
 )
-from mesh.extensions.tasks.journal.errors import Fatal, Uncertain, UnfitValue
+from mesh.extensions.tasks.journal.errors import Fatal, UnfitValue
 from mesh.extensions.tasks.journal.logs import audit_end, log_end
 from mesh.extensions.tasks.journal.spans import task_span
 from mesh.extensions.tasks.journal.status import Status
@@ -67,7 +69,6 @@ OTHER_CODE_S = 30.0  # until a task is offered again if the code does not fit it
 OTHER_CODE_MAX_S = 3600.0
 REOPEN_S = 1.0  # between tries to read a journal whose keepers are unreachable
 QUARANTINE_REOPEN_S = 10.0  # a task that waits for its turn notices a cancel after this time
-NAMES_SHOWN = 5  # steps that the error of a task lists
 REASON_CHARS_MAX = 3000  # of the reason for a release, which may quote the application's data
 REJECTED_WITHIN_MS = 30_000  # a task that has waited longer may have been valid for the code of its time
 SECOND_REPLAY_S = 1.0  # between two replays that are compared, so that a time in whole seconds differs
@@ -438,7 +439,8 @@ class TaskRun:
             return await self._attempt(function, arguments, attempt)
         if first is not None and attempt.why != "moved":
             attempt.end.cleanups += first.end.cleanups
-            return self._canceled(attempt, _note_of_both(first, attempt))
+            attempt.end.interrupted = first.end.interrupted
+            return self._canceled(attempt, end_notes.note_of_both(first, attempt))
         skipped = attempt.calls.replay_check.describe_skipped() if attempt.why is None and attempt.has_calls else ""
         if skipped:
             log.warning("in the task %s (%s), %s. Check its effect", self.status.id, function.name, skipped)
@@ -486,7 +488,7 @@ class TaskRun:
         now_ms = self._context.now_ms()
         # Interruptions come first: a function may catch the cancel, and what it returns then is no result.
         if attempt.why == "canceled":
-            return self._canceled(attempt, _cleanup_note(attempt))
+            return self._canceled(attempt, end_notes.cleanup_note(attempt))
         if attempt.end.unfit:
             return self._release_for_other_code(attempt.end.unfit)
         if attempt.why == "moved":
@@ -506,7 +508,7 @@ class TaskRun:
         # next attempt, or the clean-up would never run.
         self._needs_cleanup = attempt.why == "timeout" and self.status.tries < function.retries
         if self._is_cancel_requested and not self._needs_cleanup:
-            return self._canceled(attempt, _cleanup_note(attempt) if attempt.cleanup.replay.unreached else "")
+            return self._canceled(attempt, end_notes.cleanup_note(attempt) if attempt.cleanup.replay.unreached else "")
         return self._judge_failure(function, attempt, error, now_ms)
 
     def _judge_failure(
@@ -522,9 +524,11 @@ class TaskRun:
         if not verdict.step and attempt.end.too_long is not None:
             verdict = replace(verdict, step=attempt.end.running_step[:STEP_CHARS_MAX])
         if isinstance(verdict, Ended) and attempt.why == "timeout":
-            note = _cleanup_note(attempt)
+            note = end_notes.cleanup_note(attempt)
             if note:
                 verdict = replace(verdict, error=f"{verdict.error}; {note}")
+        if isinstance(verdict, Ended):
+            verdict = replace(verdict, cleaned_up=self._finished_cleanup(attempt, error))
         log.warning(
             "%s %s (%s) failed%s%s: %.300r\n%s",
             "the task" if isinstance(verdict, Ended) else "an attempt of the task",
@@ -538,7 +542,16 @@ class TaskRun:
         )
         return verdict
 
-    def _canceled(self, attempt: RunningAttempt, cleanup_note: str = "") -> Ended:
+    def _finished_cleanup(self, attempt: RunningAttempt, error: BaseException) -> str:
+        """Name the calls that may have undone work after the error, also in a failed child, which a retry continues."""
+        status = self.status
+        origin = attempt.calls.errors.first_cause(error)
+        handlers = (name for name, number in attempt.end.handlers.items() if number > origin)
+        names = [name for name in handlers if name in status.onces.begun or not status.has_failed(name)]
+        names += [name for name, child in status.child_records.items() if child.end and child.end.has_cleaned_up]
+        return shown_names(name for name in names if name not in status.question_records.own)
+
+    def _canceled(self, attempt: RunningAttempt, note: str = "") -> Ended:
         """Return the end of a canceled task. It names each uncertain ``once``, whose effect a person has to check."""
         status = self.status
         uncertain = set(attempt.end.unsure)
@@ -546,11 +559,18 @@ class TaskRun:
             entry = status.outcomes[name].entry
             if isinstance(entry, StepFailed) and entry.failure.text.startswith("Uncertain:"):
                 uncertain.add(entry.name)
-        notes = [cleanup_note]
+        notes = [note]
         notes += [f"the `once` {name!r:.200} may have had its effect" for name in sorted(uncertain)]
         text = "; ".join(note for note in notes[:NAMES_SHOWN] if note)
         end = canceled(status.request.by, self._context.now_ms(), text)
-        return replace(end, clears=bounded_names(attempt.end.cleanups)) if status.request.is_resumable else end
+        end = replace(end, note=end_notes.interrupted_calls(attempt))
+        if status.request.is_resumable:
+            return replace(end, clears=bounded_names(attempt.end.cleanups))
+        unfinished = end_notes.unfinished_cleanup(attempt)
+        # A member of an earlier release would take the task for final, and never run the retry.
+        if unfinished is None or self._context.members.older():
+            return end
+        return replace(end, clears=bounded_names(unfinished), has_open_cleanup=True)
 
     def _refuse(self, refusal: Exception, function: TaskFunction) -> Ended | Released:
         """Return the entry for a task whose arguments the function does not take."""
@@ -685,43 +705,6 @@ def _error_of(attempt: RunningAttempt, main: asyncio.Task[Any]) -> BaseException
         return error
     # A step without ``await`` has never run. The task must not complete as if it had.
     return attempt.calls.forgotten.error() if attempt.has_calls else None
-
-
-def _cleanup_note(attempt: RunningAttempt) -> str:
-    """Describe what went wrong with the clean-up of an attempt. Returns "" if nothing did."""
-    if attempt.status.request.is_forced:
-        return SKIPPED
-    if attempt.end.left_out:
-        names = ", ".join(repr(name) for name in attempt.end.left_out[:NAMES_SHOWN])
-        return f"left out: {names:.1000}"
-    if isinstance(attempt.end.error, Uncertain):
-        # The text of this error recommends ``resolve``, which a canceled task refuses.
-        return f"its clean-up failed in {attempt.end.error.step!r:.200}"
-    if attempt.end.error is not None:
-        return f"its clean-up failed: {failures.describe(attempt.end.error).text}"
-    if attempt.cleanup.replay.unreached and attempt.cleanup.replay.is_standing:
-        return "a part of its clean-up may not have run: a replay enters no unfinished step, and stopped before one"
-    if attempt.cleanup.replay.unreached:
-        return f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
-    if attempt.end.is_out_of_time:
-        return f"its clean-up did not end within {CLEANUP_S:g} s outside of its steps, or within an hour"
-    if attempt.end.cut_short:
-        return f"its clean-up was cut short in {attempt.end.cut_short!r:.200}"
-    if skipped := attempt.calls.replay_check.describe_skipped():
-        return f"its clean-up may not have run: {skipped}"
-    if attempt.end.cleanups and attempt.calls.replay_check.tolerated:
-        return f"check its clean-up, since {attempt.calls.replay_check.tolerated}"
-    return ""
-
-
-def _note_of_both(first: RunningAttempt, second: RunningAttempt) -> str:
-    if second.end.error or second.end.is_out_of_time:
-        return _cleanup_note(second)
-    if first.why is None:
-        return f"the `once` {first.cleanup.replay.spared!r:.200} has had its effect"
-    if first.cleanup.replay.has_cut_handler and second.cleanup.replay.awaited_calls:
-        return _cleanup_note(first) or "it was handling an error, and that was cut short"
-    return _cleanup_note(first)
 
 
 def _source_line(error: BaseException) -> str:

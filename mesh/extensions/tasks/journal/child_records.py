@@ -6,6 +6,7 @@ one answer counts, at whichever level of the tree it is given.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -99,10 +100,10 @@ class ChildRecords(dict[str, Child]):
             child.is_created = False
         return bool(lost)
 
-    def reopen(self) -> None:
+    def reopen(self, among: Container[str]) -> None:
         """Forget the ends of the children that may run again, now that the parent is retried."""
         for name, child in self.items():
-            if child.end is None or child.end.state == "completed":
+            if name not in among or child.end is None or child.end.state == "completed":
                 continue
             # The function has handled this failure, or has cancelled the child itself. With another end, a replay
             # could take another branch than the recorded one.

@@ -420,6 +420,7 @@ class ChildEnded(TimedEntry, frozen=True, tag="child ended"):
     at_ms: int
     stored: Raw = NOTHING  # the result
     error: str = ""
+    has_cleaned_up: bool = False  # see ``Ended.cleaned_up``
 
 
 class ChildAsked(JournalEntry, frozen=True, tag="child asked"):
@@ -687,6 +688,9 @@ class Ended(TimedEntry, frozen=True, tag="ended"):
     traceback: str = ""
     is_parts: bool | None = None
     is_cleaning_up: bool = False
+    note: str = ""  # what a cancel has interrupted; it is no part of ``error``, which programs compare
+    cleaned_up: str = ""  # names the calls that have handled its failure, whose effect a retry would ignore
+    has_open_cleanup: bool = False  # the clean-up of a canceled task has fallen short, and can be retried
 
 
 class Requested(TimedEntry, frozen=True, tag="requested"):

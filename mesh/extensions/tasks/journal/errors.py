@@ -104,7 +104,15 @@ class TaskFailed(MeshError):
     """
 
     def __init__(
-        self, task: str, name: str, state: str, error: str, once: str | None = None, *, can_retry: bool = True
+        self,
+        task: str,
+        name: str,
+        state: str,
+        error: str,
+        once: str | None = None,
+        *,
+        can_retry: bool = True,
+        note: str = "",
     ) -> None:
         """``once`` names the step of that kind that failed the task. ``can_retry`` is whether the caller may retry."""
         remedy = "; `await task.retry()` sends it again"
@@ -115,7 +123,8 @@ class TaskFailed(MeshError):
         if not can_retry or state != "failed" or has_remedy:
             remedy = ""
         outcome = "has failed" if state == "failed" else f"was {state}"
-        super().__init__(f"the task {task} ({name}) {outcome}: {error}{remedy}")
+        details = f"{error}; {note}" if note else error
+        super().__init__(f"the task {task} ({name}) {outcome}: {details}{remedy}")
         self.task = task
         self.name = name
         self.state = state

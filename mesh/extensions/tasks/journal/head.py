@@ -90,7 +90,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     has_attached: bool = False  # it has children that must be canceled when it ends
     is_backing_off: bool = False
     unsettled: bytes = b""  # the fingerprint of the arguments, while the key is not settled
-    is_resumable: bool = False
+    is_resumable: bool = False  # although it is canceled, its record has to stay open
     parked: Parked | None = None
     is_held: bool = False  # it continues when a person accepts that; ``left`` has the reason
     held_child: str = ""  # the id of a descendant that is held

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.audit.extension import AuditExtension
+from mesh.extensions.tasks.journal.advice import advice_on
 from mesh.extensions.tasks.journal.entries import Accepted, Answered, Command, Ended, Requested, Signaled
 from mesh.extensions.tasks.journal.status import Status
 
@@ -43,9 +44,11 @@ def audit_end(audit: AuditExtension, status: Status, end: Ended) -> None:
 
 
 def log_end(status: Status, end: Ended) -> None:
-    """Log a failure or a rejection as a warning. A cancel was requested, so it has the level info."""
+    """Log a failure or a rejection as a warning. A cancel is one only if it may have left work half done."""
     name = status.task.name
-    if end.state == "canceled":
+    if end.has_open_cleanup or (end.note and status.outcomes):
+        log.warning("the task %s (%.200r) was canceled: %.300r; %s", status.id, name, end.error, advice_on(status))
+    elif end.state == "canceled":
         log.info("the task %s (%.200r) was canceled: %.300r", status.id, name, end.error)
     elif end.state != "completed":
         verb = "failed" if end.state == "failed" else "was rejected"

@@ -340,7 +340,8 @@ def _apply_command(status: Status, command: Command) -> None:
             if command.from_step is not None:
                 _rewind(status, command.from_step)
             _retry(status, command_text(command))
-            status.request = command
+            if not status.is_over:
+                status.request = command
         case Requested(is_forced=True) if status.request.do == "cancel":
             status.request = replace(status.request, is_forced=True)
         # No later request replaces a cancel, since the function may have begun to clean up.
@@ -421,13 +422,16 @@ def _on_resolved(status: Status, command: Resolved) -> None:
 def _retry(status: Status, text: str) -> None:
     """Reopen a failed task. ``text`` is for the event of its next start."""
     assert status.end is not None
+    if status.end.has_open_cleanup:
+        _retry_cleanup(status, status.end, text)
+        return
     if status.is_resumable:
         _forget_cleanup(status, status.end.clears)
     else:
         status.call_records.on_retry()
     # The failed waits are forgotten first, since a child keeps its end while a wait refers to it.
     _forget_failures(status, status.end.clears, with_children=True)
-    status.child_records.reopen()
+    status.child_records.reopen(status.child_records)
     _put_signals_back(status, [operation for operation in status.inbox.taken if operation not in status.outcomes])
     status.call_records.forget_error_path()
     status.end = None
@@ -435,7 +439,20 @@ def _retry(status: Status, text: str) -> None:
     status.retry.begin(text)
     status.request = NO_REQUEST
     status.commands.cleanup_calls.clear()
-    # The limits start anew. Otherwise the one that has ended the task would still be used up.
+    _reset_limits(status)
+
+
+def _retry_cleanup(status: Status, end: Ended, text: str) -> None:
+    """Let a canceled task clean up again. For its callers it stays canceled."""
+    _forget_failures(status, end.clears, with_children=True)
+    status.child_records.reopen(status.commands.cleanup_calls)
+    status.end = replace(end, is_cleaning_up=True, has_open_cleanup=False)
+    status.retry.begin(text)
+    _reset_limits(status)
+
+
+def _reset_limits(status: Status) -> None:
+    """Otherwise the limit that has ended the task would still be used up."""
     status.operations.failed_tries.clear()
     status.tries = 0
     status.owner.deaths = 0
@@ -551,7 +568,7 @@ def _finish(status: Status, entry: Ended) -> None:
     status.owner.leave_attempt()
     status.call_records.hold = ""
     # A sealed record takes no entries, so that of a failed task stays open for a retry.
-    status.is_final = entry.state != "failed" and not status.is_resumable
+    status.is_final = entry.state != "failed" and not status.is_resumable and not entry.has_open_cleanup
     status.owner.released = None
     status.retry.is_pending = False
     status.retry.was_resolved = False

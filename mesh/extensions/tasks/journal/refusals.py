@@ -27,7 +27,7 @@ def refusal_of(status: Status, command: Command) -> MeshError | None:
             return status.answer_refusal(name)
         case Signaled():
             # A failed task keeps its signals for a retry.
-            if status.is_over and not _can_retry(status):
+            if status.end is not None and (not status.can_retry or status.end.has_open_cleanup):
                 return TaskOver(status.id, status.state, "signal")
             return None if status.inbox.has_space_for(command) else SignalsFull(status.id, len(status.inbox.queued))
         case Resolved(name=name):
@@ -35,7 +35,9 @@ def refusal_of(status: Status, command: Command) -> MeshError | None:
         case Accepted():
             has_choice = status.call_records.hold or rewind.undecided_blocks(status)
             return None if has_choice else TaskOver(status.id, status.state, "accept")
-        case Requested(do="retry", from_step=str(step)) if _can_retry(status) or rewind.undecided_blocks(status):
+        case Requested(do="retry", from_step=str()) if status.end is not None and status.end.has_open_cleanup:
+            return TaskOver(status.id, status.state, "retry from a step")
+        case Requested(do="retry", from_step=str(step)) if status.can_retry or rewind.undecided_blocks(status):
             # A replay that is under way may have used the outcomes already.
             is_at_rest = status.is_over or (status.owner.released is not None and status.request.do != "cancel")
             obstacle = rewind.obstacle(status, step) if is_at_rest else "it is being replayed; try again in a moment"
@@ -43,19 +45,15 @@ def refusal_of(status: Status, command: Command) -> MeshError | None:
         case Requested(is_forced=True) if status.is_cleaning_up:
             return None
         case Requested(do=do):
-            is_allowed = _can_retry(status) if do == "retry" else not status.is_over
+            is_allowed = status.can_retry if do == "retry" else not status.is_over
             return None if is_allowed else TaskOver(status.id, status.state, do)
 
 
 def _resolve_refusal(status: Status, name: str) -> MeshError | None:
-    if not _can_retry(status):
+    if not status.can_retry:
         return TaskOver(status.id, status.state, "resolve")
     # A ``once`` that has raised is uncertain too, since it may have had its effect first.
     uncertain = sorted(once for once in status.onces.begun if not status.has_result(once))
     if name not in uncertain:
         return NotUncertain(status.id, name, uncertain)
     return None
-
-
-def _can_retry(status: Status) -> bool:
-    return status.is_finished and not status.is_final

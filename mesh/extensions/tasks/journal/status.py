@@ -152,7 +152,8 @@ class Status:
     ``is_finished``, ``is_cleaning_up``, ``is_resumable``, ``first_question``, ``asking``, ``next_question``,
     ``find_question``, ``origin_of``, ``answer_to``, ``awaited_signals``, ``left``, ``sealed_keep_ms``, ``head``,
     ``show``, ``answer_refusal``, ``has_failed``, ``is_repeatable``, ``is_withheld``, ``is_spared``,
-    ``has_running_once``, ``lacks_result``, ``has_result``, ``begun``, ``questions``, ``deaths``, ``wishes``.
+    ``has_running_once``, ``lacks_result``, ``has_result``, ``begun``, ``questions``, ``deaths``, ``wishes``,
+    ``can_retry``.
     """
 
     id: str
@@ -306,6 +307,10 @@ class Status:
     def is_cleaning_up(self) -> bool:
         """Whether the task was canceled after its start, and has yet to finish."""
         return self.request.do == "cancel" and self.starts > 0 and not self.is_finished
+
+    @property
+    def can_retry(self) -> bool:
+        return self.is_finished and not self.is_final
 
     @property
     def is_resumable(self) -> bool:
@@ -488,8 +493,7 @@ class Status:
             preference=task.preference,
             parent=task.parent,
             is_backing_off=self.owner.is_backing_off,
-            # This also keeps a coordinator of protocol 3 from sealing the record during the clean-up.
-            is_resumable=self.request.is_resumable or (self.is_over and self.is_cleaning_up),
+            is_resumable=self.request.is_resumable or (self.state == "canceled" and not self.is_final),
             cleanup_state=self.open_state if self.is_over and self.is_cleaning_up else None,
             is_forced=self.request.is_forced,
             parked=self.owner.parked,

@@ -223,7 +223,8 @@ class _Builder:
             case TimerFired():
                 self._end(TIMER + entry.name, "completed", entry.at_ms)
             case Cancelled(operation=operation) if operation in self._open:
-                self._end(operation, "canceled", entry.at_ms)
+                is_once = self.lines[self._open[operation]].kind == "once"
+                self._end(operation, "canceled", entry.at_ms, text="it may have had its effect" if is_once else "")
             case Cancelled(operation=operation) if not operation.startswith(TIMER):
                 self.add("step", operation, entry.at_ms, outcome="canceled")
             case ChildStarted():

@@ -106,11 +106,12 @@ def _decide_canceled(head: Head, known: Situation, owner: Owner, *, is_poison: b
     if not head.starts or head.is_forced:
         return Finish(canceled(by, known.now_ms, SKIPPED if head.starts else ""))
     deadline_ms = None if head.ended_ms is None else head.ended_ms + CLEANUP_WAIT_MS
-    has_expired = deadline_ms is not None and known.now_ms >= deadline_ms
+    can_run = known.can_run and not known.is_delayed
+    has_expired = not can_run and deadline_ms is not None and known.now_ms >= deadline_ms
     # The clean-up of a restored task could undo work that has succeeded after the backup.
     if has_expired or is_poison or known.is_restored:
         return Finish(canceled(by, known.now_ms, "its clean-up did not run: no node could run it"))
-    if known.can_run and not known.is_delayed:
+    if can_run:
         return Assign(owner)
     if head.cleanup_state is not None:
         return Wait(deadline_ms) if known.is_committed else Finish(None)
