@@ -326,7 +326,10 @@ class TaskHandle(Generic[Result]):
         work = self.stored_result(is_firm=is_firm) if timeout is None else self._stored_or_provisional(timeout, is_firm)
         # A task that kept its slot here could wait for ever for a task that needs that slot.
         stored = await without_slot(work)
-        return as_type(values.decode(stored), returns, f"the task {self.id}")
+        places = () if self.known.end is None else self.known.end.error_places
+        return values.with_errors(
+            values.decode(stored), places, lambda value: as_type(value, returns, f"the task {self.id}")
+        )
 
     async def _stored_or_provisional(self, timeout: float, is_firm: bool) -> bytes:
         try:

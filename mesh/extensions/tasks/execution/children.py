@@ -398,7 +398,9 @@ class Children:
         try:
             # A provisional end could still be replaced, while its copy in the parent would stay.
             stored = await _until_reachable(lambda: handle.stored_result(is_firm=True, on_read=relay), self._rng)
-            return ChildEnded(name, id, "completed", handle.known.ended_ms or 0, Raw(stored))
+            end = handle.known.end
+            assert end is not None
+            return ChildEnded(name, id, "completed", end.at_ms, Raw(stored), error_places=end.error_places)
         except TaskFailed as failed:
             obstacle = obstacle_to(handle.known, self._status)
             error = f"{failed.error[:ERROR_CHARS_MAX]}. {obstacle}" if obstacle else failed.error
@@ -553,9 +555,9 @@ async def _result(attempt: RunningAttempt, operation: Operation, end: ChildEnded
     """Return the result of a completed child as the type ``returns``."""
 
     def build(raw: bytes) -> Any:
-        return as_type(values.decode(raw), returns, "it")
+        return values.with_errors(values.decode(raw), end.error_places, lambda value: as_type(value, returns, "it"))
 
-    if not values.has_factories(returns):
+    if end.error_places or not values.has_factories(returns):
         return build(await attempt.load(operation, end.stored))
     # A default factory would give another value in each replay, so its values are recorded.
     entry_name = f"{TIMER}{end.id}/{type_name(returns):.100}"

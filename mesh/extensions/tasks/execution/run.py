@@ -498,10 +498,12 @@ class TaskRun:
         error = _error_of(attempt, main)
         if error is None:
             result = main.result()
+            result, places = values.without_errors(result) if values.is_outcomes(result) else (result, ())
             try:
                 stored = Raw(encoded(result, "the result of the task"))
-                _check_result(function, result)
-                return Ended("completed", now_ms, stored, is_parts=is_parts(result))
+                if not places:
+                    _check_result(function, result)
+                return Ended("completed", now_ms, stored, is_parts=is_parts(result), error_places=places)
             except UnfitValue as unfit:
                 error = unfit
         # An attempt that times out leaves the steps in its ``finally`` blocks to the next one. So a cancel needs that

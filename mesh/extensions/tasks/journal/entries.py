@@ -421,6 +421,7 @@ class ChildEnded(TimedEntry, frozen=True, tag="child ended"):
     stored: Raw = NOTHING  # the result
     error: str = ""
     has_cleaned_up: bool = False  # see ``Ended.cleaned_up``
+    error_places: tuple[int, ...] = ()  # see ``Ended``
 
 
 class ChildAsked(JournalEntry, frozen=True, tag="child asked"):
@@ -691,6 +692,7 @@ class Ended(TimedEntry, frozen=True, tag="ended"):
     note: str = ""  # what a cancel has interrupted; it is no part of ``error``, which programs compare
     cleaned_up: str = ""  # names the calls that have handled its failure, whose effect a retry would ignore
     has_open_cleanup: bool = False  # the clean-up of a canceled task has fallen short, and can be retried
+    error_places: tuple[int, ...] = ()  # in a result that is a list; see ``values.without_errors``
 
 
 class Requested(TimedEntry, frozen=True, tag="requested"):

@@ -143,6 +143,30 @@ def _decode_outcomes(raw: bytes, wanted: Any) -> list[Any]:
     return outcomes
 
 
+def without_errors(outcomes: list[Any]) -> tuple[list[Any], tuple[int, ...]]:
+    """Return the list with each error as a plain record, and the places of those.
+
+    Unlike that of a step, the result of a task is also read by gateways and commands, and so has to stay a list.
+    """
+    places = tuple(place for place, item in enumerate(outcomes) if isinstance(item, Exception))
+    items = list(outcomes)
+    for place in places:
+        failure = failures.describe(outcomes[place])
+        items[place] = {"error": failure.text, "details": failure.details}
+    return items, places
+
+
+def with_errors(value: Any, places: tuple[int, ...], convert: Callable[[Any], Any]) -> Any:
+    """Reverse ``without_errors``. ``convert`` gives the other items their type, as a list of their own."""
+    if not places:
+        return convert(value)
+    records = {place: value[place] for place in places}
+    items = list(convert([item for place, item in enumerate(value) if place not in records]))
+    for place, record in records.items():
+        items.insert(place, failures.rebuild(failures.Failure(record["error"], record["details"])))
+    return items
+
+
 def decode_result(raw: bytes, wanted: Any, reading: Reading) -> Any:
     """Decode a recorded result or answer. Only a strict reading raises ``ValueUnfit`` for one that does not fit."""
     if reading == "strict":

@@ -337,3 +337,20 @@ def test_breakers_stop_only_providers_with_three_failures_never_all_and_not_for_
     assert breakers.failing("work", "abc", now=0) == (failing if len(failing) < 3 else set())
     assert not breakers.failing("other work", "abc", now=0)
     assert not any(breakers.is_paused("work", provider, now=32) for provider in failing)
+
+
+def test_a_task_and_its_parent_return_a_list_with_errors(world: World, mesh) -> None:
+    agent = Agent("coordinator")
+
+    @agent.task("child")
+    async def child(ctx: TaskContext) -> list[float]:
+        return await ctx.step("all", agent.node.call_each, "sleep", [1, -1, 2], return_exceptions=True)
+
+    @agent.task("job")
+    async def job(ctx: TaskContext) -> list:
+        return await (await ctx.submit(child))
+
+    occupy(world, mesh, 0)
+    first, error, last = result_of(world, mesh[0], agent)
+    assert (first, type(error), last) == (1, HandlerFailed, 2)
+    assert "a negative time" in error.error
