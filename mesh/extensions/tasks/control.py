@@ -180,6 +180,7 @@ class TaskShow(ControlQuery, frozen=True, tag="task-show"):
             "running": msgspec.to_builtins(running),
             "timeline": [{**line.as_dict(), "node": _node_name(node, line.node)} for line in lines],
             "children": await _tree(node, task),
+            "undos": await _current_undos(node, task.known),
         }
 
 
@@ -457,6 +458,29 @@ async def _tree(node: CoreNode, root: TaskHandle) -> list[dict[str, Any]]:
     return tree
 
 
+def _undos(status: Status) -> list[dict[str, Any]]:
+    """Return the undos in the order in which they run, as their parent has recorded them."""
+    undos = status.undos
+    return [
+        {"name": undo.name, "id": undo.id, "task": undo.task, "state": undos.state_of(undo.id)}
+        for undo in reversed(undos.recorded.values())
+    ]
+
+
+async def _current_undos(node: CoreNode, status: Status) -> list[dict[str, Any]]:
+    """``_undos``, with the present state of those that run, or may have been retried."""
+    engine = TasksExtension.of(node).engine
+
+    async def read(row: dict[str, Any]) -> None:
+        with suppress(MeshError):
+            row["state"] = engine.state_of(await engine.task(row["id"]).refresh())
+
+    rows = _undos(status)
+    unsettled = [row for row in rows if row["state"] in ("running", "failed")]
+    await asyncio.gather(*map(read, unsettled[:TREE_MAX]))
+    return rows
+
+
 def _datetime_of(ms: int | None) -> datetime | None:
     return None if ms is None else datetime.fromtimestamp(ms / 1000, UTC)
 
@@ -510,6 +534,8 @@ def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
         "error": status.error,
         "advice": advice_on(status),
         "can_retry": status.can_retry,
+        "cleaning_up": status.is_cleaning_up,
+        "undos": _undos(status),
         "parent": status.parent,
         "agent": status.task.agent,
         "attempts": [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import Raw
@@ -18,17 +18,18 @@ from mesh.extensions.records.records import Records
 from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.wire import Config
 from mesh.extensions.tasks.api.handle import TaskHandle
-from mesh.extensions.tasks.execution.children import cancel_children
+from mesh.extensions.tasks.execution.children import BACKOFF_STREAM, cancel_children
 from mesh.extensions.tasks.execution.worker import Worker
 from mesh.extensions.tasks.journal import values
 from mesh.extensions.tasks.journal.entries import Ended, Submitted
 from mesh.extensions.tasks.journal.errors import KeyTaken
-from mesh.extensions.tasks.journal.interface import Source
+from mesh.extensions.tasks.journal.interface import Source, TaskJournal
 from mesh.extensions.tasks.journal.logs import caller_fields
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.journal.submission import Plan, Submission, prepare
 from mesh.extensions.tasks.journal.wire import id_of
 from mesh.extensions.tasks.scheduling.assigner import Assigner
+from mesh.extensions.tasks.scheduling.compensation import compensate
 from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
 from mesh.extensions.tasks.scheduling.pending_count import PendingCount
 from mesh.extensions.tasks.scheduling.reasons import Reasons
@@ -38,6 +39,7 @@ from mesh.extensions.tasks.store.listing import TaskList, list_tasks
 from mesh.extensions.tasks.store.store import TaskImporter, TaskStore
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
+from mesh.trust.principal import Principal
 
 if TYPE_CHECKING:
     from mesh.extensions.tasks.store.key_registry import KeyRegistry
@@ -82,7 +84,7 @@ class Engine(Reasons):
         self.store = TaskStore(node, context, records, lambda private: engine_of(private).store, self._new_importer)
         self._engine_of = engine_of
         self.worker = Worker(node, context, self)
-        self.assigner = Assigner(node, context, self.store, directory, self.cancel_children, metrics)
+        self.assigner = Assigner(node, context, self.store, directory, self.cancel_children, self._compensate, metrics)
         self.pending = PendingCount(context, records.members, self.assigner.queue.by_namespace.__getitem__)
         self.delayed = PendingCount(
             context, records.members, lambda namespace: self.assigner.delayed()[namespace], is_delayed=True
@@ -184,12 +186,14 @@ class Engine(Reasons):
         is_first: bool = False,
         is_admitted: bool = False,
         keepers: tuple[bytes, ...] = (),
+        caller: Principal | None = None,
     ) -> TaskHandle:
         """Store a task on a majority of its keepers. With a key or a given id, this may be repeated on any node.
 
         - ``is_first``: the given id was never sent before, so no member that is down can have it.
         - ``is_admitted``: the caller has already called ``admit``.
         - ``keepers``: the members that store it, instead of the usual ones.
+        - ``caller``: what ``ctx.caller`` shows, instead of the current caller. It gives no rights.
 
         Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
         """
@@ -214,7 +218,7 @@ class Engine(Reasons):
         key = submission.key
         plan = submission.plan
         times = await self._times(submission) if plan is None else plan
-        entry = self._first_entry(submission, times)
+        entry = self._first_entry(submission, times, caller)
         # A repeat must find the task of the first try. With a plan it needs no search, since it makes the same record.
         may_exist = key is not None or (submission.id is not None and plan is None)
         # A member that is down may hold the task, which normally stops the creation. It cannot hold a run that has only
@@ -246,7 +250,7 @@ class Engine(Reasons):
                 raise KeyTaken(key, id)
         return handle
 
-    def _first_entry(self, submission: Submission, times: _Times | Plan) -> Submitted:
+    def _first_entry(self, submission: Submission, times: _Times | Plan, caller: Principal | None) -> Submitted:
         guard = self._context.rights.guard
         return Submitted(
             name=submission.name,
@@ -266,7 +270,8 @@ class Engine(Reasons):
             preference=submission.preference,
             parent=submission.parent,
             trace=submission.trace,
-            caller=None if guard is None else guard.caller,
+            caller=None if guard is None else caller or guard.caller,
+            role=submission.role,
         )
 
     def _report_submitted(self, id: str, entry: Submitted) -> None:
@@ -361,6 +366,13 @@ class Engine(Reasons):
     async def cancel_children(self, parent: Status, end: Ended) -> None:
         """Cancel the open children of a task that is about to end, unless they are detached."""
         await cancel_children(self, self._context, parent, end)
+
+    async def _compensate(self, journal: TaskJournal) -> None:
+        await compensate(self, journal, self._context.rng(BACKOFF_STREAM))
+
+    def older_members(self) -> Sequence[str]:
+        """Return the names of the members that run an earlier release."""
+        return [self.store.records.members.name(member) for member in self._context.members.older()]
 
     def are_cut_off(self, keepers: tuple[bytes, ...]) -> bool:
         """Return whether a majority of these members may hold a record behind a cut."""

@@ -144,11 +144,11 @@ class TaskHandle(Generic[Result]):
         return self.known.is_over and not self.known.is_provisional
 
     def _is_at_rest(self) -> bool:
-        return self._has_firm_end() and self.known.is_finished
+        return self._has_firm_end() and not self.known.is_cleaning_up
 
     @property
     def is_cleaning_up(self) -> bool:
-        """Whether the task was canceled, and its clean-up has yet to end. That can outlast the task's own end."""
+        """Whether the task has failed or was canceled, and its undos or its clean-up have yet to end."""
         return self.status.is_cleaning_up
 
     @property
@@ -473,7 +473,8 @@ class TaskHandle(Generic[Result]):
     async def cancel(self, by: str = "", *, force: bool = False) -> None:
         """Cancel the task. After this returns, no further ``once`` step starts, except in ``finally`` blocks.
 
-        ``force`` skips that clean-up, or ends it while ``is_cleaning_up``. A running ``once`` gets the node's grace.
+        Its undos then run. ``force`` skips them and that clean-up, or ends both while ``is_cleaning_up``. A running
+        ``once`` gets the node's grace.
 
         Raises ``TaskOver`` if it has already ended, and ``NoQuorum`` if no majority of its keepers is reachable.
         """

@@ -480,7 +480,7 @@ def _add_command(name: str, text: str, done: str, *flags: click.Option) -> None:
 
 _add_command("pause", "Let a task stop at its next step, and stay so.", "it pauses at its next step")
 _add_command("resume", "Let a paused task go on.", "it goes on")
-_FORCE = click.Option(["--force"], is_flag=True, help="Skip its clean-up, or end one that is under way.")
+_FORCE = click.Option(["--force"], is_flag=True, help="Skip its undos and its clean-up, or end those under way.")
 _add_command("cancel", "End a task where it stands.", "it is canceled", _FORCE)
 
 

@@ -31,6 +31,8 @@ _SHOWN_APART = (
     "awaited_signals",
     "held",
     "can_retry",
+    "cleaning_up",
+    "undos",
     "running",
     "timeline",
     "children",
@@ -60,6 +62,7 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
         _print_field(out, field, value)
 
     print_history(out, task)
+    _print_undos(out, task)
     _print_running(out, task)
 
     def suggest(verb: str, *words: str) -> None:
@@ -77,6 +80,13 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
         _print_field(out, "unresolved", f"{step!r} began and has no result. Check whether it had its effect, then:")
         suggest("resolve", step, "--result", "VALUE")
         suggest("resolve", step, "--run-again")
+
+
+def _print_undos(out: Output, task: dict[str, Any]) -> None:
+    undos = task.get("undos", [])
+    if undos and task["state"] != "completed":
+        out.table([{**undo, "undo": undo["name"]} for undo in undos[:LINES_MAX]], ("undo", "task", "id", "state"))
+        out.note(f"({len(undos) - LINES_MAX} more; --json prints all)" if len(undos) > LINES_MAX else "")
 
 
 def _print_running(out: Output, task: dict[str, Any]) -> None:

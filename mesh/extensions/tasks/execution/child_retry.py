@@ -19,7 +19,7 @@ def canceler_name(parent: Status) -> str:
 
 def renewal_of(child: Status | None, parent: Status) -> Renewal:
     """Return what to do with ``child``. None stands for one that was removed, and may have completed before."""
-    if child is None:
+    if child is None or child.has_undos:
         return "keep"
     if child.state == "rejected":
         return "replace"
@@ -40,6 +40,8 @@ def obstacle_to(child: Status, parent: Status) -> str:
     is_canceled = _was_canceled_by(parent, child)
     if not parent.retry.count or not (is_canceled or child.state == "failed"):
         return ""
+    if child.has_undos:
+        return f"{NO_RETRY}, since its work is undone. Submit a new task"
     if is_canceled and not child.is_resumable:
         return f"{NO_RETRY}: its cancel was recorded as final, and a new child could repeat a `once`. Submit a new task"
     if child.is_final:

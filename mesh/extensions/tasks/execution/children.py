@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from random import Random
@@ -101,6 +101,7 @@ class EngineAccess(TaskAccess, Protocol):
     def task(self, id: str) -> TaskHandle: ...
     async def cancel_children(self, parent: Status, end: Ended) -> None: ...
     def are_cut_off(self, keepers: tuple[bytes, ...]) -> bool: ...
+    def older_members(self) -> Sequence[str]: ...
 
 
 class Children:
@@ -129,16 +130,20 @@ class Children:
 
     # -- creating ----------------------------------------------------------------------------------------------------
 
+    def require_namespace(self, namespace: str) -> None:
+        """Raise ``ValueRefused`` unless this task can have a child or an undo there."""
+        if not self.engine.serves(namespace):
+            raise ValueRefused(
+                f"a task of the namespace {self._status.task.namespace!r} cannot have a child or an undo in "
+                f"{namespace!r}, since one of them is private. Use `node.submit` with a key, in a step"
+            )
+
     async def submit(
         self, attempt: RunningAttempt, operation: Operation, submission: Submission, *, detached: bool
     ) -> None:
         """Create the child, or replay that."""
         name = operation.name
-        if not self.engine.serves(submission.namespace):
-            raise ValueRefused(
-                f"a task of the namespace {self._status.task.namespace!r} cannot have a child in "
-                f"{submission.namespace!r}, since one of them is private. Use `node.submit` with a key, in a step"
-            )
+        self.require_namespace(submission.namespace)
 
         async def perform() -> Outcome:
             await self._create(attempt, operation, name, submission, detached)
@@ -170,7 +175,8 @@ class Children:
         earlier = None if child is None or child.is_created else child.started
         # An earlier try may have succeeded unnoticed. With a new id there would be two children.
         id = self.engine.new_id() if earlier is None else earlier.id
-        submission = replace(submission, id=id, parent=self._status.id)
+        is_in_saga = self._status.is_in_saga and not detached
+        submission = replace(submission, id=id, parent=self._status.id, role="in saga" if is_in_saga else "")
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._rng)
         while True:
             if self._may_create(submission, id, earlier):
@@ -406,7 +412,8 @@ class Children:
             error = f"{failed.error[:ERROR_CHARS_MAX]}. {obstacle}" if obstacle else failed.error
             end = handle.known.end
             assert end is not None
-            return ChildEnded(name, id, failed.state, end.at_ms, error=error, has_cleaned_up=bool(end.cleaned_up))
+            has_cleaned_up = bool(end.cleaned_up) or handle.known.has_undos
+            return ChildEnded(name, id, failed.state, end.at_ms, error=error, has_cleaned_up=has_cleaned_up)
         except UnknownTask as unknown:
             return ChildEnded(name, id, "unknown", 0, error=str(unknown))
         except Closed:
@@ -495,6 +502,7 @@ async def cancel_children(engine: EngineAccess, context: Context, parent: Status
     remaining = iter([child for child in parent.attached.values() if child.started.name not in needed])
     rng = context.rng(BACKOFF_STREAM)
     may_be_retried = end.state == "failed" or (end.state == "canceled" and parent.request.is_resumable)
+    may_be_retried = may_be_retried and not parent.is_in_saga
 
     async def cancel(child: Child) -> None:
         handle = engine.task(child.started.id)

@@ -207,7 +207,11 @@ class Cleanup:
         self.replay.since = self._loop.time()
         if attempt.phase is Phase.RUNNING:
             attempt.phase = Phase.REPLAYING
-        if self._spares_once():
+        if self._spares_once() and self._status.is_in_saga:
+            # An undo must not overtake the effect. And if this is its last ``once``, the task completes.
+            self._once_timer = self._loop.call_later(CLEANUP_MAX_S, attempt.interrupt, "canceled")
+            self._warn_after(CLEANUP_S)
+        elif self._spares_once():
             self._once_timer = self._loop.call_later(self._own.grace_s, attempt.interrupt, "canceled")
             attempt.report_cancel()
         elif self.replay.unreached:
@@ -273,7 +277,7 @@ class Cleanup:
         names = shown_names(operation.name for operation in self._attempt.branches)
         if names and names != named:
             log.warning(
-                "the task %s (%s) is still cleaning up in %s, and can keep its slot for up to an hour. Limit that "
+                "the task %s (%s) cannot finish its clean-up while %s runs, for up to an hour. Limit that "
                 "step with `ctx.options(timeout=…)`, or end it with `task.cancel(force=True)`",
                 self._status.id,
                 self._status.task.name,

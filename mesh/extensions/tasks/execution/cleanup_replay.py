@@ -107,5 +107,6 @@ class CleanupReplay:
         if self._is_second or status.request.is_forced:
             return False
         if why is None:
-            return bool(self.spared)
+            # A function with undos needs no ``except`` to be undone, so its return stands.
+            return bool(self.spared) and not status.has_undos
         return why == "canceled" and bool(self._cut_calls)

@@ -31,6 +31,7 @@ from mesh.extensions.tasks.execution.progress import ProgressReports
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.execution.signals import Receive
 from mesh.extensions.tasks.execution.step_options import Policy, StepOptions, Steps, policy_of
+from mesh.extensions.tasks.execution.undo import record_undo
 from mesh.extensions.tasks.journal import submission, values
 from mesh.extensions.tasks.journal.entries import (
     EMPTY_NAME,
@@ -242,12 +243,7 @@ class TaskContext(BaseTaskContext, Steps):
             is_checked_later=True,
         )
         is_in_thread = attempt.is_plain and asyncio._get_running_loop() is not self._loop
-        refusal: Exception | None = None
-        try:
-            # They are checked now, since the caller may change them before it awaits the call.
-            submission.check_arguments(task, arguments, prepared)
-        except Exception as error:  # noqa: BLE001 - validators of the application raise anything
-            refusal = error
+        refusal = _refusal_of(task, arguments, prepared)
 
         async def submit(operation: Operation) -> Any:
             # Older code may have created the child. To refuse it now would send the replay down another branch.
@@ -263,6 +259,32 @@ class TaskContext(BaseTaskContext, Steps):
 
         call = child_call(prepared.name, arguments)
         return self._operate(prepared.name if name is None else name, submit, arguments, call)
+
+    def undo(self, name: str, task: str | Callable[..., Any], arguments: Any = None) -> Coroutine[Any, Any, None]:
+        """Record that ``task`` has to run with ``arguments`` if this task fails or is canceled.
+
+        Call it before the effect that it undoes. ``task`` is a name, or a function with ``@agent.task``. It must be
+        repeatable, and tolerate an effect that never happened. Each undo of a task has its own ``name``.
+
+        The undos run after the end of this task and its children, in reverse order and one at a time. The task cannot
+        be retried then. Success and ``cancel(force=True)`` discard them.
+
+        The call waits for a majority of the task's keepers, and while a member of release 0.5 remains.
+        """
+        attempt = self._attempt
+        if not isinstance(name, str) or not name:
+            raise TypeError(f'an undo needs a name first, as in `ctx.undo("refund", refund, order)`; got {name!r:.80}')
+        namespace = "default" if callable(task) else attempt.status.task.namespace
+        prepared, _ = submission.prepare(task, arguments, namespace=namespace, is_checked_later=True)
+        prepared = replace(prepared, fingerprint=values.fingerprint(arguments))
+        refusal = _refusal_of(task, arguments, prepared)
+
+        async def record(operation: Operation) -> None:
+            if refusal is not None and operation.name not in attempt.status.outcomes:
+                raise refusal
+            await record_undo(attempt, operation, self._children(), name, prepared)
+
+        return self._operate(lambda: attempt.calls.names.use(f"undo({name})", STEP.get(), is_timer=True), record)
 
     def _join(self, child: str, prepared: Submission, returns: Any) -> Pending:
         def work(operation: Operation) -> Pending:
@@ -660,6 +682,15 @@ class TaskContext(BaseTaskContext, Steps):
                 raise
             finally:
                 attempt.calls.names.wake(key)
+
+
+def _refusal_of(task: str | Callable[..., Any], arguments: Any, prepared: Submission) -> Exception | None:
+    """Check the arguments of a task at the call, since the caller may change them before it awaits that."""
+    try:
+        submission.check_arguments(task, arguments, prepared)
+    except Exception as error:  # noqa: BLE001 - validators of the application raise anything
+        return error
+    return None
 
 
 def new_leases(attempt: RunningAttempt) -> AttemptLeases:

@@ -138,6 +138,9 @@ class _DryAttempt(RunningAttempt):
     async def outcome(
         self, operation: Operation, perform: Callable[[], Awaitable[Outcome]], *, is_repeated: bool = False
     ) -> Outcome:
+        is_added_undo = operation.passable_as == "undo" and operation.name not in self.status.outcomes
+        if is_added_undo and self.calls.position.is_behind:
+            raise _Passed
         return await super().outcome(operation, lambda: self._stand(operation))
 
     async def safe_point(self, operation: Operation) -> None:

@@ -13,7 +13,7 @@ from typing import Literal, TypeAlias
 
 from mesh.extensions.tasks.journal.status import Status
 
-Passable: TypeAlias = Literal["step", "sample", "sleep"]
+Passable: TypeAlias = Literal["step", "sample", "sleep", "undo"]
 
 
 class ReplayPosition:

@@ -28,9 +28,9 @@ from mesh.extensions.audit.extension import AuditExtension
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.extensions.tasks.execution import end_notes
 from mesh.extensions.tasks.execution.arguments import read_arguments
-from mesh.extensions.tasks.execution.attempt import SLOW_WRITE_S, RunningAttempt
+from mesh.extensions.tasks.execution.attempt import SLOW_WRITE_S, UNWIND_S, RunningAttempt
 from mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
-from mesh.extensions.tasks.execution.cleanup import CLEANUP_S
+from mesh.extensions.tasks.execution.cleanup import CLEANUP_MAX_S, CLEANUP_S
 from mesh.extensions.tasks.execution.context import TaskContext, new_leases
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.parking import Parking
@@ -52,7 +52,7 @@ from mesh.extensions.tasks.journal.entries import (
     large_of,
     shown_names,
 )
-from mesh.extensions.tasks.journal.errors import Fatal, UnfitValue
+from mesh.extensions.tasks.journal.errors import HOW_TO_RESOLVE, Fatal, UnfitValue
 from mesh.extensions.tasks.journal.logs import audit_end, log_end
 from mesh.extensions.tasks.journal.spans import task_span
 from mesh.extensions.tasks.journal.status import Status
@@ -219,7 +219,7 @@ class TaskRun:
                 if await self.own.wait(lambda: self.own.is_leaving, REOPEN_S):
                     return False
         status = self.status
-        if status.is_finished:
+        if status.is_finished or status.state == "failed":
             return False
         # An offer may arrive late. It must not displace an owner that has started since it was made.
         epoch, owner = status.epoch
@@ -340,7 +340,27 @@ class TaskRun:
         elif entry.state == "failed":
             # Another node counts ``keep`` from this time. A wrong clock here must not shorten the time for a retry.
             entry = replace(entry, at_ms=await self.own.clock.now_ms())
+        if isinstance(entry, Ended) and entry.state != "completed" and self.own.threads and self.status.is_in_saga:
+            entry = await self._outlast_threads(entry)
         await self._write_end(entry)
+
+    async def _outlast_threads(self, end: Ended) -> Ended:
+        """Show ``end``, and return the entry that lets the undos begin. They must not overtake a thread's effect."""
+
+        def may_begin() -> bool:
+            return not self.own.threads or self.status.request.is_forced
+
+        self.own.give_slot()
+        # The thread of a plain function only has to unwind, which is not worth a second entry.
+        if await self.own.wait(may_begin, UNWIND_S):
+            return end
+        if not self.status.is_over:
+            await self._write_end(replace(end, is_cleaning_up=True))
+            end = end if end.state == "canceled" else Ended("failed", end.at_ms)
+        self._journal.watch()
+        if not await self.own.wait(may_begin, CLEANUP_MAX_S):
+            log.warning("the undos for the task %s begin, although a thread of it still runs", self.status.id)
+        return end
 
     async def _show_end(self) -> None:
         """End a canceled task for its callers if its clean-up takes long, since they should not wait for that."""
@@ -367,7 +387,7 @@ class TaskRun:
                 self.metrics.ends[entry.state] += 1
                 audit_end(AuditExtension.of(self._context.node), self.status, entry)
             # An end with a traceback was logged by ``_judge_failure``.
-            if not entry.traceback:
+            if not entry.traceback and (entry.error or not was_over):
                 log_end(self.status, entry)
 
     # -- attempts ----------------------------------------------------------------------------------------------------
@@ -531,6 +551,8 @@ class TaskRun:
                 verdict = replace(verdict, error=f"{verdict.error}; {note}")
         if isinstance(verdict, Ended):
             verdict = replace(verdict, cleaned_up=self._finished_cleanup(attempt, error))
+            if self.status.has_undos:
+                verdict = replace(verdict, error=verdict.error.replace(HOW_TO_RESOLVE, ""))
         log.warning(
             "%s %s (%s) failed%s%s: %.300r\n%s",
             "the task" if isinstance(verdict, Ended) else "an attempt of the task",
@@ -570,7 +592,7 @@ class TaskRun:
             return replace(end, clears=bounded_names(attempt.end.cleanups))
         unfinished = end_notes.unfinished_cleanup(attempt)
         # A member of an earlier release would take the task for final, and never run the retry.
-        if unfinished is None or self._context.members.older():
+        if unfinished is None or status.has_undos or self._context.members.older():
             return end
         return replace(end, clears=bounded_names(unfinished), has_open_cleanup=True)
 
@@ -583,7 +605,8 @@ class TaskRun:
         now_ms = self._context.now_ms()
         keep_ms = function.offer.keep_ms
         _, _, message = failures.describe(refusal).text.partition(": ")
-        is_recent = now_ms - status.task.at_ms < REJECTED_WITHIN_MS
+        # The arguments of an undo are older than its task.
+        is_recent = now_ms - status.task.at_ms < REJECTED_WITHIN_MS and status.task.role != "undo"
         if is_recent and status.task.start_ms is None and not status.retry.count:
             return Ended("rejected", now_ms, error=message, keep_ms=keep_ms)
         # The code may have changed since the submission. Unlike a rejected task, a failed one can be retried.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shlex import quote
 
-from mesh.extensions.tasks.journal.entries import shown_names
+from mesh.extensions.tasks.journal.entries import UndoEnded, shown_names
 from mesh.extensions.tasks.journal.status import Status
 
 
@@ -12,6 +12,13 @@ def failed_once(status: Status) -> str | None:
     """Return the ``once`` that a retry would not get past."""
     clears = () if status.end is None else status.end.clears
     return next((name for name in clears if name in status.onces.begun and status.has_failed(name)), None)
+
+
+def undo_failure(end: UndoEnded) -> str:
+    """Describe an undo that has not completed."""
+    if end.state != "failed":
+        return f"the undo {end.name!r:.200} was {end.state}"
+    return f"the undo {end.name!r:.200} failed: {end.error} (`gossamer task retry {end.id}` runs it again)"
 
 
 def advice_on(status: Status) -> str:
@@ -22,7 +29,13 @@ def advice_on(status: Status) -> str:
     notes = [end.note]
     if end.state == "failed" and (names := shown_names(sorted(status.onces.begun - status.outcomes.keys()))):
         notes.append(f"the `once` {names} was interrupted, and may have had its effect")
-    if end.cleaned_up:
+    if status.has_undos:
+        undos = status.undos
+        if names := shown_names(undo.name for undo in reversed(undos.pending)):
+            notes.append(f"it is being undone by {names}")
+        if names := shown_names(undo.name for id, undo in undos.recorded.items() if undos.state_of(id) == "discarded"):
+            notes.append(f"these undos were discarded: {names}")
+    elif end.cleaned_up:
         notes.append(f"its clean-up has run in {end.cleaned_up}, so submit a new task if that has undone its work")
     if end.has_open_cleanup and status.can_retry:
         once = failed_once(status)

@@ -37,6 +37,8 @@ Priority: TypeAlias = Literal["high", "normal", "low"]
 # - "unchecked": it is read as "strict" if it fits, and otherwise as "loose".
 # - "outcomes": it is a list with errors among its items.
 Reading: TypeAlias = Literal["strict", "loose", "plain", "unchecked", "outcomes"]
+# A task "in saga" is below one with undos, which wait for its effects. An "undo" is such a task itself.
+Role: TypeAlias = Literal["", "in saga", "undo"]
 CallKind: TypeAlias = Literal["once", "question", "child"]
 # The revision of a write and the number of keys that it has deleted, or else the arguments of its ``VersionMismatch``.
 WriteResult: TypeAlias = tuple[int, int, tuple[str, int, int] | None]
@@ -145,6 +147,7 @@ class Submitted(JournalEntry, frozen=True, tag="submitted"):
     key_search: KeySearch = KeySearch.NEEDLESS
     start_delay_ms: int = 0  # the ``delay`` from which ``start_ms`` was computed
     preference: Preference | None = None
+    role: Role = ""
 
     @property
     def arguments(self) -> Any:
@@ -468,6 +471,43 @@ class Joined(JournalEntry, frozen=True, tag="joined"):
     child: str
 
 
+class UndoRecorded(JournalEntry, frozen=True, tag="undo"):
+    """If the task fails or is canceled, ``task`` runs under ``id``. This is the outcome of ``ctx.undo``."""
+
+    operation: str
+    name: str
+    id: str
+    task: str
+    namespace: str  # this field and the next ones are as in ``Submitted``
+    stored: Raw
+    fingerprint: bytes
+    preference: Preference | None
+    trace: str
+
+
+class UndoAwaited(JournalEntry, frozen=True, tag="undo awaited"):
+    """``ctx.undo`` waits for an upgrade of other members."""
+
+    obstacle: str  # as text for people
+
+
+class UndoStarted(JournalEntry, frozen=True, tag="undo started"):
+    """The task of an undo is about to be created, unless it exists."""
+
+    id: str
+
+
+class UndoEnded(TimedEntry, frozen=True, tag="undo ended"):
+    """The task of an undo has ended, so the one that was recorded before it is due."""
+
+    id: str
+    name: str
+    state: str
+    error: str = ""
+    began_ms: int = 0
+    at_ms: int = 0
+
+
 class Cancelled(TimedEntry, frozen=True, tag="cancelled"):
     """The function itself has cancelled an operation, as ``asyncio.wait_for`` does.
 
@@ -674,7 +714,7 @@ class Released(TimedEntry, frozen=True, tag="left"):
 class Ended(TimedEntry, frozen=True, tag="ended"):
     """The task has ended. After a failure, a second such entry means that the task can no longer be retried.
 
-    With ``is_cleaning_up`` a canceled task has ended for its callers, and a second such entry ends its clean-up.
+    With ``is_cleaning_up`` a task has ended for its callers, and a second such entry ends its clean-up.
     """
 
     state: Literal["completed", "failed", "canceled", "rejected"]
@@ -693,6 +733,7 @@ class Ended(TimedEntry, frozen=True, tag="ended"):
     cleaned_up: str = ""  # names the calls that have handled its failure, whose effect a retry would ignore
     has_open_cleanup: bool = False  # the clean-up of a canceled task has fallen short, and can be retried
     error_places: tuple[int, ...] = ()  # in a result that is a list; see ``values.without_errors``
+    discards_undos: bool = False  # the task is from a backup, and may have completed since
 
 
 class Requested(TimedEntry, frozen=True, tag="requested"):
@@ -741,8 +782,8 @@ def encode(value: Any) -> bytes:
     # The defaults of the last fields are left out, so the usual entry has the same bytes as in format 3.
     if type(value) is StepCompleted and value.reading == "strict":
         omitted = 1
-    elif type(value) is Submitted and not (value.key_search or value.start_delay_ms or value.preference):
-        omitted = 3
+    elif type(value) is Submitted and not (value.key_search or value.start_delay_ms or value.preference or value.role):
+        omitted = 4
     else:
         return _encode(value)
     fields = msgspec.structs.astuple(value)[:-omitted]

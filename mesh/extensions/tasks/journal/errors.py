@@ -9,6 +9,9 @@ from mesh.base.errors import MeshError
 from mesh.transport.errors import ValueRefused
 
 NO_RETRY = "A retry of its parent does not run it again"  # in the error of a child
+HOW_TO_RESOLVE = (
+    ". Check that, then `gossamer task resolve ID STEP --result VALUE` or `--run-again`; or catch `Uncertain`"
+)
 NOW_PRIVATE = "its namespace has become private: submit it again"
 
 
@@ -24,10 +27,8 @@ class Uncertain(MayHaveHappened, Fatal):
     """
 
     def __init__(self, step: str, note: str = "") -> None:
-        text = (
-            f"the step {step!r} was begun before and did not end; it may have had its effect, and is not repeated. "
-            "Check that, then `gossamer task resolve ID STEP --result VALUE` or `--run-again`; or catch `Uncertain`"
-        )
+        text = f"the step {step!r} was begun before and did not end; it may have had its effect, and is not repeated"
+        text += HOW_TO_RESOLVE
         if note:
             text += f". {note}"
         super().__init__(text)
@@ -138,11 +139,16 @@ class TaskCanceled(TaskFailed):
 class TaskOver(MeshError):
     """The command ``do`` is not possible, because ``task`` is in the state ``state``. Nothing changed."""
 
-    def __init__(self, task: str, state: str, do: str) -> None:
+    def __init__(self, task: str, state: str, do: str, *, is_undone: bool = False) -> None:
         text = f"the task {task} is {state}: there is nothing to {do}; nothing changed"
         if do == "accept":
             text += ". Only a task whose reason offers `--accept` takes it: see `gossamer task show`"
-        if state == "failed" and do in ("retry", "resolve"):
+        if is_undone:
+            text = (
+                f"the task {task} has undos, so it cannot continue after its end; nothing changed. Submit a new task. "
+                f"A failed undo is retried by its own id, which `gossamer task show {task}` prints"
+            )
+        elif state == "failed" and do in ("retry", "resolve"):
             text = (
                 f"it is too late to {do} the failed task {task}: its `keep` is over, or its keepers hold too many or "
                 "too large failed tasks; nothing changed. Submit a new task. To keep more of them, raise "

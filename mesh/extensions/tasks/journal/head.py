@@ -97,6 +97,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     signal: str = ""  # the first one for which it waits
     cleanup_state: State | None = None  # of its clean-up, while that continues after its end
     is_forced: bool = False  # see ``Requested``
+    next_undo: str | None = None  # the name of the undo that runs now, or would run first
 
     @property
     def open_state(self) -> State:

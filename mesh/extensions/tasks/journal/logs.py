@@ -46,7 +46,7 @@ def audit_end(audit: AuditExtension, status: Status, end: Ended) -> None:
 def log_end(status: Status, end: Ended) -> None:
     """Log a failure or a rejection as a warning. A cancel is one only if it may have left work half done."""
     name = status.task.name
-    if end.has_open_cleanup or (end.note and status.outcomes):
+    if end.has_open_cleanup or end.discards_undos or (end.note and status.outcomes and not status.has_undos):
         log.warning("the task %s (%.200r) was canceled: %.300r; %s", status.id, name, end.error, advice_on(status))
     elif end.state == "canceled":
         log.info("the task %s (%.200r) was canceled: %.300r", status.id, name, end.error)

@@ -11,6 +11,7 @@ from typing import TypeAlias
 from msgspec.structs import replace
 
 from mesh.extensions.tasks.journal import rewind
+from mesh.extensions.tasks.journal.advice import undo_failure
 from mesh.extensions.tasks.journal.entries import (
     NOTHING,
     TIMER,
@@ -73,6 +74,10 @@ from mesh.extensions.tasks.journal.entries import (
     TimersPassed,
     TimerStarted,
     TryFailed,
+    UndoAwaited,
+    UndoEnded,
+    UndoRecorded,
+    UndoStarted,
 )
 from mesh.extensions.tasks.journal.head import State
 from mesh.extensions.tasks.journal.inbox import Signal
@@ -90,6 +95,7 @@ _Advance: TypeAlias = (
     StepCompleted | OnceStarted | Asked | TimerStarted | Awaited | Receiving | ChildStarted | Checkpoint
 )
 EntryWithValue: TypeAlias = Progress | Asked | Answered | ChildAnswered | Ended  # its event carries its value
+ERROR_CHARS_MAX = 6000  # a longer error names no further undo that has failed
 _BARE_ENTRIES = (Submitted, Started, Ended, KeySettled, Defaulted)  # see ``Status.is_bare``
 
 
@@ -116,8 +122,24 @@ def apply_entry(status: Status, entry: JournalEntry | None) -> None:
         status.submission.is_migrated = True
     elif status.end is None or status.end.is_cleaning_up:
         _apply(status, entry)
+    elif status.is_undoing:
+        _apply_to_undos(status, entry, status.end)
     elif not status.is_final:
         _apply_after_failure(status, entry, status.end)
+
+
+def _apply_to_undos(status: Status, entry: JournalEntry | None, end: Ended) -> None:
+    undos = status.undos
+    if isinstance(entry, UndoStarted) and undos.is_next(entry.id):
+        undos.started = entry.id
+    elif isinstance(entry, UndoEnded) and undos.is_next(entry.id):
+        undos.end(entry)
+        status.recent.add(entry)
+        # The error is a part of the head, which has to stay small. The timeline has all failures.
+        if entry.state != "completed" and len(end.error) < ERROR_CHARS_MAX:
+            status.end = replace(end, error=f"{end.error}; {undo_failure(entry)}")
+        # The record is sealed only now, so its ``keep`` counts from here.
+        status.is_final = not undos.pending
 
 
 def _apply_after_failure(status: Status, entry: JournalEntry | None, failure: Ended) -> None:
@@ -224,6 +246,11 @@ def _apply(status: Status, entry: JournalEntry | None) -> None:
             _settle(status, operation, entry)
         case StateChanged():
             _on_state_changed(status, entry)
+        case UndoRecorded():
+            status.undos.add(entry)
+            _settle(status, entry.operation, entry)
+        case UndoAwaited():
+            status.undos.obstacle = entry.obstacle
         case KeyAwaited():
             status.submission.key_obstacle = entry.obstacle
         case KeySettled():
@@ -342,6 +369,10 @@ def _apply_command(status: Status, command: Command) -> None:
             _retry(status, command_text(command))
             if not status.is_over:
                 status.request = command
+        case Requested(is_forced=True) if status.is_undoing:
+            status.request = command
+            status.undos.discard()
+            status.is_final = not status.undos.pending
         case Requested(is_forced=True) if status.request.do == "cancel":
             status.request = replace(status.request, is_forced=True)
         # No later request replaces a cancel, since the function may have begun to clean up.
@@ -548,10 +579,10 @@ def _on_attempt_failed(status: Status, entry: AttemptFailed) -> None:
 
 def _on_ended(status: Status, entry: Ended) -> None:
     shown = status.end
-    if shown is not None and entry.state != "canceled":
-        # Callers have seen the task as canceled, whatever has become of its clean-up.
+    if shown is not None and (shown.state, entry.state) != ("canceled", "canceled"):
+        # Callers have seen the first end, whatever has become of its clean-up.
         entry = replace(shown, error="; ".join(filter(None, (shown.error, entry.error))), is_cleaning_up=False)
-    elif status.request.is_resumable:
+    elif status.request.is_resumable and not status.is_in_saga:
         # After such an end, a node of protocol 3 would take the next start for a retry.
         entry = replace(entry, is_cleaning_up=False)
     status.end = entry
@@ -569,6 +600,10 @@ def _finish(status: Status, entry: Ended) -> None:
     status.call_records.hold = ""
     # A sealed record takes no entries, so that of a failed task stays open for a retry.
     status.is_final = entry.state != "failed" and not status.is_resumable and not entry.has_open_cleanup
+    if status.has_undos:
+        if entry.state == "completed" or entry.discards_undos or status.request.is_forced:
+            status.undos.discard()
+        status.is_final = not status.undos.pending
     status.owner.released = None
     status.retry.is_pending = False
     status.retry.was_resolved = False

@@ -30,6 +30,8 @@ def refusal_of(status: Status, command: Command) -> MeshError | None:
             if status.end is not None and (not status.can_retry or status.end.has_open_cleanup):
                 return TaskOver(status.id, status.state, "signal")
             return None if status.inbox.has_space_for(command) else SignalsFull(status.id, len(status.inbox.queued))
+        case Resolved() | Accepted() | Requested(do="retry") if _is_undone(status):
+            return TaskOver(status.id, status.state, "retry", is_undone=True)
         case Resolved(name=name):
             return _resolve_refusal(status, name)
         case Accepted():
@@ -57,3 +59,7 @@ def _resolve_refusal(status: Status, name: str) -> MeshError | None:
     if name not in uncertain:
         return NotUncertain(status.id, name, uncertain)
     return None
+
+
+def _is_undone(status: Status) -> bool:
+    return status.has_undos and status.is_over and status.state != "completed"

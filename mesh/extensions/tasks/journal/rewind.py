@@ -10,7 +10,7 @@ from collections.abc import Collection
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from mesh.extensions.tasks.journal.entries import ChildCreated, Joined, Sampled, StepCompleted, StepFailed
+from mesh.extensions.tasks.journal.entries import ChildCreated, Joined, Sampled, StepCompleted, StepFailed, UndoRecorded
 from mesh.extensions.tasks.journal.lease_records import FAILED_BLOCK
 
 if TYPE_CHECKING:
@@ -46,7 +46,8 @@ def operations_from(status: Status, step: str) -> list[str]:
     operations = [
         name
         for name, outcome in status.outcomes.items()
-        if (outcome.position >= first or name in inner) and not isinstance(outcome.entry, ChildCreated | Joined)
+        if (outcome.position >= first or name in inner)
+        and not isinstance(outcome.entry, ChildCreated | Joined | UndoRecorded)
     ]
     operations += [
         name for name, position in status.operations.cancel_positions.items() if position >= first or name in inner

@@ -36,6 +36,7 @@ from mesh.extensions.tasks.journal.entries import (
     Submitted,
     TimedOut,
     TimerFired,
+    UndoRecorded,
     is_unnamed,
     shown,
 )
@@ -61,6 +62,7 @@ from mesh.extensions.tasks.journal.timeline import (
     TimelineEntry,
     timeline,
 )
+from mesh.extensions.tasks.journal.undo_records import UndoRecords
 
 KEEP_MS = 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
 FAILED_KEEP_MS = KEEP_MS  # a failed task can be retried while it stays
@@ -112,7 +114,16 @@ class Attempt:
 
 
 OutcomeEntry: TypeAlias = (
-    StepCompleted | StepFailed | Answered | TimedOut | TimerFired | Sampled | ChildCreated | Joined | Received
+    StepCompleted
+    | StepFailed
+    | Answered
+    | TimedOut
+    | TimerFired
+    | Sampled
+    | ChildCreated
+    | Joined
+    | Received
+    | UndoRecorded
 )
 
 
@@ -153,7 +164,7 @@ class Status:
     ``find_question``, ``origin_of``, ``answer_to``, ``awaited_signals``, ``left``, ``sealed_keep_ms``, ``head``,
     ``show``, ``answer_refusal``, ``has_failed``, ``is_repeatable``, ``is_withheld``, ``is_spared``,
     ``has_running_once``, ``lacks_result``, ``has_result``, ``begun``, ``questions``, ``deaths``, ``wishes``,
-    ``can_retry``.
+    ``can_retry``, ``undos``, ``has_undos``, ``is_undoing``, ``is_in_saga``.
     """
 
     id: str
@@ -206,6 +217,7 @@ class Status:
     inbox = _LazyPart(Inbox)
     leases = _LazyPart(LeaseRecords)
     child_records = _LazyPart(ChildRecords)
+    undos = _LazyPart(UndoRecords)
 
     # -- queries -----------------------------------------------------------------------------------------------------
 
@@ -300,17 +312,32 @@ class Status:
 
     @property
     def is_finished(self) -> bool:
-        """Whether the task has ended, and so has its clean-up."""
+        """Whether the task has ended, and so has its function. Its undos may still follow."""
         return self.end is not None and not self.end.is_cleaning_up
 
     @property
     def is_cleaning_up(self) -> bool:
-        """Whether the task was canceled after its start, and has yet to finish."""
-        return self.request.do == "cancel" and self.starts > 0 and not self.is_finished
+        """Whether the task has failed or was canceled, and its function or its undos have yet to finish."""
+        is_ending = self.is_over or (self.request.do == "cancel" and self.starts > 0)
+        return self.is_undoing if self.is_finished else is_ending
+
+    @property
+    def has_undos(self) -> bool:
+        """Whether its function has ever recorded one."""
+        return not self.is_bare and bool(self.undos.recorded)
+
+    @property
+    def is_undoing(self) -> bool:
+        return self.has_undos and self.is_finished and bool(self.undos.pending)
+
+    @property
+    def is_in_saga(self) -> bool:
+        """Whether undos have to wait for the effects of this task: its own, or those of a task above it."""
+        return self.has_undos or self.task.role == "in saga"
 
     @property
     def can_retry(self) -> bool:
-        return self.is_finished and not self.is_final
+        return self.is_finished and not self.is_final and not self.has_undos
 
     @property
     def is_resumable(self) -> bool:
@@ -494,7 +521,7 @@ class Status:
             parent=task.parent,
             is_backing_off=self.owner.is_backing_off,
             is_resumable=self.request.is_resumable or (self.state == "canceled" and not self.is_final),
-            cleanup_state=self.open_state if self.is_over and self.is_cleaning_up else None,
+            cleanup_state=self.open_state if self.is_over and not self.is_finished else None,
             is_forced=self.request.is_forced,
             parked=self.owner.parked,
             is_held=bool(self.call_records.hold),
@@ -514,6 +541,7 @@ class Status:
             has_attached=bool(self.attached),
             held_child=self.child_records.first_held,
             signal=signals[0].name[:HEAD_CHARS_MAX] if signals else "",
+            next_undo=self.undos.pending[-1].name[:HEAD_CHARS_MAX] if self.undos.pending else None,
         )
 
     def show(self, entry: JournalEntry, loaded: JournalEntry) -> None:

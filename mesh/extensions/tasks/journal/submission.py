@@ -17,7 +17,7 @@ from mesh.extensions.agents.parameters import ArgumentsRefused
 from mesh.extensions.agents.records import check_word
 from mesh.extensions.records.wire import Place
 from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import NOTHING, PRIORITIES, Preference, Priority
+from mesh.extensions.tasks.journal.entries import NOTHING, PRIORITIES, Preference, Priority, Role
 from mesh.extensions.tasks.journal.errors import UnfitValue
 from mesh.messaging.content.spans import parent_text
 
@@ -67,6 +67,7 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_exclusive: bool | None = None
     is_made_up: bool = False
     preference: Preference | None = None
+    role: Role = ""
 
 
 class Prepared(NamedTuple):

@@ -37,6 +37,7 @@ from mesh.extensions.tasks.journal.entries import (
     TimerFired,
     TimerStarted,
     TryFailed,
+    UndoEnded,
 )
 
 ENTRIES_MAX = 2000  # a status holds at most this many entries for its timeline, and then drops the older half
@@ -64,6 +65,7 @@ Kind: TypeAlias = Literal[
     "signal",
     "sleep",
     "child",
+    "undo",
     "attempt",
     "command",
     "ended",
@@ -85,7 +87,7 @@ class TimelineEntry:
     - ``node``: the id of the node that owned the task, or "".
     - ``text``: the error or the reason; for "submitted" and an answered question, who did it. For "command", a
       sentence with who gave it.
-    - ``task``: the id of a child.
+    - ``task``: the id of a child, or of an "undo", which appears when it has ended.
     """
 
     kind: Kind
@@ -233,6 +235,10 @@ class _Builder:
             case ChildEnded():
                 outcome = "failed" if entry.state == "unknown" else entry.state
                 self._end(TIMER + entry.id, outcome, entry.at_ms, text=entry.error)
+            case UndoEnded():
+                duration_ms = max(0, entry.at_ms - entry.began_ms)
+                fields = {"outcome": entry.state, "text": entry.error, "task": entry.id, "node": ""}
+                self.add("undo", entry.name, entry.began_ms, duration_ms, **fields)
             case AttemptFailed():
                 self._on_attempt_failed(entry)
             case Ended():

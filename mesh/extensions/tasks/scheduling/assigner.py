@@ -28,6 +28,7 @@ from mesh.extensions.records.wire import CREATED, Header, Row, encode
 from mesh.extensions.tasks.journal.entries import Ended, StateChanged
 from mesh.extensions.tasks.journal.head import ENDED, Head
 from mesh.extensions.tasks.journal.history import History
+from mesh.extensions.tasks.journal.interface import TaskJournal
 from mesh.extensions.tasks.journal.logs import audit_end, log_end
 from mesh.extensions.tasks.journal.spans import task_span
 from mesh.extensions.tasks.journal.status import Status
@@ -46,6 +47,7 @@ from mesh.extensions.tasks.journal.wire import (
 )
 from mesh.extensions.tasks.scheduling.decisions import (
     Assign,
+    Compensate,
     Decision,
     Finish,
     Owner,
@@ -107,6 +109,7 @@ class OpenTask:
     is_owner_lost: bool = False  # the owner has answered that it does not run the task
     cause: str = ""  # what became of its last owner, for the next offer
     is_writing: bool = False  # this node is writing to its record
+    compensation: asyncio.Task[Any] | None = None  # the write that runs its undos, which may take days
     released_at: float = 0.0  # when it was seen to be released or parked
     not_before: float = 0.0  # until then it may have an assignee that this node does not know of
     recheck_ms: int | None = None  # when to evaluate it again
@@ -167,6 +170,10 @@ class OpenTask:
             return None
         return node_id(self.head.owner)
 
+    def stop_compensation(self) -> None:
+        if self.compensation is not None:
+            self.compensation.cancel()
+
     def lose_assignee(self, fate: Owner) -> None:
         """Note that the assignee will not write its start."""
         self.assignee = None
@@ -184,6 +191,7 @@ class Assigner:
         store: TaskStore,
         directory: Directory,
         cancel_children: Callable[[Status, Ended], Coroutine[Any, Any, None]],
+        compensate: Callable[[TaskJournal], Coroutine[Any, Any, None]],
         metrics: TaskMetrics,
     ) -> None:
         self._node = node
@@ -191,6 +199,7 @@ class Assigner:
         self._store = store
         self._directory = directory
         self._cancel_children = cancel_children
+        self._compensate = compensate
         self._metrics = metrics
         self._records = store.records
         self._members = store.records.members
@@ -227,6 +236,8 @@ class Assigner:
         """Stop following records, members and agents."""
         for unsubscribe in self._unsubscribes:
             unsubscribe()
+        for task in self._open.values():
+            task.stop_compensation()
 
     def delayed(self) -> Counter[str]:
         """Return how many of its tasks wait for their start time, by namespace."""
@@ -322,6 +333,8 @@ class Assigner:
             task.is_owner_lost = False
         if head.next_ms != task.head.next_ms or head.parked is not None:
             task.released_at = self._context.clock()
+        if head.is_forced != task.head.is_forced:
+            task.stop_compensation()  # the next one cancels the undo that runs
         task.head = head
         task.is_woken = False
 
@@ -330,6 +343,7 @@ class Assigner:
         if task is None:
             return
         self.queue.discard(key)
+        task.stop_compensation()
         if task.agent is not None and task.agent in self._free:
             self._freed[task.agent] += 1
 
@@ -489,6 +503,8 @@ class Assigner:
                 self._enqueue(key, task, decision.cause, is_ttl_checked=now_ms is not None)
             case Finish():
                 self._start_write(key, task, self._finish(task, decision.entry))
+            case Compensate():
+                self._start_write(key, task, self._run_undos(key, task))
             case Wait():
                 task.recheck_ms = decision.until_ms
                 if task.is_early and decision.until_ms is not None:
@@ -611,6 +627,11 @@ class Assigner:
         task.is_writing = True
         self.queue.discard(key)
         self._context.spawn(write(), "end of a task")
+
+    async def _run_undos(self, key: str, task: OpenTask) -> None:
+        if self._open.get(key) is task:
+            task.compensation = asyncio.current_task()
+            await self._compensate(self._store.journal(task.header))
 
     async def _mark_orphaned(self, header: Header, head: Head) -> None:
         journal = self._store.journal(header)

@@ -61,7 +61,12 @@ class Finish:
     entry: Ended | None
 
 
-Decision: TypeAlias = Wait | Assign | Finish
+@dataclass(frozen=True, slots=True)
+class Compensate:
+    """Run its undos."""
+
+
+Decision: TypeAlias = Wait | Assign | Finish | Compensate
 
 
 def open_head(raw: bytes) -> Head:
@@ -78,6 +83,9 @@ def decide(head: Head, known: Situation) -> Decision:
     owner: Owner = "left" if head.left else known.owner
     if owner == "alive":
         return Wait()
+    if head.cleanup_state is not None and head.request != "cancel":
+        # It has failed, and its owner only waited for a thread. No other node may run the function again.
+        return Finish(Ended("failed", now_ms))
     # Its further steps would be written to a record that members outside of the namespace keep.
     if known.is_exposed:
         return Finish(Ended("failed", now_ms, error=NOW_PRIVATE))
@@ -108,7 +116,13 @@ def _decide_canceled(head: Head, known: Situation, owner: Owner, *, is_poison: b
     deadline_ms = None if head.ended_ms is None else head.ended_ms + CLEANUP_WAIT_MS
     can_run = known.can_run and not known.is_delayed
     has_expired = not can_run and deadline_ms is not None and known.now_ms >= deadline_ms
+    has_undos = head.next_undo is not None
     # The clean-up of a restored task could undo work that has succeeded after the backup.
+    if has_undos and known.is_restored:
+        end = canceled(by, known.now_ms, "its undos did not run, since it may have completed after the backup")
+        return Finish(replace(end, discards_undos=True))
+    if has_undos and (is_poison or not can_run):
+        return Finish(canceled(by, known.now_ms, "no node could run its function, so only its undos clean up"))
     if has_expired or is_poison or known.is_restored:
         return Finish(canceled(by, known.now_ms, "its clean-up did not run: no node could run it"))
     if can_run:
@@ -126,6 +140,8 @@ def _decide_ended(head: Head, known: Situation) -> Decision:
     if not known.is_committed:
         # Callers wait until the end is committed. An owner that is alive does that itself, and a claim would fence it.
         return Wait() if known.owner == "alive" else Finish(None)
+    if head.next_undo is not None:
+        return Compensate()
     seal_ms = head.ended_ms or 0
     if head.state == "failed" or head.is_resumable:
         # A sealed record takes no entries, so the task could not be retried.

@@ -87,6 +87,10 @@ class Reasons:
                 return "it is ready to continue, and waits for a free slot of its agent on its node"
             case "processing" | "scheduled" if status.submission.key_obstacle:
                 return f"a `once` or a child waits until its key is settled: {status.submission.key_obstacle}"
+            case "processing" | "scheduled" if status.undos.obstacle and status.owner.is_backing_off:
+                return status.undos.obstacle
+            case _ if status.is_undoing:
+                return self._why_undoing(status)
             case "processing" if status.is_joining and not status.owner.is_busy:
                 return self._why_joining(status)
             case "waiting_input":
@@ -95,7 +99,7 @@ class Reasons:
             case "scheduled" if status.awaited_signals:
                 names = ", ".join(dict.fromkeys(repr(wait.name) for wait in status.awaited_signals))
                 return f"it waits for the signal {names}"
-            case "failed" if status.onces.late_results and not status.is_final:
+            case "failed" if status.onces.late_results and status.can_retry:
                 names = ", ".join(f"{name!r:.80}" for name in [*status.onces.late_results][:NAMES_SHOWN])
                 return f"the result of {names} came late: `gossamer task retry {status.id}` continues with it"
             case "canceled" if status.call_records.hold:
@@ -117,6 +121,10 @@ class Reasons:
                 return f"it was paused by {head.request_by}" if head.request_by else "it was paused"
             case "canceled" if head.cleanup_state is not None:
                 return "its clean-up is running, or waits for an agent; `gossamer task cancel --force` skips it"
+            case "failed" if head.cleanup_state is not None:
+                return "a thread of it still runs, and the undos wait for that"
+            case "failed" | "canceled" if head.next_undo is not None:
+                return f"it is being undone, by {head.next_undo!r:.80}"
             case _ if head.is_held:
                 return head.left or "it is held, and is being replayed"
             case "processing" if head.held_child:
@@ -140,6 +148,21 @@ class Reasons:
                 cause = "its node was restarted" if head.state == "recovering" else "its node does not answer"
                 return f"{cause}, and {_why_pending(head, offering)}"
         return ""
+
+    def _why_undoing(self, status: Status) -> str:
+        undo = status.undos.pending[-1]
+        if not status.undos.started and status.child_records:
+            return "its undos begin when its children have ended"
+        reason = f"it is being undone, by {undo.name!r:.80} ({undo.id})"
+        lack = self._offering(Kind(undo.namespace, undo.task, None, None)).lack
+        return f"{reason}; {lack}" if lack else reason
+
+    def can_run(self, status: Status) -> bool:
+        """Return whether a reachable node has an agent for a task that has started, and that task is not held."""
+        task = status.task
+        agents = self._offering(Kind(task.namespace, task.name, status.version or "", task.agent)).agents
+        is_reachable = any(self._member_state(agent.node.id) in ("alive", "suspect") for agent in agents)
+        return is_reachable and not status.call_records.hold
 
     def _why_joining(self, status: Status) -> str:
         children = [child.started for child in status.child_records.values() if child.end is None]

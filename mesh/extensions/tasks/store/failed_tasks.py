@@ -68,6 +68,7 @@ class FailedTasks:
             return []
         heads = {header.key: decode_head(header.head) for header in candidates}
         failed = [header for header in candidates if heads[header.key].open_state in ("failed", "canceled")]
+        failed = [header for header in failed if heads[header.key].next_undo is None]
         failed.sort(key=lambda header: heads[header.key].ended_ms or 0, reverse=True)
         size = 0
         for count, header in enumerate(failed):

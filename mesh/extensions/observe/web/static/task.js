@@ -24,7 +24,7 @@ function Commands({ task, action, onSignal }) {
     setAsking(false);
     action.run("task-wish", { id: task.id, want });
   };
-  if (!isOpen) return task.state === "failed" && button("Retry", command("retry"), "primary");
+  if (!isOpen) return task.can_retry && button("Retry", command("retry"), "primary");
   if (isAsking) {
     return html`${button("Yes, cancel it", command("cancel"), "danger")}${button("Keep it", () => setAsking(false))}`;
   }
@@ -125,7 +125,7 @@ function timelineRows(task) {
           ["Began", line.at_ms && moment(line.at_ms)],
           ["Outcome", line.outcome && html`<${Badge} state=${line.outcome} />`],
           ["Node", line.node],
-          ["Child", line.task && taskLink(line.task)],
+          [line.kind === "undo" ? "Task" : "Child", line.task && taskLink(line.task)],
         ]} />
         ${(line.traceback || line.text) && html`<${Value} text=${line.traceback || line.text} />`}`,
     };
@@ -146,6 +146,18 @@ const Children = ({ task }) =>
     ]} />
   <//>`;
 
+const hasTask = (undo) => !["recorded", "discarded"].includes(undo.state);
+
+const Undos = ({ task }) =>
+  html`<${Card} title="Undos" id="undos">
+    <${LongTable} rows=${task.undos} keyOf=${(undo) => undo.id} columns=${[
+      ["State", (undo) => html`<${Badge} state=${undo.state} />`, "tight"],
+      ["Name", (undo) => (hasTask(undo) ? taskLink(undo.id, undo.name) : undo.name)],
+      ["Task", (undo) => undo.task],
+      ["Id", (undo) => hasTask(undo) && html`<code>${undo.id}</code>`, "wide tight"],
+    ]} />
+  <//>`;
+
 function Outcome({ task }) {
   if (task.state === "completed") {
     return html`<${Card} title="Result" id="result"><div class="body"><${Value} text=${task.result} /></div><//>`;
@@ -154,6 +166,7 @@ function Outcome({ task }) {
   return task.error && html`<${Card} title="Error" id="error">
     <div class="body">
       <p class="error">${task.error}</p>
+      ${task.advice && html`<p class="hint">${task.advice}</p>`}
       ${traceback && html`<${Value} text=${traceback} />`}
     </div>
   <//>`;
@@ -176,7 +189,7 @@ function Details({ task, query }) {
     <${Problem} error=${action.error} />
     ${sent && html`<${Notice} tone="good">The signal <bdi>${sent}</bdi> was sent.<//>`}
     ${task.held && html`<${Held} task=${task} />`}
-    ${isOpen && task.reason && !task.held && !task.questions.length && html`<${Notice}>${task.reason}<//>`}
+    ${(isOpen || task.cleaning_up) && task.reason && !task.held && !task.questions.length && html`<${Notice}>${task.reason}<//>`}
     ${task.provisional &&
     html`<${Notice}>Only a minority of the task's keepers has this state. It may change when the others are reached.<//>`}
     <${Card} id="task">
@@ -204,6 +217,7 @@ function Details({ task, query }) {
       <${Card} title="Arguments" id="arguments"><div class="body"><${Value} text=${task.arguments} /></div><//>
       <${Outcome} task=${task} />
     </div>
+    ${task.undos?.length > 0 && task.state !== "completed" && html`<${Undos} task=${task} />`}
     <${Card} title="History" id="history" aside=${tabs}>
       ${isTrace ? html`<${TraceTree} id=${task.id} />` : html`<${Waterfall} rows=${timelineRows(task)} />`}
     <//>
@@ -214,7 +228,7 @@ export function Task({ query }) {
   const [everyMs, setEveryMs] = useState(OPEN_EVERY_MS);
   const task = useLive("task-show", { id: query.id, history: true }, everyMs);
   const { id, state } = task.data ?? {};
-  const isSettled = state ? ENDED.includes(state) : task.error?.isOutage === false; // a search for an unknown key is costly
+  const isSettled = state ? ENDED.includes(state) && !task.data.cleaning_up : task.error?.isOutage === false; // a search for an unknown key is costly
   useEffect(() => setEveryMs(isSettled ? ENDED_EVERY_MS : OPEN_EVERY_MS), [isSettled]);
   useEffect(() => void (id && id !== query.id && location.replace(link("task", { ...query, id }))), [id]); // it was a prefix or a key
   return html`${!task.data && html`<${Heading} title="Task" above=${{ href: link("tasks"), text: "Tasks" }} />`}

@@ -1,0 +1,76 @@
+"""Records an undo for ``ctx.undo``. ``scheduling/compensation`` runs it, if the task then fails or is canceled."""
+
+from __future__ import annotations
+
+from msgspec import Raw
+
+from mesh.base.loggers import escaping_logger
+from mesh.extensions.tasks.execution.attempt import RunningAttempt
+from mesh.extensions.tasks.execution.attempt_parts import Phase
+from mesh.extensions.tasks.execution.children import Children
+from mesh.extensions.tasks.execution.operations import outcome_of
+from mesh.extensions.tasks.execution.replay import Operation
+from mesh.extensions.tasks.journal.entries import UndoAwaited, UndoRecorded
+from mesh.extensions.tasks.journal.status import Outcome
+from mesh.extensions.tasks.journal.submission import Submission
+
+log = escaping_logger("gossamer.tasks")
+
+
+async def record_undo(
+    attempt: RunningAttempt, operation: Operation, children: Children, name: str, submission: Submission
+) -> None:
+    """Return when a majority holds the undo, or replay that. ``submission`` has the fingerprint of its arguments."""
+    status = attempt.status
+    operation.passable_as = "undo"
+    operation.result_type = None
+    is_replay = operation.name in status.outcomes
+    is_recorded = (operation.name, submission.fingerprint) in status.undos.calls
+    # The effect behind it may be about to run, with the arguments of this replay. An earlier run may have had its
+    # effect with the recorded ones, so other arguments add a second undo.
+    is_before_effect = status.operations.frontier == operation.name or operation.parent is not None
+    is_repeated = is_replay and is_before_effect and attempt.phase is Phase.RUNNING
+    if is_replay and not is_recorded and not is_repeated:
+        log.warning(
+            "the task %s keeps its recorded undo %.200r, although a replay gives it other arguments. Take what varies "
+            "between runs from a step, `ctx.now()` or `ctx.uuid()`",
+            status.id,
+            name,
+        )
+
+    async def perform() -> Outcome:
+        if is_replay and is_recorded:
+            # Only a minority may have the entry of the former owner.
+            await attempt.write(operation, None, decision=True)
+            return await outcome_of(attempt, operation)
+        children.require_namespace(submission.namespace)
+        await _wait_for_upgrade(attempt, operation, children)
+        # Of two tasks with one key, one is dropped with all that it has recorded.
+        await attempt.wait_for_key(operation)
+        await attempt.back_off(operation, lambda: not attempt.journal.lacks_majority())
+        await attempt.safe_point(operation)
+        entry = UndoRecorded(
+            operation=operation.name,
+            name=name,
+            id=children.engine.new_id(),
+            task=submission.name,
+            namespace=submission.namespace,
+            stored=Raw(submission.stored),
+            fingerprint=submission.fingerprint,
+            preference=submission.preference,
+            trace=submission.trace,
+        )
+        await attempt.write(operation, entry, decision=True)
+        return await outcome_of(attempt, operation)
+
+    await attempt.deliver(operation, await attempt.outcome(operation, perform, is_repeated=is_repeated))
+
+
+async def _wait_for_upgrade(attempt: RunningAttempt, operation: Operation, children: Children) -> None:
+    """A member of an earlier release would skip the entry, and end the task without its undos."""
+    engine = children.engine
+    if names := engine.older_members():
+        obstacle = f"`ctx.undo` waits for members of an earlier release: upgrade or retire {', '.join(names):.500}"
+        log.warning("in the task %s, %s", attempt.status.id, obstacle)
+        attempt.own.add(UndoAwaited(obstacle))
+        await attempt.back_off(operation, lambda: not engine.older_members())
