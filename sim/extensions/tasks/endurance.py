@@ -17,6 +17,7 @@ from mesh.protocol.stack import StackConfig
 from mesh.protocol.swim import SwimConfig
 from sim.base.errors import NotSimulated
 from sim.base.verdict import Violated
+from sim.extensions.tasks.undo_check import undo_problem
 from sim.module_state import ModuleState
 from sim.node import SimNode
 from sim.running import NotReached
@@ -77,6 +78,9 @@ def survives(
     With ``caller``, or an agent with ``private=True``, the nodes are invited. The namespace of such an agent is
     private, and all nodes are in it.
 
+    A task that calls ``ctx.undo`` is also canceled at each of these moments. Whenever it ends without a result, each of
+    its undos has to complete, and to complete again when it is repeated.
+
     Raises ``AssertionError`` if a result differs, or a replay takes another path. The error names the fault and the
     step.
 
@@ -125,6 +129,8 @@ def survives(
                 # The next attempt may hide this. In a cut or a freeze, code outside of steps may rightly fail.
                 if fault == "kill" and skipped and not outcome.is_uncertain and error not in dict(baseline.errors):
                     raise Violated(f"{case} took another path on replay: it raised {error} before {skipped[0]!r}")
+    for number in range(len(baseline.points)) if baseline.has_undos else ():
+        trial.run("cancel", number)
     if varying:
         # This is no error, since an argument such as a time for a log may rightly vary.
         warnings.warn(
@@ -152,6 +158,7 @@ class _TrialOutcome(NamedTuple):
     skipped: list[str]  # the recorded operations that a replay did not reach
     varying: Sequence[str] = ()  # the calls that got other arguments in a replay
     errors: Sequence[tuple[str, list[str]]] = ()  # as in ``_ContextObserver``
+    has_undos: bool = False  # it or a child has recorded one
 
 
 @dataclass(slots=True)
@@ -161,6 +168,7 @@ class _ContextObserver:
     on_point: Callable[[int], object]
     points: list[str] = field(default_factory=list)
     is_uncertain: bool = False
+    has_undos: bool = False
     called: dict[tuple[int, str], set[str]] = field(default_factory=dict)  # names, by an owner's epoch and node
     replayed: dict[tuple[int, str], list[str]] = field(default_factory=dict)  # those that no checkpoint has followed
     first_arguments: dict[str, list[tuple[Any, bytes]]] = field(default_factory=dict)  # with their digests, by call
@@ -227,6 +235,10 @@ class _ContextObserver:
                 if kind == "checkpoint":
                     for names in self.replayed.values():
                         names.clear()
+                elif kind == "undo":
+                    what = f"undo({arguments[0] if arguments else named['name']!r})"
+                    if STEP.get() is None:
+                        self._compare(what, [*arguments, *named.values()])
                 elif kind not in ("sleep", "receive"):
                     name: Any = named.get("name") if kind in ("ask", "submit") else None
                     if not name:
@@ -250,7 +262,7 @@ class _ContextObserver:
                 setattr(target, kind, wrapped(kind, getattr(target, kind)))
             return target
 
-        options = wrap(context, "step", "once", "ask", "receive", "sleep", "checkpoint", "submit").options
+        options = wrap(context, "step", "once", "ask", "receive", "sleep", "checkpoint", "submit", "undo").options
         setattr(context, "options", lambda **named: wrap(options(**named), "step", "once"))  # noqa: B010
 
     def _compare(self, call: str, arguments: list[Any]) -> None:
@@ -324,10 +336,10 @@ class _Trial:
     signals: Sequence[tuple[str, Any]]
 
     def run(
-        self, fault: Fault | None = None, point: int = -1, watch: Callable[[], None] = lambda: None
+        self, fault: Fault | Literal["cancel"] | None = None, point: int = -1, watch: Callable[[], None] = lambda: None
     ) -> _TrialOutcome:
         """Run the task, and inject ``fault`` into its owner at the point of that number. Each point calls ``watch``."""
-        from mesh import MeshError
+        from mesh import MeshError, TaskOver
         from mesh.extensions.tasks.journal.errors import UnfitValue
 
         victim: list[SimNode] = []
@@ -341,7 +353,11 @@ class _Trial:
 
         async def inject() -> None:
             await reached.wait()
-            await self._inject(world, victim[0], fault)
+            if fault == "cancel":
+                with suppress(TaskOver):
+                    await (await submitted).cancel()
+            else:
+                await self._inject(world, victim[0], fault)
 
         observer = _ContextObserver(on_point)
         with observer.watching(self.agent, self.definition), self._world() as world:
@@ -349,6 +365,7 @@ class _Trial:
             for worker in workers:
                 self._add_agents(worker)
             world.run_for(SETTLE_S)
+            submitted: asyncio.Future[TaskHandle] = world.loop.create_future()
             injecting = world.start(inject())
             submit = submitter.node.submit(self.function, self.arguments, returns=Any)
             try:
@@ -356,12 +373,20 @@ class _Trial:
             except UnfitValue as error:
                 injecting.cancel()
                 return _TrialOutcome("rejected", str(error), [], False, [])
+            submitted.set_result(task)
             following = world.start(self._follow(submitter, task, observer, is_disturbed=fault is not None))
             world.run(self._until_done(task, following), within=self.within + UNANSWERED_S)
             try:
                 result: object = world.run(task.result())
             except MeshError as failed:
                 result = f"{type(failed).__name__}: {task.known.error}"
+            has_undos = observer.has_undos or task.known.has_undos
+            points = [*observer.points]
+            if has_undos:
+                problem = world.run(undo_problem(submitter.node, task.id, self.within), within=2 * self.within)
+                if problem:
+                    moment = f"a {fault} {points[point]}" if fault and point < len(points) else "no fault"
+                    raise Violated(f"{self.definition.name!r} with {moment} is not undone: {problem}")
             injecting.cancel()
             for injected in world.faults:
                 injected.asked = False  # the task may end before a fault has had any effect
@@ -376,7 +401,7 @@ class _Trial:
             # In a cut, both sides may run a step, and pass different results on.
             varying = observer.varying if fault == "kill" else []
             return _TrialOutcome(
-                status.state, result, [*observer.points], observer.is_uncertain, skipped, varying, observer.errors
+                status.state, result, points, observer.is_uncertain, skipped, varying, observer.errors, has_undos
             )
 
     @contextmanager
@@ -457,6 +482,7 @@ class _Trial:
                             with suppress(*ignored):
                                 await task.answer(self.answers[asked], question=event.text)
                         observer.is_uncertain |= task.known.parent is not None and ": Uncertain: " in event.text
+                        observer.has_undos |= task.known.has_undos
                         for id in (child.id for child in task.known.children if child.id not in children):
                             children[id] = asyncio.ensure_future(self._follow_child(submitter, id, observer))
                     status = await task.refresh()
