@@ -123,6 +123,7 @@ nav:
   - Concepts:
       - Joining, NAT and proxies: joining.md
       - Consistency and private records: consistency.md
+      - Undoing a task: sagas.md
       - Replay: replay.md
       - Security: security.md
   - Reference:

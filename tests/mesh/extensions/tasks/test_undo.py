@@ -1,0 +1,243 @@
+"""`ctx.undo`: one example for each rule of `docs/sagas.md`. `test_sagas.py` has the property."""
+
+import asyncio
+import time
+from contextlib import ExitStack
+from itertools import count
+
+import pytest
+
+from gossamer import Agent, Fatal, TaskContext, TaskFailed, TaskOver, UnknownTask
+from gossamer.sim import World, survives
+from tests.mesh import test_older_members
+from tests.test_docs import Reader, blocks
+
+
+class Trips:
+    """The undos run on a node of their own, and write into ``ledger`` like the effects."""
+
+    def __init__(self, world, names=("worker", "bank", "desk")):
+        self.world = world
+        self.worker, self.bank, self.desk = world.spawn(names=list(names))
+        self.agent = Agent("trips")
+        self.ledger = []
+        self.down = set()
+        bank = Agent("bank")
+
+        @bank.task("release", retries=0)
+        async def release(ctx: TaskContext, item: str, seconds: float = 1) -> None:
+            await ctx.step("release", self.book, f"-{item}", seconds)
+
+        self.bank.node.add(bank)
+
+    async def book(self, item, seconds=1):
+        await asyncio.sleep(seconds)
+        if item in self.down:
+            raise ConnectionError(item)
+        self.ledger.append(item)
+
+    def book_in_thread(self, item, seconds):
+        time.sleep(seconds)
+        self.ledger.append(item)
+
+    async def leg(self, ctx, item, seconds=1, undo_s=1):
+        await ctx.undo(item, "release", {"item": item, "seconds": undo_s})
+        await ctx.once(item, self.book, item, seconds)
+
+    def start(self, function, run_s=5, **options):
+        self.agent.task("trip", **options)(function)
+        self.worker.node.add(self.agent)
+        self.world.run_for(1)
+        task = self.world.run(self.desk.node.submit("trip"))
+        self.world.run_for(run_s)
+        return task
+
+    def settle(self, task):
+        self.world.run(task.refresh())
+        self.world.run_until(lambda: task.status.is_over and not task.is_cleaning_up, within=200)
+        return task.state, self.ledger
+
+
+@pytest.fixture
+def trips():
+    with World(seed=1, skip_idle=True) as world:
+        yield Trips(world)
+
+
+def test_a_failed_undo_stops_no_other_and_only_it_can_be_retried(trips):
+    async def trip(ctx: TaskContext):
+        for item in ("flight", "hotel", "pay"):
+            await trips.leg(ctx, item)
+
+    trips.down = {"pay", "-hotel"}
+    task = trips.start(trip, run_s=0)
+    with pytest.raises(TaskFailed) as failed:
+        trips.world.run(task.result())
+    assert task.is_cleaning_up and "retry" not in str(failed.value) and "resolve" not in str(failed.value)
+    for _ in ("during the undos", "after them"):
+        for command in (task.retry(), task.retry(from_step="pay"), task.resolve("pay", run_again=True)):
+            with pytest.raises(TaskOver, match="has undos"):
+                trips.world.run(command)
+        assert trips.settle(task) == ("failed", ["flight", "hotel", "-pay", "-flight"])
+    (undo,) = [line for line in task.status.timeline if (line.kind, line.outcome) == ("undo", "failed")]
+    assert f"retry {undo.task}" in task.status.error
+    trips.down.clear()
+    trips.world.run(trips.desk.node.task(undo.task).retry())
+    trips.world.run_until(lambda: trips.ledger[-1] == "-hotel", within=5)
+
+
+@pytest.mark.parametrize("ship_s", [6, 60])
+def test_a_cancel_in_the_last_once_comes_too_late(trips, ship_s):
+    async def trip(ctx: TaskContext):
+        await trips.leg(ctx, "pay")
+        await ctx.once("ship", trips.book, "ship", ship_s)
+
+    task = trips.start(trip)
+    trips.world.run(task.cancel())
+    assert trips.settle(task) == ("completed", ["pay", "ship"])
+
+
+@pytest.mark.parametrize("worker", ["runs", "kill", "stop"])
+def test_undos_survive_a_checkpoint_and_need_no_agent_of_the_parent_or_its_child(trips, worker):
+    @trips.agent.task("wait")
+    async def wait(ctx: TaskContext):
+        await ctx.receive("never")
+
+    async def trip(ctx: TaskContext):
+        await trips.leg(ctx, "flight")
+        await ctx.checkpoint(1)
+        await (await ctx.submit(wait))
+
+    task = trips.start(trip)
+    if worker != "runs":
+        getattr(trips.worker, worker)()
+    trips.world.run(task.cancel())
+    assert trips.settle(task) == ("canceled", ["flight", "-flight"])
+
+
+@pytest.mark.parametrize("is_undoing", [False, True])
+def test_a_forced_cancel_discards_the_undos(trips, is_undoing):
+    async def trip(ctx: TaskContext):
+        await trips.leg(ctx, "flight")
+        await trips.leg(ctx, "hotel", undo_s=20)
+        await ctx.receive("approved", timeout=0 if is_undoing else None)
+
+    task = trips.start(trip, retries=0)
+    trips.world.run(task.cancel(force=True))
+    trips.world.run_for(30)
+    assert trips.settle(task) == ("failed" if is_undoing else "canceled", ["flight", "hotel"])
+
+
+@pytest.mark.parametrize("end", ["timeout", "cancel"])
+@pytest.mark.parametrize("depth", [0, 1, 2])
+def test_an_undo_waits_for_a_thread_but_the_caller_does_not(trips, end, depth):
+    @trips.agent.task("book")
+    def book(ctx: TaskContext, depth: int):
+        if depth:
+            ctx.submit(book, {"depth": depth - 1}).result()
+        else:
+            ctx.options(timeout=2 if end == "timeout" else None, retries=0).step("a", trips.book_in_thread, "a", 40)
+
+    def trip(ctx: TaskContext):
+        ctx.undo("a", "release", {"item": "a"})
+        book(ctx, depth)
+
+    task = trips.start(trip)
+    if end == "cancel":
+        trips.world.run(task.cancel())
+    with pytest.raises(TaskFailed):
+        trips.world.run(task.result(timeout=15))
+    assert trips.settle(task) == ("failed" if end == "timeout" else "canceled", ["a", "-a"])
+
+
+def test_keep_counts_from_the_end_of_the_undos(trips):
+    async def trip(ctx: TaskContext):
+        await trips.leg(ctx, "flight", undo_s=7200)
+        raise Fatal("no hotel")
+
+    task = trips.start(trip, run_s=7250, keep=100)
+    assert trips.settle(task) == ("failed", ["flight", "-flight"])
+    trips.world.run_for(600)
+    with pytest.raises(UnknownTask):
+        trips.world.run(trips.desk.node.task(task.id).refresh())
+
+
+@pytest.mark.parametrize("child_fails", [True, False])
+def test_the_retry_of_a_parent_does_not_continue_an_undone_child(trips, child_fails):
+    @trips.agent.task("fly", retries=0)
+    async def fly(ctx: TaskContext):
+        await ctx.undo("flight", "release", {"item": "flight"})
+        await ctx.step("flight", trips.book, "flight", 3)
+
+    async def trip(ctx: TaskContext):
+        child = await ctx.submit(fly)
+        await ctx.step("hotel", trips.book, "hotel")
+        await child
+
+    trips.down = {"flight" if child_fails else "hotel"}
+    task = trips.start(trip, retries=0)
+    trips.down.clear()
+    trips.world.run(task.retry())
+    assert trips.settle(task)[0] == "failed"
+    assert sorted(trips.ledger) == ["-flight", "hotel"] and "undone" in task.status.error
+
+
+def test_an_effect_that_is_repeated_with_another_key_gets_another_undo(trips):
+    keys = map(str, count())
+
+    async def trip(ctx: TaskContext):
+        async def book():
+            key = next(keys)
+            await ctx.undo("flight", "release", {"item": key})
+            await trips.book(key)
+            raise ConnectionError
+
+        await ctx.options(retries=1).step("flight", book)
+
+    assert trips.settle(trips.start(trip)) == ("failed", ["0", "1", "-1", "-0"])
+
+
+@pytest.mark.parametrize("remedy", ["upgrade", "retire"])
+def test_an_undo_waits_for_a_member_of_the_previous_release(monkeypatch, remedy):
+    async def trip(ctx: TaskContext):
+        await trips.leg(ctx, "flight")
+
+    test_older_members.previous_release.__wrapped__(monkeypatch)
+    with World(seed=1) as world:
+        trips = Trips(world, ["worker", "old", "desk"])
+        task = trips.start(trip)
+        trips.bank.kill()
+        world.run_for(5)
+        world.run(task.refresh())
+        assert not trips.ledger and "retire old" in task.reason
+        monkeypatch.undo()
+        if remedy == "upgrade":
+            trips.bank.restart()
+        else:
+            trips.desk.node.retire("old")
+        assert trips.settle(task) == ("completed", ["flight"])
+
+
+@pytest.mark.parametrize(("fault", "text"), [("", ""), ("not repeatable", "KeyError"), ("misspelt", "no agent offers")])
+def test_survives_checks_the_undos(fault, text):
+    agent = Agent("trips")
+    booked = set()
+
+    @agent.task("release", retries=0)
+    async def release(ctx: TaskContext):
+        (booked.remove if fault == "not repeatable" else booked.discard)("flight")
+
+    @agent.task("trip")
+    async def trip(ctx: TaskContext):
+        await ctx.undo("flight", "relaese" if fault == "misspelt" else release)
+        await ctx.step("flight", booked.add, "flight")
+        await ctx.sleep(1)
+
+    with pytest.raises(AssertionError, match=text) if fault else ExitStack():
+        assert survives(trip, faults=[] if fault else ["kill"], nodes=2).kills
+
+
+@pytest.mark.posix
+def test_the_guide_runs_as_typed(tmp_path):
+    with ExitStack() as cleanup:
+        Reader(tmp_path, cleanup).follow(blocks("docs/sagas.md"))
