@@ -19,11 +19,12 @@ class DerivedIndex(Protocol):
 class Stale:
     """The state that is derived from a document, and that its changes make out of date."""
 
-    __slots__ = ("defaults", "indexes")
+    __slots__ = ("defaults", "indexes", "warned_tables")
 
     def __init__(self) -> None:
         self.indexes: dict[str, dict[Any, DerivedIndex]] = {}  # of tables, by key and model
         self.defaults: dict[tuple[str, str], None] = {}  # the groups of marks to reconcile, by their first two keys
+        self.warned_tables: set[str] = set()  # the keys of those that have logged a replaced list item
 
     def __reduce__(self) -> tuple[Any, ...]:
         """A copy of a document builds its own indexes, since their databases cannot be copied."""
@@ -32,6 +33,7 @@ class Stale:
     def follow(self, former: Stale, doc: Any, former_doc: Any) -> None:
         """Take over the indexes of ``former_doc``, which ``doc``, the owner of this object, has replaced."""
         self.indexes = former.indexes
+        self.warned_tables = former.warned_tables
         for index in self.all_indexes():
             index.follow(doc, former_doc)
 

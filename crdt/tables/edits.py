@@ -47,13 +47,15 @@ class EditOrigin(NamedTuple):
 class ListAsRead(NamedTuple):
     """A list as it was stored when the program read it. ``names`` are those of its items, if it has any.
 
-    ``sources`` and ``current`` are those of the ``EditOrigin``.
+    ``sources`` and ``current`` are those of the ``EditOrigin``. ``on_replaced`` is called with the name of the items'
+    first field, if an item is replaced by a new one with the same value there.
     """
 
     values: list[Value]
     names: list[Name] | None = None
     sources: Sources | None = None
     current: list[Value] | None = None
+    on_replaced: Callable[[str], None] | None = None
 
 
 def is_same(one: Value, other: Value) -> bool:
@@ -134,6 +136,8 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     item = shape.entries or REGISTER
     # Follow each item through the four versions: new, old, read, now.
     to_old = match_items(item, new, old, read.sources)
+    if read.on_replaced is not None and _has_replaced_item(item, old, new, to_old):
+        read.on_replaced(item.identity)
     to_read = _match_read(item, old, read)
     if read.names is None:
         to_now = match_items(item, read.values, handle.value)
@@ -196,6 +200,14 @@ def match_items(item: Shape, values: list[Value], others: list[Value], sources: 
 
     # A changed item is still the same object. So another one is new, whatever its first field is.
     return _matches(values, others, source, canonical, partial(_field, item.identity if item.is_frozen else "id"))
+
+
+def _has_replaced_item(item: Shape, old: list[Value], new: list[Value], to_old: Matches) -> bool:
+    """Whether an added item has the first field of a removed one, so that the program may mean the same item."""
+    kept = set(to_old.values())
+    removed = {_field(item.identity, value) for index, value in enumerate(old) if index not in kept}
+    removed.discard(None)
+    return any(_field(item.identity, value) in removed for index, value in enumerate(new) if index not in to_old)
 
 
 def _match_stored(item: Shape, values: list[Value], stored: list[Value]) -> Matches:

@@ -175,7 +175,7 @@ class Table(Mapping[str, Record], Generic[Record]):
         is no such record, or if it is deleted before the block ends.
 
         An item that you put into a list is new, unless it equals one that was there or has the same ``id``. Frozen
-        items are matched as in ``save``.
+        items are matched as in ``save``. A table warns once if a new item replaces one with the same first field.
 
         Without asyncio, a node runs nothing else for the first quarter of a second of the block. After that, only the
         writes of other threads wait for its end, in all spaces, unless the block itself waits for the node. For a

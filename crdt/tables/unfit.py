@@ -1,4 +1,4 @@
-"""Reports the stored records that do not fit their model, since queries leave them out."""
+"""Reports where a model and its data do not fit: records that queries leave out, and list items that need an id."""
 
 from __future__ import annotations
 
@@ -40,3 +40,14 @@ class UnfitLog:
                 self._key,
                 reason,
             )
+
+
+def report_replaced_item(key: str, path: tuple[str, ...], first_field: str) -> None:
+    log.warning(
+        "an `edit` of the table %r has replaced an item of %.80r by one with the same %r. That is a new item, so "
+        "concurrent edits of the old one are lost or double it: give the items a field `id`, or change them in "
+        "place",
+        key,
+        ".".join(path),
+        first_field,
+    )

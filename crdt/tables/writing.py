@@ -10,6 +10,7 @@ An edit works with three versions of a value. The program began with ``old`` and
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 from crdt.core.errors import InvalidValue
@@ -22,6 +23,7 @@ from crdt.engine.writer import DocumentWriter
 from crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_object, is_equal, is_same
 from crdt.tables.reading import ABSENT, CHANGED, PARTS, StoredRecord
 from crdt.tables.shape import REGISTER, Shape
+from crdt.tables.unfit import report_replaced_item
 from crdt.types.counter import Counter
 from crdt.types.elements import remove_at
 from crdt.types.handle import HANDLES
@@ -173,11 +175,21 @@ class RecordWriter:
 
     def _list_as_read(self, path: Keys, default: list[Value]) -> ListAsRead:
         values = _value_at(self._read.value, path)
+        sources = self._origin.sources
+        # Only an ``edit`` has sources. All other writes match items by their first field.
+        on_replaced = None if sources is None else partial(self._warn_of_replaced_item, path)
         if type(values) is not list:
-            return ListAsRead(default, sources=self._origin.sources)
+            return ListAsRead(default, sources=sources, on_replaced=on_replaced)
         current = _value_at(self._origin.current, path)
         names = self._read.item_names.get(path)
-        return ListAsRead(values, names, self._origin.sources, current if type(current) is list else None)
+        return ListAsRead(values, names, sources, current if type(current) is list else None, on_replaced)
+
+    def _warn_of_replaced_item(self, path: Keys, first_field: str) -> None:
+        key, _ = self._stored.path
+        if key in self._doc.stale.warned_tables:
+            return
+        self._doc.stale.warned_tables.add(key)
+        report_replaced_item(key, path, first_field)
 
     def _open(self, path: Keys, kind: str, value: Value) -> Any:
         """Return the field's handle, after removing remnants. If it must be created, it begins with ``value``."""

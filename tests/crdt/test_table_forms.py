@@ -236,6 +236,29 @@ def test_in_an_edit_another_object_is_another_item():
     assert sorted(line.unit for line in ann["x"].lines) == ["glass", "pot"]
 
 
+@pytest.mark.parametrize(
+    ("record", "changed", "warnings"),
+    [
+        (Order([Item("tea", 1, "cup")]), lambda line: [replace(line, count=line.count + 1)], 1),
+        (Order([Item("tea", 1, "cup")]), lambda line: [Item("milk", 1, "cup"), replace(line, count=9)], 1),
+        (Order([Item("tea", 1, "cup")]), lambda line: [replace(line)], 0),
+        (Order([Item("tea", 1, "cup")]), lambda line: [replace(line, name=f"more {line.name}")], 0),
+        (Order([Item("tea", 1, "cup")]), lambda line: [line, replace(line, count=line.count + 1)], 0),
+        (FrozenOrder([FrozenItem("tea", 1, "cup")]), lambda line: [replace(line, count=line.count + 1)], 0),
+        (Bill([Line("tea", 1)]), lambda line: [replace(line, count=line.count + 1)], 0),
+        (Bill([Line("tea", 1)]), lambda line: [replace(line, id=line.id + 1)], 0),
+    ],
+)
+def test_a_table_warns_once_if_a_new_item_replaces_one_with_its_first_field(caplog, record, changed, warnings):
+    doc = Document("ann")
+    doc.table("orders", type(record))["x"] = record
+    for _ in range(2):
+        with doc.table("orders", type(record)).edit("x") as order:
+            order.lines[-1:] = changed(order.lines[-1])
+    assert len(caplog.messages) == warnings
+    assert all("'orders'" in message and "`id`" in message for message in caplog.messages)
+
+
 def test_in_an_edit_a_changed_first_field_keeps_the_item():
     ann, bob, merge = apart(Order, Order([Item("tea", 1, "cup")]))
     with ann.edit("x") as order:
