@@ -178,8 +178,9 @@ class Table(Mapping[str, Record], Generic[Record]):
         items are matched as in ``save``. A table warns once if a new item replaces one with the same first field.
 
         Without asyncio, a node runs nothing else for the first quarter of a second of the block. After that, only the
-        writes of other threads wait for its end, in all spaces, unless the block itself waits for the node. For a
-        dialog or a form, use ``save``.
+        writes of other threads wait for its end, in all spaces, unless the block itself waits for the node. An
+        assignment that has waited is applied like ``save``, based on the record at its call, and can raise its
+        ``InvalidValue``. Readers wait only for a ``transaction()``. For a dialog or a form, use ``save``.
         """
         return Edit(self, id)
 

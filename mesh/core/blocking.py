@@ -29,6 +29,7 @@ from crdt.tables.table import Edit
 from crdt.types.handle import Handle
 from mesh.base.blocks import enter_block
 from mesh.base.errors import Closed
+from mesh.core.assignments import with_assignment_merged
 from mesh.core.atomic_blocks import (
     OpenEdit,
     in_turn,
@@ -164,6 +165,8 @@ class Blocking:
                 return self._wrap(result)
             edit.release()
             return self._wrap(self._run(lambda: result))
+        if isinstance(self._live, Table):
+            call = with_assignment_merged(self._live, call)
         if isinstance(self._live, Handle | Table | Space):
             call = partial(_after_edit, self._live, call)
         return self._wrap(in_turn(partial(self._run, call)))
@@ -385,7 +388,7 @@ def _enter_edit(self: Blocking) -> Any:
         if fields := self._live.own_writes_at_stake():
             log.warning(
                 "%r was open for long, and overwrites what other code has meanwhile written to %s: use a Counter, "
-                "or keep the block short",
+                "keep the block short, or put it into a `transaction()`",
                 self._live,
                 ", ".join(fields),
             )

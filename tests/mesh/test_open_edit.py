@@ -4,11 +4,13 @@ import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
+from typing import Annotated
 
 import pytest
 
 from gossamer import Agent, Closed, Node
+from gossamer.crdt import Counter, InvalidValue
 from mesh.core import atomic_blocks
 from tests.mesh.extensions.tasks.support import start
 
@@ -90,6 +92,84 @@ def test_a_write_of_another_thread_waits(node, cards, pool, waiting, write):
     assert cards["a"] == Card(11)
 
 
+@dataclass
+class Product:
+    title: str = "tea"
+    price: int = 5
+    discount: int = 0
+    stock: Annotated[int, Counter] = 10
+    tags: list[str] = field(default_factory=list)
+
+    def __post_init__(self):
+        if self.discount > self.price:
+            raise ValueError("the discount exceeds the price")
+
+
+@pytest.fixture
+def products(node, monkeypatch):
+    monkeypatch.setattr(atomic_blocks, "HOLD_S", 0.0)
+    products = node.table("products", Product)
+    products["a"] = Product()
+    return products
+
+
+@pytest.mark.parametrize(
+    "assign",
+    [
+        lambda table, change: table.__setitem__("a", change(table["a"])),
+        lambda table, change: table.update({"new": Product(), "a": change(table["a"])}),
+        lambda table, change: table.update(records=[("a", change(table["a"]))]),
+        lambda table, change: table.update((id, change(table[id])) for id in ["a"]),
+    ],
+)
+def test_an_assignment_that_has_waited_keeps_the_edit(products, pool, waiting, caplog, assign):
+    def change(product):
+        return replace(product, title="green tea", stock=product.stock - 1, tags=[*product.tags, "renamed"])
+
+    with products.edit("a") as product:
+        assigning = pool.submit(assign, products, change)
+        waiting.wait()
+        product.price = 6
+        product.stock += 5
+        product.tags.append("delivered")
+    assigning.result()
+    assert products["a"] == Product("green tea", 6, 0, 14, ["delivered", "renamed"])
+    assert "overwrites" not in caplog.text
+
+
+def test_an_assignment_that_has_waited_warns_if_it_overwrites_the_edit(products, pool, waiting, caplog):
+    with products.edit("a") as product:
+        assigning = pool.submit(products.update, {"a": Product(price=7)})
+        waiting.wait()
+        product.price = 6
+    assigning.result()
+    assert products["a"].price == 7
+    assert "to price" in caplog.text and "transaction()" in caplog.text
+
+
+def test_an_assignment_that_is_invalid_together_with_the_edit_raises(products, pool, waiting):
+    with products.edit("a") as product:
+        assigning = pool.submit(products.update, {"new": Product(), "a": Product(discount=4)})
+        waiting.wait()
+        product.price = 3
+    with pytest.raises(InvalidValue, match="exceeds"):
+        assigning.result()
+    assert dict(products.items()) == {"a": Product(price=3)}
+
+
+def test_an_assignment_that_has_waited_replaces_what_it_cannot_merge_with(node, products, pool, waiting):
+    products.update({"deleted": Product(), "spoiled": Product()})
+    records = dict.fromkeys(["deleted", "spoiled", "created", "absent"], Product("milk"))
+    with products.edit("a"):
+        assigning = pool.submit(products.update, records)
+        waiting.wait()
+        del products["deleted"]
+        node.map("products").map("spoiled")["price"] = "free"
+        products["created"] = Product(price=9)
+    assigning.result()
+    assert dict(products.items()) == {"a": Product(), **records}
+
+
 def test_short_edits_are_atomic_beside_threads_and_handlers(node, cards, pool, monkeypatch):
     monkeypatch.setattr(atomic_blocks, "HOLD_S", 600.0)
     agent = Agent("voter")
@@ -127,6 +207,7 @@ def test_a_long_edit_that_overwrites_a_handler_warns(node, cards, caplog):
         card.votes = 5
         node.request("desk", "vote")
     assert "cards.edit('a')" in caplog.text and "overwrites" in caplog.text and "to votes" in caplog.text
+    assert "transaction()" in caplog.text
 
 
 def test_an_edit_that_waits_for_a_writer_does_not_deadlock(node, cards, pool, waiting):

@@ -1,0 +1,85 @@
+"""Keeps a thread's assignment of records from undoing the ``edit`` for which it has waited.
+
+Readers do not wait for an edit, so the thread may have read the record before the edit was written. Its assignment is
+therefore applied like ``save``, based on the record at the time of the call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+from crdt import InvalidValue, Table
+from crdt.core.value import Value
+from crdt.tables.edits import is_same
+from crdt.tables.reading import ABSENT
+from mesh.base.callbacks import log
+from mesh.core.atomic_blocks import EditIsOpen
+
+
+def with_assignment_merged(table: Table[Any], call: partial[Any]) -> partial[Any]:
+    """Return ``call``, wrapped in an ``Assignment`` if it assigns records of ``table``."""
+    arguments = (*call.args, *call.keywords.values())
+    if call.func == table.__setitem__:
+        return partial(Assignment(table, call, [arguments]))
+    # An iterator is consumed after the wait, and may read the edit's result. Merging would then count that twice.
+    if call.func == table.update and arguments and not isinstance(arguments[0], Iterator):
+        return partial(Assignment(table, call, arguments[0]))
+    return call
+
+
+class Assignment:
+    """A ``call`` that assigns ``records``. It runs on the loop, and again each time it has raised ``EditIsOpen``."""
+
+    def __init__(self, table: Table[Any], call: Callable[[], None], records: Any) -> None:
+        self._table = table
+        self._call = call
+        self._records = records
+        self._bases: dict[str, Value] | None = None  # the stored records at the first try, if that had to wait
+
+    def __call__(self) -> None:
+        if self._bases is not None:
+            self._merge(self._bases)
+            return
+        try:
+            self._call()
+        except EditIsOpen:
+            self._records = dict(self._records)
+            self._bases = {id: self._table._rows.get(id) for id in self._records}
+            raise
+
+    def _merge(self, bases: dict[str, Value]) -> None:
+        with self._table._doc.bulk():  # raises before any write if the next edit is open already
+            merged = {id: self._save(id, base) for id, base in bases.items()}
+            # Unlike a save, this also creates records, and stores the fields that they lack.
+            self._table.update(merged)
+
+    def _save(self, id: str, base: Value) -> Any:
+        """Save the record if the stored one has changed during the wait. Returns the record to assign."""
+        table = self._table
+        record = self._records[id]
+        now = table._rows.get(id)
+        if base is ABSENT or now is ABSENT or is_same(base, now):
+            return record
+        try:
+            base_record = table._model.record(base)
+            current_record = table._model.record(now)
+        except InvalidValue:
+            return record  # an assignment is the way to repair a record that does not fit
+        table.save(id, record, base=base_record)
+        self._warn_of_overwrites(id, base_record, current_record, record)
+        return table[id]
+
+    def _warn_of_overwrites(self, id: str, base: Any, current: Any, record: Any) -> None:
+        model = self._table._model
+        old, now, new = (model.plain(version, {}) for version in (base, current, record))
+        registers = [key for key in new if model.shape.at(key).kind == "register"]
+        if fields := [key for key in registers if old.get(key) not in (now.get(key), new[key])]:
+            log.warning(
+                "an assignment of %.80r in %r has waited for an `edit`, and overwrites what was meanwhile written to "
+                "%s: use a Counter, or read and assign the record in one `transaction()`",
+                id,
+                self._table,
+                ", ".join(fields),
+            )
