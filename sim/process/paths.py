@@ -1,7 +1,7 @@
 """The functions of ``os`` that take a path. On a host with a disk, they get the path in its own folder.
 
 ``open``, ``pathlib``, ``shutil`` and ``tempfile`` are built on them. A call that changes a file is also a place at
-which a fault may strike, with or without a disk.
+which a fault may strike, if the host has a disk.
 """
 
 from __future__ import annotations

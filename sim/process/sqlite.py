@@ -60,7 +60,7 @@ class _Connection(sqlite3.Connection):
         process = None if scheduler is None else scheduler.process
         if scheduler is None or process is None:
             return self._retry(method, *args)
-        scheduler.before_call("a statement" if args else "the commit")
+        scheduler.before_call("a statement" if args else "the commit", is_sqlite=True)
         is_write = bool(_WRITES.match(args[0])) if args else self._has_writes
         if is_write and self._is_on_disk and process.machine.disk.refusal() is not None:
             raise _full_disk()
@@ -70,7 +70,7 @@ class _Connection(sqlite3.Connection):
         self._has_writes |= is_write or self.total_changes != changes
         if self._has_writes and not self.in_transaction:
             self._has_writes = False
-            scheduler.after_call("the commit")
+            scheduler.after_call("the commit", is_sqlite=True)
             if self._is_on_disk:
                 wait_for_disk(process)
         return result

@@ -364,6 +364,31 @@ def test_a_kill_falls_between_two_commits(project, kind):
     assert any(map(is_halfway, range(60)))
 
 
+@pytest.mark.parametrize("disks", [True, False])
+def test_faults_are_aimed_at_file_calls_only_on_simulated_disks(project, disks):
+    def is_interrupted(seed):
+        unfinished = []
+
+        async def main():
+            while True:
+                await asyncio.sleep(0.5)
+                unfinished.append(seed)
+                with open("draft", "wb", buffering=0) as file:  # noqa: ASYNC230 - no wait may offer another place
+                    file.write(b"text")
+                    file.truncate(2)
+                    os.fsync(file)
+                os.replace("draft", "final")
+                os.remove("final")
+                unfinished.pop()
+
+        with World(seed, disks=disks) as world:
+            world.host("a", main)
+            Nemesis(world, draw_plan(world, 5, ["crash", "kill"])).run(5)
+        return bool(unfinished)
+
+    assert any(map(is_interrupted, range(10))) == disks
+
+
 def test_a_crash_inside_the_lock_of_a_library_leaves_that_lock_free(project):
     def main():
         world.loop.soon(host.kill)
