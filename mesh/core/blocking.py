@@ -55,6 +55,7 @@ log = logging.getLogger("gossamer")
 def begin(node: Any) -> Any:
     """Start ``node`` on a thread of its own, and return its proxy."""
     thread = LoopThread()
+    thread.grace_s = node._config.grace_s
     try:
         thread.run(node.start)
     except BaseException:

@@ -34,13 +34,13 @@ async def job(seconds: float) -> str:
     await asyncio.sleep(seconds)
     return "done"
 
-def new_node():
-    node = Node(listen="127.0.0.1:0", discovery=False, secret="a secret", config=NodeConfig(grace_s=0))
+def new_node(grace_s=0):
+    node = Node(listen="127.0.0.1:0", discovery=False, secret="a secret", config=NodeConfig(grace_s=grace_s))
     node.add(agent)
     return node
 
-def open_node():
-    return ExitStack().enter_context(new_node())
+def open_node(grace_s=0):
+    return ExitStack().enter_context(new_node(grace_s))
 
 def poll(mesh):
     has_begun.release()
@@ -89,6 +89,16 @@ def test_ctrl_c_leaves_time_for_last_writes(tmp_path: Path) -> None:
 
 
 @needs_late_threads
+def test_ctrl_c_leaves_threads_the_longest_grace_of_the_nodes(tmp_path: Path) -> None:
+    assert output_of(tmp_path, f"hasty = open_node()\nstart(open_node(3600), finish)\n{CTRL_C}") == ["done"]
+
+
+def test_the_grace_of_a_closed_node_does_not_delay_ctrl_c(tmp_path: Path) -> None:
+    main = f"with new_node(3600) as closed: pass\nstart(open_node(), poll)\n{CTRL_C}"
+    assert output_of(tmp_path, main) == ["closed"]
+
+
+@needs_late_threads
 def test_a_node_that_is_still_starting_stops_too(tmp_path: Path) -> None:
     main = """
 class Slow(Node):
@@ -98,7 +108,8 @@ class Slow(Node):
         while not program_end._grace_is_over.is_set():
             await asyncio.sleep(0.01)
 
-start(None, lambda _: poll(ExitStack().enter_context(Slow(listen="127.0.0.1:0", discovery=False))))
+config = NodeConfig(grace_s=0)
+start(None, lambda _: poll(ExitStack().enter_context(Slow(listen="127.0.0.1:0", discovery=False, config=config))))
 """
     assert output_of(tmp_path, main + CTRL_C) == ["closed"]
 

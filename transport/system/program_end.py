@@ -4,8 +4,8 @@ Other threads may still use a node after the main thread has ended. So the nodes
 ended too, or is *watching*: it waits in an iterator that ends only with its node, and so would wait for ever. A thread
 in any other wait counts as working, since its result may still come.
 
-After Ctrl-C, the threads get only ``GRACE_S``. That lets them make their last writes, but a thread that runs until its
-node stops cannot keep the program alive.
+After Ctrl-C, the threads get only the longest ``grace_s`` of the running nodes, and at least ``GRACE_S``. That lets
+them make their last writes, but a thread that runs until its node stops cannot keep the program alive.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 POLL_S = 0.1  # Python reports neither the start nor the end of a thread
-GRACE_S = 5.0  # for other threads, after Ctrl-C
+GRACE_S = 5.0  # the least time for other threads, after Ctrl-C
 OWN_PREFIX = "gossamer-loop"  # of the threads that work for a node, and must not keep it running
 INTERRUPTED = "the program was interrupted with Ctrl-C"
 
@@ -74,11 +74,11 @@ def _working_thread() -> threading.Thread | None:
     return None
 
 
-def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool]) -> None:
+def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool], grace_s: Callable[[], float]) -> None:
     """Call ``callback`` once at the end of the program, if it ``is_needed`` when the main thread ends.
 
     After Ctrl-C it is called in any case, because another thread may still be starting a node, and that node would keep
-    the program alive.
+    the program alive. ``grace_s`` returns how long the other threads may then continue.
     """
     once = threading.Lock()
 
@@ -91,7 +91,11 @@ def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool]) 
             if time.monotonic() >= deadline:
                 _grace_is_over.set()
                 if is_needed():
-                    log.warning("%s, so its nodes stop although %r still runs", INTERRUPTED, thread.name)
+                    log.warning(
+                        "%s, so its nodes stop although %r still runs. `NodeConfig(grace_s=...)` gives it more time",
+                        INTERRUPTED,
+                        thread.name,
+                    )
                 break
             thread.join(POLL_S)
         call()
@@ -103,7 +107,7 @@ def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool]) 
         if _working_thread() is None:
             call()
             return
-        deadline = time.monotonic() + GRACE_S if was_interrupted else math.inf
+        deadline = time.monotonic() + max(GRACE_S, grace_s()) if was_interrupted else math.inf
         atexit.register(call)  # Ctrl-C ends Python's wait for threads
         try:
             # The main thread cannot wait here: others may wait for it, and it has yet to end the idle threads of pools.

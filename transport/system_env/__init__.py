@@ -52,6 +52,7 @@ class LoopThread:
     """An event loop in its own thread, for callers that have none."""
 
     _is_closing = False
+    grace_s = 0.0  # how long other threads may still use it after Ctrl-C
 
     def __init__(self) -> None:
         self.farewell: Callable[[], None] | None = None  # called if the program exits while this thread still runs
@@ -339,6 +340,10 @@ def _say_farewell() -> None:
             thread.farewell()
 
 
+def _longest_grace_s() -> float:
+    return max((thread.grace_s for thread in list(_LOOP_THREADS) if thread._thread.is_alive()), default=0.0)
+
+
 def _in_fork() -> Elsewhere:
     return "process"
 
@@ -350,7 +355,11 @@ def _forked() -> None:
         env._websockets.abandon()
 
 
-at_program_end(_say_farewell, is_needed=lambda: any(thread._thread.is_alive() for thread in _LOOP_THREADS))
+at_program_end(
+    _say_farewell,
+    is_needed=lambda: any(thread._thread.is_alive() for thread in _LOOP_THREADS),
+    grace_s=_longest_grace_s,
+)
 at_fork(_forked)
 
 
