@@ -42,6 +42,7 @@ from sim.node import DiskDamage, DiskFate, SimNode
 from sim.process import files, locks, sockets, sqlite  # noqa: F401 - they add their stand-ins
 from sim.process.entry_point import Main, entry_point
 from sim.process.event_loop import WorldLoop
+from sim.process.prometheus import forget_hosted_metrics
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import STAND_INS
 from sim.program import Factory, P, Program, Q, detach_agents, keep_open
@@ -163,6 +164,7 @@ class World(TimeControl, Trouble, Generic[P]):
 
         self._closed = False
         self._gc_was_enabled = False  # before the ``with`` block
+        forget_hosted_metrics()
         REPLACEMENTS.acquire(self._ambient, self.seed.value, STAND_INS, repeats_failure=self.plan.broke is not None)
 
     @property

@@ -9,6 +9,7 @@ import sys
 from functools import cache
 from typing import Any
 
+from sim.process.prometheus import watch_metrics
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, dispatching, stand_in
 
@@ -22,11 +23,12 @@ def adapt_libraries() -> None:
         _replace_loop(uvloop)
 
 
-def adapt_reloaded(module: Any) -> None:
-    """Adapt a library that the calling process has just loaded for itself."""
+def adapt_reloaded(module: Any, of_test: Any) -> None:
+    """Adapt a library that the calling process has just loaded for itself. ``of_test`` is the test's copy, or None."""
     if module.__name__ == "prometheus_client":
         # These measure the real process, so a page of metrics would have another length in each run.
         module.PROCESS_COLLECTOR.collect = module.GC_COLLECTOR.collect = list
+        watch_metrics(module, of_test)
 
 
 @cache

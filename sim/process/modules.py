@@ -106,6 +106,10 @@ class Globals:
             self._log_handlers[logger] = logger.handlers
             logger.handlers = [*logger.handlers]
 
+    def module_of_test(self, name: str) -> ModuleType | None:
+        """During a turn: the test's copy of a module that the process loads anew, if it has one."""
+        return self._modules.get(name)
+
     def _swap(self, *_: object) -> None:
         modules = sys.modules
         environ: Any = os.environ
@@ -170,8 +174,8 @@ def _import(scheduler: Scheduler, original: Function, spec: Any) -> Any:
     is_reloaded = own is not None and own.app is not None and own.app.is_reloaded(spec.name)
     if is_reloaded or not is_of_library(spec.origin or ""):
         module = original(spec)
-        if is_reloaded:
-            adapt_reloaded(module)
+        if own is not None and is_reloaded:
+            adapt_reloaded(module, own.module_of_test(spec.name))
         return module
     with scheduler.loop.outside():
         module = original(spec)

@@ -375,6 +375,37 @@ def test_a_restart_gets_new_registries_or_names_the_remedy(library, tmp_path):
     restart("import installed; installed.register('sales')", reload=["installed"])
 
 
+def test_only_a_read_of_a_hosts_own_metric_warns_and_names_share(tmp_path, caplog):
+    from prometheus_client import REGISTRY
+
+    script = tmp_path / "app.py"
+    script.write_text("""
+import prometheus_client, time
+visits = prometheus_client.Counter("visits", "All visits")
+visits.inc()
+time.sleep(5)
+prometheus_client.REGISTRY.unregister(visits)
+""")
+    with World() as world:
+        world.host("a", script)
+        world.run_for(1)
+        assert REGISTRY.get_sample_value("other_total") is None
+    with World() as world:
+        assert REGISTRY.get_sample_value("visits_total") is None
+        world.host("a", script, share=["prometheus_client"])
+        world.run_for(1)
+        assert REGISTRY.get_sample_value("visits_total") == 1
+        world.run_for(10)
+    assert "share=" not in caplog.text
+
+    with World() as world:
+        world.host("a", script)
+        world.run_for(1)
+    for _ in range(2):
+        assert REGISTRY.get_sample_value("visits_total") is None
+    assert caplog.text.count('share=["prometheus_client"]') == 1
+
+
 def test_python_may_ask_a_subprocess_about_the_system(monkeypatch):
     monkeypatch.setattr(platform, "_uname_cache", None)
     with World() as world:
