@@ -219,24 +219,62 @@ async def test_deleted_keys_free_a_volume_that_another_member_has_filled(
     assert "damaged" not in caplog.text
 
 
+async def stopped_behind_a_snapshot(other: Node, volume: Path, written: dict[str, Photo], caplog) -> Node:
+    """Return a stopped node whose volume ``other`` has filled. What it lacks is no longer in the log of ``other``."""
+    photos = other.table("photos", Photo)
+    async with node_in(volume / "a", config=CONFIG, bootstrap=other.addresses) as full:
+        await other.wait_for_members(2)
+        for id, photo in written.items():
+            photos[id] = photo
+            if int(id) % 50 == 0:
+                await other.space().flush()
+        await until(lambda: "is read-only" in caplog.text)
+    async with asyncio.timeout(NEVER_S):
+        while inside.replica(other.space()).state.bytes >= 1 << 20:  # until what the full node lacks is folded
+            other.register("tick").set(os.urandom(8))  # a fold that is due may wait for the next commit
+            await asyncio.sleep(0.1)
+    caplog.clear()
+    return full
+
+
+class DeletesNeverArrived(Exception):
+    """The expected failure. Any other error, such as a timeout in the set-up, fails the test."""
+
+
+@pytest.mark.slow
+@pytest.mark.xfail(
+    strict=True,
+    raises=DeletesNeverArrived,
+    reason="the snapshot does not fit on the full volume, and the other member makes no smaller one after its deletes",
+)
+async def test_deletes_of_another_member_reach_a_full_node_that_needs_a_snapshot(small_disk, tmp_path, caplog):
+    written = {str(number): Photo(os.urandom(12_000)) for number in range(1500)}
+    kept = {str(number) for number in range(20)}
+    async with node_in(tmp_path / "b") as other:
+        photos = other.table("photos", Photo)
+        full = await stopped_behind_a_snapshot(other, small_disk, written, caplog)
+        async with full:
+            await until(lambda: "is read-only" in caplog.text)
+            held = full.table("photos", Photo)
+            assert kept < set(held) < written.keys()
+            for id in sorted(written.keys() - kept):
+                del photos[id]
+            await other.space().flush()
+            try:
+                await until(lambda: len(held) == len(kept))
+            except TimeoutError:
+                assert len(held) > len(kept) == len(photos)
+                await other.wait_for_members(2)  # the cause is not a lost link
+                raise DeletesNeverArrived from None
+            assert dict(held.items()) == {id: written[id] for id in kept}
+
+
 @pytest.mark.slow
 async def test_deletes_on_a_full_node_make_room_for_the_snapshot_that_it_needs(small_disk, tmp_path, caplog):
     written = {str(number): Photo(os.urandom(12_000)) for number in range(1300)}
     async with node_in(tmp_path / "b") as other:
         photos = other.table("photos", Photo)
-        async with node_in(small_disk / "a", config=CONFIG, bootstrap=other.addresses) as full:
-            await other.wait_for_members(2)
-            for id, photo in written.items():
-                photos[id] = photo
-                if int(id) % 50 == 0:
-                    await other.space().flush()
-            await until(lambda: "is read-only" in caplog.text)
-        async with asyncio.timeout(NEVER_S):
-            while inside.replica(other.space()).state.bytes >= 1 << 20:  # until what the full node lacks is folded
-                other.register("tick").set(os.urandom(8))  # a fold that is due may wait for the next commit
-                await asyncio.sleep(0.1)
-
-        caplog.clear()
+        full = await stopped_behind_a_snapshot(other, small_disk, written, caplog)
         async with full:
             await until(lambda: "is read-only" in caplog.text)
             held = full.table("photos", Photo)
