@@ -1,12 +1,14 @@
 # Everything here sets itself up: `make demo` on a fresh clone is enough.
 # uv is used where it is installed, else python -m venv and pip. PYTHON=… chooses the interpreter (3.11 or later), and VENV=… a
-# folder of its own for it; TESTS=… are the files and options that `make test` gives to pytest.
+# folder of its own for it. TESTS=… are files and options for pytest. CONSTRAINTS= installs the newest versions instead of the pinned ones.
 
 SHELL  := /bin/sh
 VENV   := .venv
 BIN    := $(VENV)/bin
 STAMP  := $(VENV)/.installed
 READY  := $(VENV)/.ready
+FAST   := $(VENV)/.fast-tests
+CONSTRAINTS := constraints.txt
 SERVICES := .venv-services
 WINDOWS := .venv-windows
 PREVIOUS_COMMIT := e917dea
@@ -20,33 +22,52 @@ SUPPORTED := >=3.11,<3.15
 # Where this is set (many containers do) each process compiles everything anew: 0.3 s of a processor for every node.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo quick test test-releases test-services test-windows soak fuzz lint docs bench performance format clean
+.PHONY: help demo test test-all test-releases test-previous test-services test-windows coverage durations constraints
+.PHONY: soak fuzz lint docs bench performance format clean
 .SILENT:
 
 help:
-	echo "make demo    three real nodes on this machine: discover, share, cut, heal, kill, recover"
-	echo "make quick   the tests of the core, with fewer examples; about a minute"
-	echo "make test    all tests but the slowest, TESTS='-m slow' (those that need network namespaces are skipped where there are none)"
-	echo "make test-releases   the programs and data of all releases still work"
-	echo "make test-services   the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"
-	echo "make test-windows    the tests that apply to Windows, under Wine (Linux on x86-64, with micromamba)"
-	echo "make soak    the product held to its figures: overload, cuts, 100 kills; minutes, and root for namespaces"
-	echo "make fuzz    hostile bytes at every door, guided by coverage, for FUZZ_SECONDS=600 (Linux on x86-64: atheris)"
-	echo "make lint    ruff and mypy"
-	echo "make docs    the manual and the API reference, as a site in site/"
-	echo "make bench   measurements, each beside its reference"
-	echo "make performance     writes docs/performance.md from one run; half an hour on an idle Linux machine"
+	echo "make demo           three real nodes on this machine: discovery, a partition, a crash and recovery"
+	echo "make test           the fast tests of every feature, in about three minutes; with TESTS=PATH, all tests there"
+	echo "make test-all       all tests except those marked slow, in about a quarter of an hour"
+	echo "make test-releases  the programs and data of all releases still work"
+	echo "make test-previous  the tests that compare with the previous release, which is installed from the git history"
+	echo "make test-services  the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"
+	echo "make test-windows   the tests that apply to Windows, under Wine (Linux on x86-64, with micromamba)"
+	echo "make coverage       the lines that the fast tests run, or those of TESTS=…, as a table and in htmlcov/"
+	echo "make durations      times all tests, and chooses the fast ones anew"
+	echo "make constraints    pins new dependencies in constraints.txt, with uv; UPGRADE=1 also raises the others"
+	echo "make soak           long tests under overload, partitions and 100 kills; needs root for network namespaces"
+	echo "make fuzz           fuzzes the parsers for FUZZ_SECONDS=600 (Linux on x86-64)"
+	echo "make lint           ruff and mypy"
+	echo "make docs           the manual and the API reference, as a site in site/"
+	echo "make bench          measurements, each beside its reference"
+	echo "make performance    writes docs/performance.md from one run; half an hour on an idle Linux machine"
 
 demo: $(READY)
 	$(BIN)/gossamer demo
 
-CORE := tests/crdt tests/transport tests/mesh/protocol tests/mesh/state tests/mesh/messaging tests/mesh/test_node.py
+PYTEST := pytest --numprocesses auto --dist loadfile
 
-quick: $(STAMP)
-	$(BIN)/python -m pytest --numprocesses auto --dist loadfile --hypothesis-profile few $(CORE) $(TESTS)
+test: $(if $(TESTS),$(STAMP),$(FAST))
+	$(BIN)/python -m $(PYTEST) $(or $(TESTS),--tier fast)
 
-test: $(STAMP)
-	$(BIN)/python -m pytest --numprocesses auto --dist loadfile $(TESTS)
+test-all: $(STAMP)
+	$(BIN)/python -m $(PYTEST) $(TESTS)
+
+durations: $(STAMP)
+	$(BIN)/python -m $(PYTEST) --record-tiers
+
+coverage: $(STAMP)
+	$(BIN)/coverage erase
+	$(BIN)/coverage run -m $(PYTEST) $(or $(TESTS),--tier fast)
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage html --quiet
+	$(BIN)/coverage report
+
+constraints:
+	uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command "make constraints" \
+	  $(if $(UPGRADE),--upgrade) --extra dev --extra docs --extra others pyproject.toml --output-file constraints.txt
 
 test-releases: $(STAMP)
 	$(BIN)/python -m pytest --numprocesses auto -m 'released and not previous' tests/released $(TESTS)
@@ -89,14 +110,14 @@ performance: $(VENV)/.bench
 	$(BIN)/python -m bench.performance
 
 clean:
-	rm -rf .venv* .mypy_cache .ruff_cache .pytest_cache .hypothesis dist site
+	rm -rf .venv* .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage htmlcov dist site
 
-# A stamp is older than pyproject.toml when dependencies changed: then everything is installed again. The demo needs gossamer
-# alone, a third of it all. Where the libraries that our values are compared with, or the fuzzer, have no wheel, their tests
-# are skipped and everything else runs.
-INSTALL = $(shell command -v uv >/dev/null 2>&1 && echo "uv pip install --quiet --python $(BIN)/python" \
-            || echo "$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-input")
-$(READY): pyproject.toml
+# A stamp is older than pyproject.toml or the pins when dependencies have changed, and everything is then installed again. The
+# variables also reach the environment in which gossamer is built. Python compiles the modules that it uses, so pip need not.
+PINNED = $(foreach name,UV_CONSTRAINT UV_BUILD_CONSTRAINT PIP_CONSTRAINT PIP_BUILD_CONSTRAINT,$(CONSTRAINTS:%=$(name)=%))
+INSTALL = $(PINNED) $(shell command -v uv >/dev/null 2>&1 && echo "uv pip install --quiet --python $(BIN)/python" \
+            || echo "$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-input --no-compile")
+$(READY): pyproject.toml $(CONSTRAINTS)
 	echo "make: installing gossamer into $(VENV), once" >&2
 	if command -v uv >/dev/null 2>&1; then \
 	  test -x $(BIN)/python || uv venv --quiet --python "$(or $(PYTHON),$(SUPPORTED))" $(VENV) || exit 1; \
@@ -107,14 +128,19 @@ $(READY): pyproject.toml
 	$(INSTALL) --editable .
 	touch $(READY)
 
+$(FAST): $(READY)
+	echo "make: installing what the fast tests need, once" >&2
+	$(INSTALL) --editable '.[fast-tests]'
+	touch $(FAST)
+
 $(STAMP): $(READY)
-	echo "make: installing what tests and checks need, once" >&2
+	echo "make: installing what all tests and checks need, once" >&2
 	$(INSTALL) --editable '.[dev]'
-	for extra in fuzz others a2a mcp otel yjs; do \
+	for extra in fuzz others; do \
 	  $(INSTALL) --only-binary loro --only-binary pycrdt --only-binary atheris --editable ".[$$extra]" \
 	    || echo "make: the extra '$$extra' has no wheels for this Python; the tests that need it are skipped" >&2; \
 	done
-	touch $(STAMP)
+	touch $(FAST) $(STAMP)
 
 $(VENV)/.adapters: $(STAMP)
 	echo "make: installing the clients of the adapters, once" >&2
@@ -126,8 +152,9 @@ $(VENV)/.docs: $(READY)
 	$(INSTALL) --editable '.[docs]'
 	touch $(VENV)/.docs
 
+# The rivals in the benches may need other versions of some pinned packages.
 $(VENV)/.bench: $(STAMP)
-	$(INSTALL) --editable '.[bench]'
+	$(filter-out $(PINNED),$(INSTALL)) --editable '.[bench]'
 	touch $(VENV)/.bench
 
 $(WINDOWS)/.installed: pyproject.toml .ci/install-windows
@@ -139,5 +166,5 @@ $(PREVIOUS)/.installed:
 	echo "make: installing the previous release into $(PREVIOUS), once" >&2
 	$(PYTHON) -m venv $(PREVIOUS)
 	git archive --prefix=source/ $(PREVIOUS_COMMIT) | tar -x -C $(PREVIOUS)
-	$(PREVIOUS)/bin/pip install --quiet './$(PREVIOUS)/source[a2a,mcp,test]'
+	$(PREVIOUS)/bin/pip install --quiet --no-compile --constraint constraints.txt './$(PREVIOUS)/source[a2a,mcp,test]'
 	touch $@

@@ -16,7 +16,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from crdt.core.blocks import BlockCache
-from tests import inside
+from gossamer.pytest_plugin import REMARKS
+from tests import inside, tiers
 
 # How long an example takes says nothing of what we test. CI tries the same examples each time, so that a failure is the
 # fault of the change it stands at. Elsewhere they are new ones, with `--hypothesis-profile=many` twenty times as many.
@@ -107,6 +108,24 @@ def _open_worlds() -> int:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--small-blocks", action="store_true", help="run every test with the fixture `small_blocks`")
+    parser.addoption("--tier", choices=("fast", "rest"), help="run the tests of `make test`, or all others")
+    parser.addoption("--record-tiers", action="store_true", help="write tests/heavy.txt from the times of this run")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("--tier"):
+        config.pluginmanager.register(tiers.Tier(config.getoption("--tier")))
+    if config.getoption("--record-tiers") and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(tiers.Recorder())
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item):
+    """Many tests cause errors on purpose. So the simulator's remarks are shown only for a failure, or with ``-v``."""
+    report = yield
+    if not report.failed and item.config.option.verbose < 0:
+        report.sections = [(title, text) for title, text in report.sections if title != REMARKS]
+    return report
 
 
 @pytest.fixture
