@@ -65,7 +65,7 @@ CORES = (
       for each in ("timeline", "child_records", "head", "call_records", "rewind", "reducer", "refusals")),
     "mesh/extensions/tasks/journal/inbox.py", "mesh/extensions/tasks/journal/status_parts.py",
     "mesh/extensions/tasks/journal/http_responses.py", "mesh/extensions/tasks/journal/undo_records.py",
-    "mesh/extensions/tasks/journal/advice.py",
+    "mesh/extensions/tasks/journal/advice.py", "mesh/extensions/agents/errors.py", "mesh/base/durations.py",
     "mesh/extensions/tasks/execution/names.py", "mesh/extensions/tasks/execution/child_retry.py",
 
     "mesh/extensions/tasks/scheduling/node_failures.py",

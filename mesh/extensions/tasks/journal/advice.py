@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from shlex import quote
-
 from mesh.extensions.tasks.journal.entries import UndoEnded, shown_names
 from mesh.extensions.tasks.journal.status import Status
 
@@ -36,9 +34,11 @@ def advice_on(status: Status) -> str:
         if names := shown_names(undo.name for id, undo in undos.recorded.items() if undos.state_of(id) == "discarded"):
             notes.append(f"these undos were discarded: {names}")
     elif end.cleaned_up:
-        notes.append(f"its clean-up has run in {end.cleaned_up}, so submit a new task if that has undone its work")
+        notes.append(f"it has cleaned up in {end.cleaned_up}, so submit a new task if that has undone its work")
     if end.has_open_cleanup and status.can_retry:
         once = failed_once(status)
-        command = f"retry {status.id}" if once is None else f"resolve {status.id} {quote(once):.200} --run-again"
-        notes.append(f"`gossamer task {command}` continues its clean-up")
+        if once is None:
+            notes.append(f"`gossamer task retry {status.id}` continues its clean-up")
+        else:
+            notes.append(f"check {once!r:.200}, and continue its clean-up as `gossamer task show {status.id}` suggests")
     return "; ".join(filter(None, notes))
