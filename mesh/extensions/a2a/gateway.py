@@ -74,12 +74,15 @@ class A2AGateway(Endpoint):
 
     def __init__(
         self, node: CoreNode, address: str = "127.0.0.1:0", *, grpc: str | None = None, legacy_cards: bool = True,
-        **options: Any,
+        keep_output: bool = False, **options: Any,
     ) -> None:  # fmt: skip
         """``grpc``: also serve the gRPC binding, at this address.
 
         ``legacy_cards``: add the fields of A2A 0.3 to a card, unless its request names version 1.0. Its clients
         need them, and strict validators of 1.0 refuse them.
+
+        ``keep_output``: keep a task's artifact ``output`` even if it equals the artifact ``result``. By default it is
+        emptied then, so that clients that join all artifacts have the answer once.
         """
         super().__init__(node, address, **options)
         if grpc is not None:
@@ -88,6 +91,7 @@ class A2AGateway(Endpoint):
         self._grpc = grpc
         self.grpc_address = ""
         self._legacy_cards = legacy_cards
+        self._keep_output = keep_output
 
     public = CARDS
     _protocol = "a2a"
@@ -95,7 +99,7 @@ class A2AGateway(Endpoint):
     @asynccontextmanager
     async def _application(self) -> AsyncIterator[App]:
         targets = PushTargets(self._node)
-        tasks = Tasks(self._node)
+        tasks = Tasks(self._node, keep_output=self._keep_output)
         self._handler = handler = Handler(self._node, tasks, targets, self._outbound, self._extended_card)
         context = AgentsExtension.of(self._node).context
         self._former_names = FormerNames(context, SPACE, token_file_of(self._admission.callers))

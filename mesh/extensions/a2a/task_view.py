@@ -1,4 +1,4 @@
-"""Converts the events of a task to the A2A view of it. All gateways produce the same one."""
+"""Converts the events of a task to the A2A view of it. Gateways with equal options produce the same one."""
 
 from __future__ import annotations
 
@@ -56,16 +56,26 @@ class View:
     """Converts each event to A2A updates, and keeps the current A2A task.
 
     An A2A task has one question at a time. If several are open, this shows the oldest, which a message answers.
-    ``result`` is the schema of the task's result.
+    ``result`` is the schema of the task's result. ``keep_output`` is as in ``A2AGateway``.
     """
 
-    def __init__(self, id: str, context_id: str, history: list[Any], result: Schema, *, control: bool = False) -> None:
+    def __init__(
+        self,
+        id: str,
+        context_id: str,
+        history: list[Any],
+        result: Schema,
+        *,
+        control: bool = False,
+        keep_output: bool = False,
+    ) -> None:
         self._fragments = Fragments()
         self._result = result
         self.question = ""  # the name of the last one that was shown
         self.takes_answer = False  # to that one; an executor reports earlier that it asks, and may then continue alone
         self._ids = {"task_id": id, "context_id": context_id}
         self._control = control
+        self._keep_output = keep_output
         self.seq = 0
         self.state = TaskState.TASK_STATE_SUBMITTED
         self._has_begun = False
@@ -284,7 +294,8 @@ class View:
         elif id not in (OUTPUT, RESULT) and not self._output.add_value(id, parts, event.step_try):
             return []
         # Clients join all artifacts, so a result that was streamed would be their answer twice.
-        dropped = [self._replace(OUTPUT, [])] if id == RESULT and self._output.equals(parts) else []
+        was_streamed = id == RESULT and self._output.equals(parts)
+        dropped = [self._replace(OUTPUT, [])] if was_streamed and not self._keep_output else []
         name = next((each.filename for each in parts if each.filename), "")
         new = Artifact(artifact_id=id, name=name or id, parts=map(to_a2a, parts))
         known = next((each for each in self._task.artifacts if each.artifact_id == id), None)

@@ -50,8 +50,9 @@ log = escaping_logger("gossamer.gateway")
 class Tasks:
     """One gateway's access to tasks. Its methods raise A2A errors."""
 
-    def __init__(self, node: CoreNode) -> None:
+    def __init__(self, node: CoreNode, *, keep_output: bool = False) -> None:
         self._node = node
+        self._keep_output = keep_output
 
     async def submit(
         self, info: RequestInfo, offer: Offer, arguments: dict[str, Any], message: Any, context_id: str
@@ -105,7 +106,9 @@ class Tasks:
         If a majority replaces events that were yielded, the next updates lead to the task as the majority has it.
         """
         result = await NodeAccess(self._node, task.known.task.namespace).result_schema(task)
-        new_view = partial(View, task.id, context_of(task), history_of(task), result, control=control)
+        new_view = partial(
+            View, task.id, context_of(task), history_of(task), result, control=control, keep_output=self._keep_output
+        )
         view = new_view()
         shown = None
         first = task.known.seq if after is None else min(after, task.known.seq)

@@ -43,6 +43,7 @@ class Gateways:
     hosts: tuple[str, ...] = ()
     public_url: str | None = None
     proxies: tuple[str, ...] = ()
+    keep_output: bool = False
 
     @classmethod
     def read(cls, given: Mapping[str, Any]) -> Gateways:
@@ -88,6 +89,10 @@ def prepare(
     Returns a function that opens them for a node, and yields their URLs by kind. Raises ``ControlError``.
     """
     kinds = {kind: load_gateway(kind) for kind in entry_points("gateway") if getattr(options, kind) is not None}
+    if options.keep_output:
+        if "a2a" not in kinds:
+            raise Misused("--keep-output is for an A2A gateway", "add --a2a HOST:PORT")
+        kinds["a2a"] = partial(kinds["a2a"], keep_output=True)
     if not kinds and options != Gateways():
         raise Misused("these options are for a gateway", "add --a2a HOST:PORT or --mcp HOST:PORT")
     tls = options.tls

@@ -67,6 +67,10 @@ class GatewayPlugin(Plugin):
             "--proxy", "proxies", metavar="NETWORK", multiple=True,
             help="Trust the X-Forwarded headers of this IP address or network, besides loopback. May be repeated.",
         ),
+        _detail(
+            "--keep-output", is_flag=True, servers=("a2a",),
+            help="Keep the artifact 'output' of an A2A task even if it equals the result.",
+        ),
     )  # fmt: skip
 
     def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:

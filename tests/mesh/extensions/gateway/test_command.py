@@ -16,10 +16,10 @@ import pytest
 pytest.importorskip("a2a", reason="needs gossamer[a2a]")
 
 import httpx
-from a2a.client import create_client
+from a2a.client import ClientConfig, create_client
 
 from mesh.control.errors import Misused
-from mesh.extensions.gateway.cli.endpoints import Gateways
+from mesh.extensions.gateway.cli.endpoints import Gateways, prepare
 from mesh.extensions.gateway.cli.member import main
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.test_up import gossamer, home
@@ -28,7 +28,7 @@ from tests.mesh.extensions.a2a.test_a2a import answers, message
 __all__ = ["home"]
 
 AGENT = '''
-from mesh import Agent
+from mesh import Agent, TaskContext
 
 agent = Agent("worker")
 
@@ -36,6 +36,11 @@ agent = Agent("worker")
 async def translate(text: str) -> str:
     """Translate a text."""
     return f"{text} in en"
+
+@agent.task("echo")
+async def echo(ctx: TaskContext, text: str) -> str:
+    ctx.emit(text)
+    return text
 '''
 
 
@@ -83,9 +88,27 @@ async def test_a_gateway_joins_as_the_node_beside_it_did(home: dict[str, str], t
         assert ready["id"] == ids[0]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["option", "variable", "file"])
+async def test_keep_output_is_a_setting(home: dict[str, str], tmp_path: Path, source: str) -> None:
+    program, config = tmp_path / "worker.py", tmp_path / "node.toml"
+    program.write_text(AGENT)
+    config.write_text("[gateway]\nkeep_output = true\n")
+    variables = {"GOSSAMER_KEEP_OUTPUT": "true"} if source == "variable" else {}
+    options = {"option": ["--keep-output"], "variable": [], "file": ["--config", str(config)]}[source]
+    local = ("--listen", "127.0.0.1:0", "--no-discovery", "--a2a", "127.0.0.1:0")
+    with running(home | variables, "run", str(program), "ann", *local, *options) as ready:
+        client_config = ClientConfig(streaming=False, httpx_client=httpx.AsyncClient(timeout=NEVER_S))
+        async with await create_client(ready["a2a"], client_config) as client:
+            (task,) = await answers(client, message("tea", skill="echo"))
+    assert {artifact.name: artifact.parts[0].text for artifact in task.artifacts} == {"output": "tea", "result": "tea"}
+
+
 def test_what_a_gateway_cannot_do_is_said_at_once(tmp_path: Path) -> None:
     with pytest.raises(Misused, match="no gateway"):
         main({}, None, as_json=False)
+    with pytest.raises(Misused, match="for an A2A gateway"):
+        prepare(Gateways(keep_output=True))
     with pytest.raises(Misused, match="--tls-cert"):
         _ = Gateways(a2a="127.0.0.1:0", client_ca=tmp_path / "ca.pem").tls
     for provider in ("login.example.com", "http://login.example.com"):  # whose keys anyone on the way could replace
