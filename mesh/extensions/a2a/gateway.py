@@ -65,7 +65,7 @@ class A2AGateway(Endpoint):
     - A message that is sent again begins no second task, until the client has used the id of the first.
     - ``InternalError`` with the cause ``NO_AGENT`` means that nothing was sent, so the client may try again.
     - A capability that streams appears as a task that ends with its connection and is not listed. ``GetTask`` has up to
-      128 KiB of its output, for the last 100 streams of a node.
+      128 KiB of its output, for the last 100 streams of a node. ``SubscribeToTask`` follows it from any gateway.
     - When a task runs again after a failure, an update without ``append`` replaces its artifact ``output``.
     - An answer is read by the ``returns=`` of its question. Late answers are refused for the first 500 questions.
     - ``ListTasks`` searches the newest 20,000 tasks and 20,000 open ones, and lacks those that only unreachable members

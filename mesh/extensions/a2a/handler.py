@@ -213,7 +213,9 @@ class Handler(RequestHandler):
         """Return the durable task that a request names."""
         if id.startswith(PREFIX):
             await self._streams.task(info_of(context).access.scope, id)
-            raise UnsupportedOperationError(f"the task {id} is the stream of a capability: only get it, or cancel it")
+            raise UnsupportedOperationError(
+                f"the task {id} is the stream of a capability: only get, follow or cancel it"
+            )
         task = await self._tasks.named(info_of(context), id)
         context.state[TASK] = task.id
         return task
@@ -243,8 +245,14 @@ class Handler(RequestHandler):
         """Yield the current task, then its updates until it ends.
 
         With the extension and a ``seq`` in the header ``Last-Event-ID``, start from the task as it was at that event.
-        This also works for a task that has ended.
+        This also works for a task that has ended, but not for the stream of a capability.
         """
+        if params.id.startswith(PREFIX):
+            streamed = self._streams.follow(info_of(context).access.scope, params.id)
+            async with aclosing(self._each_until_stopped(context, streamed)) as events:
+                async for event in events:
+                    yield event
+            return
         task = await self._named(context, params.id)
         control = CONTROL in context.requested_extensions
         last = context.state["headers"].get("last-event-id", "") if control else ""

@@ -98,8 +98,8 @@ async def test_keep_output_is_a_setting(home: dict[str, str], tmp_path: Path, so
     options = {"option": ["--keep-output"], "variable": [], "file": ["--config", str(config)]}[source]
     local = ("--listen", "127.0.0.1:0", "--no-discovery", "--a2a", "127.0.0.1:0")
     with running(home | variables, "run", str(program), "ann", *local, *options) as ready:
-        client_config = ClientConfig(streaming=False, httpx_client=httpx.AsyncClient(timeout=NEVER_S))
-        async with await create_client(ready["a2a"], client_config) as client:
+        async with httpx.AsyncClient(timeout=NEVER_S) as http:
+            client = await create_client(ready["a2a"], ClientConfig(streaming=False, httpx_client=http))
             (task,) = await answers(client, message("tea", skill="echo"))
     assert {artifact.name: artifact.parts[0].text for artifact in task.artifacts} == {"output": "tea", "result": "tea"}
 
