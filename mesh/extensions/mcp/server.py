@@ -35,6 +35,7 @@ from mesh.extensions.mcp.content import (
     to_result,
 )
 from mesh.extensions.mcp.names import Target, ToolNames
+from mesh.extensions.mcp.progress import Progress
 from mesh.extensions.mcp.task_tools import Result, TaskCall, answer_tool
 from mesh.extensions.mcp.tool_access import NodeToolAccess, ToolAccess
 
@@ -76,9 +77,10 @@ class ToolServer:
         return types.ListToolsResult(tools=[*tools, answer_tool(names.answer)] if has_tasks else tools)
 
     async def _call(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
+        progress = Progress(ctx.session)
         try:
-            with tool_span(params.name, ctx.meta):
-                return await self._run(ctx, params)
+            with tool_span(params.name, ctx.meta), progress.heartbeat():
+                return await self._run(ctx, params, progress)
         except Stopped as stopped:
             return failure(stopped.of_call)
         except MCPError:
@@ -86,15 +88,16 @@ class ToolServer:
         except Exception as failed:  # noqa: BLE001 - whatever the node or an agent raises is for the model to read
             return failure(reason(failed))
 
-    async def _run(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
+    async def _run(self, ctx: Any, params: types.CallToolRequestParams, progress: Progress) -> Result:
         access = self._access(ctx.request)
         given = params.arguments or {}
         if params.request_state is not None:
-            return await TaskCall(ctx, access, self._stopping).resume(params.request_state, params.input_responses)
+            call = TaskCall(ctx, access, self._stopping, progress)
+            return await call.resume(params.request_state, params.input_responses)
         offers = await access.offers()
         names = ToolNames(offers)
         if names.is_answer(params.name):
-            return await TaskCall(ctx, access, self._stopping, names.answer).answer(given)
+            return await TaskCall(ctx, access, self._stopping, progress, names.answer).answer(given)
         target = names.find(params.name)
         if target is not None and target.agent:
             access = access.for_agent(target.agent)
@@ -106,10 +109,10 @@ class ToolServer:
         arguments = from_arguments(given, offer.arguments, is_imported=offer.is_imported)
         check_size(arguments, "the arguments")
         if offer.is_task:
-            return await TaskCall(ctx, access, self._stopping, names.answer).run(offer, arguments)
+            return await TaskCall(ctx, access, self._stopping, progress, names.answer).run(offer, arguments)
         async with self._stopping.limit():
             if offer.streams:
-                value = await _collect(ctx, access, offer, arguments)
+                value = await _collect(progress, access, offer, arguments)
             else:
                 value = with_parts(*await access.call(offer, arguments), offer.result)
         # Checking a large result against its schema takes seconds.
@@ -149,16 +152,17 @@ class ToolServer:
             await self.server.run(read, write, options)
 
 
-async def _collect(ctx: Any, access: ToolAccess, offer: Offer, arguments: Any) -> list[Any]:
+async def _collect(progress: Progress, access: ToolAccess, offer: Offer, arguments: Any) -> list[Any]:
     """Collect the items of a stream, and report each as progress when it arrives. They count as one result."""
     items: list[Any] = []
     size = 0
+    progress.blank = ""  # clients join the messages of a stream, so each must be a text
     async with aclosing(access.stream(offer, arguments)) as stream:
         async for item in stream:
             size += len(pack(item.value, "an item"))
             check_bytes(size, "the items of the stream")
             items.append(with_parts(*item, offer.result))
-            await ctx.session.report_progress(len(items), None, as_progress(items[-1]))
+            await progress.report(len(items), as_progress(items[-1]))
     return items
 
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
@@ -24,7 +23,6 @@ from mesh.extensions.gateway.base.schemas import for_clients
 from mesh.extensions.gateway.base.stopping import Stopped, Stopping
 from mesh.extensions.gateway.base.values import check_size, is_file, is_raw, parts_in, result_refusal
 from mesh.extensions.mcp.content import (
-    MESSAGE_CHARS_MAX,
     as_progress,
     as_text,
     failure,
@@ -35,6 +33,7 @@ from mesh.extensions.mcp.content import (
 )
 from mesh.extensions.mcp.forms import FIELD, Form, form_for
 from mesh.extensions.mcp.names import ANSWER, ToolNames
+from mesh.extensions.mcp.progress import Progress
 from mesh.extensions.mcp.tool_access import Question, ToolAccess
 from mesh.extensions.tasks.journal.entries import StepTry
 from mesh.extensions.tasks.journal.errors import UnknownTask
@@ -47,8 +46,6 @@ CANCEL_MAX_S = 3600.0  # for all attempts; a longer outage has an operator
 CANCELS_MAX = 1000  # that are repeated at a time; further ones are given up after ``CANCEL_S``
 REFUSALS = frozenset({"TaskOver", "UnknownTask", "AccessDenied"})  # by name, as the control socket reports them
 ENDED = frozenset({"completed", "failed", "canceled", "rejected"})
-RISE = 1e-6  # progress has to rise with each report, also where only the text is new
-HEARTBEAT_S = 5.0  # progress is reported at least this often: clients give up on a silent call, many after 60 s
 ROUNDS_MAX = 8  # forms in one call of a client that repeats it for each; the official ones give up after 10
 
 Result: TypeAlias = types.CallToolResult | types.InputRequiredResult
@@ -126,12 +123,14 @@ class TaskCall:
     ctx: Any
     access: ToolAccess
     stopping: Stopping
+    progress: Progress
     tool: str = ANSWER
     _id: str = ""
     _after: int = 0
     _rounds: int = 0
-    _progress: float = 0.0
-    _sending: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    def __post_init__(self) -> None:
+        self.progress.total = 1.0
 
     async def run(self, offer: Offer, arguments: Any) -> Result:
         """Submit a task, and wait for its result or its question."""
@@ -233,7 +232,7 @@ class TaskCall:
         last: Event | None = None
         files = _Files()
         # All events are read, for the files of earlier calls.
-        async with self._heartbeat(), aclosing(self.access.events(self._id)) as events:
+        async with aclosing(self.access.events(self._id)) as events:
             async for event in events:
                 if last is not None and event.seq <= last.seq:  # a majority has replaced what came before
                     files = _Files()
@@ -266,32 +265,12 @@ class TaskCall:
         return ended
 
     async def _report(self, progress: float, text: str) -> None:
-        if text or progress > self._progress:
-            await self._send_progress(progress, text)
-
-    async def _send_progress(self, progress: float, text: str) -> None:
-        async with self._sending:  # the heartbeat must not overtake a report
-            self._progress = max(progress, self._progress + RISE)
-            await self.ctx.session.report_progress(self._progress, 1.0, text[:MESSAGE_CHARS_MAX] or None)
-
-    @asynccontextmanager
-    async def _heartbeat(self) -> AsyncIterator[None]:
-        """Report progress during the block, also while a long step or a wait has no events."""
-
-        async def beat() -> None:
-            with suppress(anyio.ClosedResourceError, anyio.BrokenResourceError):  # the SDK then cancels the call
-                while True:
-                    await asyncio.sleep(HEARTBEAT_S)
-                    await self._send_progress(0.0, "")
-
-        beating = start_later(beat(), "progress of a task")
-        try:
-            yield
-        finally:
-            beating.cancel()
+        if text or progress > self.progress.value:
+            await self.progress.report(progress, text)
 
     async def _cancel(self) -> None:
         """Cancel the task. After ``CANCEL_S`` the request ends, and the attempts continue in the background."""
+        self.progress.stop_heartbeat()  # the client has forgotten its token
         background = self.stopping.background
         limit_s = CANCEL_MAX_S if len(background) < CANCELS_MAX else CANCEL_S
         background.add(work := start_later(_cancel(self.access, self._id, self.stopping, limit_s), "cancel a task"))

@@ -28,6 +28,7 @@ from mesh.extensions.a2a.task_view import apply_event
 from mesh.extensions.a2a.tasks import Tasks
 from mesh.extensions.gateway.base.stopping import Stopping
 from mesh.extensions.http.callers import Caller
+from mesh.extensions.mcp.progress import Progress
 from mesh.extensions.mcp.task_tools import TaskCall
 from mesh.extensions.mcp.tool_access import NodeToolAccess
 from sim import SimNode, World
@@ -104,7 +105,9 @@ def test_clients_get_only_the_end_that_lasts(
     async def begin() -> list[asyncio.Task[Any]]:
         (targets := PushTargets(here.node)).put(task.id, TaskPushNotificationConfig(url="http://127.0.0.1"), 0)
         push = Push(here.node, tasks, targets, SimpleNamespace(client=lambda _: AsyncMock()))
-        call = TaskCall(AsyncMock(), NodeToolAccess(here.node), Stopping()).answer({"task": task.id, "wait": True})
+        call = TaskCall(AsyncMock(), NodeToolAccess(here.node), Stopping(), Progress(AsyncMock())).answer(
+            {"task": task.id, "wait": True}
+        )
         return [*map(asyncio.create_task, (push.run(), stream(), call))]
 
     monkeypatch.setattr(Push, "_send", send)
@@ -152,7 +155,9 @@ async def ended_with(**event: Any) -> Any:
         yield SimpleNamespace(seq=1, question=None, is_parts=False, text="why", value="result", **event)
 
     access = SimpleNamespace(events=events, submit=AsyncMock(return_value="id"))
-    return await TaskCall(AsyncMock(), access, Stopping()).run(SimpleNamespace(name="sign", result={}), {})
+    return await TaskCall(AsyncMock(), access, Stopping(), Progress(AsyncMock())).run(
+        SimpleNamespace(name="sign", result={}), {}
+    )
 
 
 async def test_a_provisional_end_from_the_control_socket_is_no_result() -> None:
@@ -176,7 +181,7 @@ def test_a_cancelled_call_cancels_its_task_when_the_keepers_are_back(world: Worl
     task, stopping = submit(world, here, "buy"), Stopping()
 
     async def begin() -> list[asyncio.Task[Any]]:
-        call = TaskCall(AsyncMock(), NodeToolAccess(here.node), stopping)
+        call = TaskCall(AsyncMock(), NodeToolAccess(here.node), stopping, Progress(AsyncMock()))
         return [asyncio.create_task(call.answer({"task": task.id, "wait": True}))]
 
     [calling] = world.run_in(here, begin())

@@ -251,8 +251,10 @@ def test_other_types_have_no_form(returns: Any) -> None:
     assert form_for(answer_schema(returns)) is None
 
 
-async def test_a_long_step_sends_rising_progress(monkeypatch) -> None:
-    monkeypatch.setattr("mesh.extensions.mcp.task_tools.HEARTBEAT_S", 0.01)
+@pytest.mark.parametrize("mode", ["auto", "legacy"])
+@pytest.mark.parametrize("tool", ["think", "call", "stream"])
+async def test_every_long_call_sends_rising_progress(monkeypatch, tool: str, mode: str) -> None:
+    monkeypatch.setattr("mesh.extensions.mcp.progress.HEARTBEAT_S", 0.01)
     agent, reports = Agent("thinker"), list[float]()
 
     @agent.task("think")
@@ -260,11 +262,23 @@ async def test_a_long_step_sends_rising_progress(monkeypatch) -> None:
         await ctx.step("wait", eventually, lambda: len(reports) >= 10)
         return "done"
 
+    @agent.capability("call")
+    async def call() -> str:
+        await eventually(lambda: len(reports) >= 10)
+        return "done"
+
+    @agent.capability("stream")
+    async def stream() -> AsyncIterator[str]:
+        yield "begun"
+        await eventually(lambda: len(reports) >= 10)
+        yield "done"
+
     async def on_progress(progress: float, total: float | None, message: str | None) -> None:
         reports.append(progress)
 
-    async with two_nodes(agent) as (_, node), MCPGateway(node) as gateway, Client(gateway.url) as client:
-        assert text(await client.call_tool("think", progress_callback=on_progress)) == "done"
+    async with two_nodes(agent) as (_, node), MCPGateway(node) as gateway, Client(gateway.url, mode=mode) as client:
+        result = await client.call_tool(tool, progress_callback=on_progress)
+    assert not result.is_error and "done" in str(result.content)
     assert reports == sorted(set(reports))
 
 
