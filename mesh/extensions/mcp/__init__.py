@@ -18,4 +18,6 @@ MANIFEST = Manifest(
         ),
     ),
     entry_points={"gateway": "server:MCPGateway"},
+    reader_requests=("mesh/mcp-cancel",),  # only a member that knows the session id can name a call
+    long_polls=("mesh/mcp-cancel",),
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from importlib.metadata import PackageNotFoundError, version
 from typing import Any, cast
 
@@ -36,6 +36,7 @@ from mesh.extensions.mcp.content import (
 )
 from mesh.extensions.mcp.names import Target, ToolNames
 from mesh.extensions.mcp.progress import Progress
+from mesh.extensions.mcp.sessions import OpenCalls, Sessions
 from mesh.extensions.mcp.task_tools import Result, TaskCall, answer_tool
 from mesh.extensions.mcp.tool_access import NodeToolAccess, ToolAccess
 
@@ -49,10 +50,14 @@ Opened = Callable[[Any], ToolAccess]  # takes the HTTP request of a call, or Non
 
 
 class ToolServer:
-    """The MCP server that lists and runs the tools. ``access`` returns a caller's view of the mesh."""
+    """The MCP server that lists and runs the tools. ``access`` returns a caller's view of the mesh.
 
-    def __init__(self, access: Opened, *, name: str) -> None:
+    ``calls`` is needed over HTTP. On stdio, the SDK cancels calls itself.
+    """
+
+    def __init__(self, access: Opened, *, name: str, calls: OpenCalls | None = None) -> None:
         self._access = access
+        self._calls = calls
         self._stopping = Stopping()
         self._listeners: set[ListenHandler] = set()
         self.server = Server(
@@ -78,8 +83,9 @@ class ToolServer:
 
     async def _call(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
         progress = Progress(ctx.session)
+        cancellable = self._calls.cancellable(ctx.request.scope, ctx.request_id) if self._calls else nullcontext()
         try:
-            with tool_span(params.name, ctx.meta), progress.heartbeat():
+            with cancellable, tool_span(params.name, ctx.meta), progress.heartbeat():
                 return await self._run(ctx, params, progress)
         except Stopped as stopped:
             return failure(stopped.of_call)
@@ -222,11 +228,14 @@ class MCPGateway(Endpoint):
 
     @asynccontextmanager
     async def _application(self) -> AsyncIterator[App]:
-        self._tools = ToolServer(self._access, name=f"gossamer {self._node.mesh_name}")
-        # Without sessions, any gateway behind a balancer can answer any request.
-        yield self._tools.server.streamable_http_app(
+        calls = OpenCalls.of(self._node)
+        self._tools = ToolServer(self._access, name=f"gossamer {self._node.mesh_name}", calls=calls)
+        # Without stored sessions, any gateway behind a balancer can answer any request.
+        app = self._tools.server.streamable_http_app(
             stateless_http=True, transport_security=GUARDED, max_request_body_size=self._admission.limits.body_bytes_max
         )
+        app.add_middleware(Sessions, calls)
+        yield app
 
     def _before_close(self) -> None:
         self._tools.close()

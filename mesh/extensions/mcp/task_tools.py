@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
@@ -137,7 +138,8 @@ class TaskCall:
         with anyio.CancelScope(shield=True):  # without its id, the task of a cancelled call could not be canceled
             self._id = await self.access.submit(offer, arguments)
         log.info("the call of %r is the task %s", offer.name, self._id)
-        return await self._wait(offer.result)
+        async with self._cancel_with_call():
+            return await self._wait(offer.result)
 
     async def answer(self, arguments: dict[str, Any]) -> Result:
         """Answer a question of a task, and wait for its result or its next question."""
@@ -147,6 +149,10 @@ class TaskCall:
         check_size(given.answer, "the answer")
         self._id = given.task
         self._after = given.after or 0
+        async with self._cancel_with_call():
+            return await self._answer(given)
+
+    async def _answer(self, given: Answer) -> Result:
         result, questions = await self._look_up()
         if not given.wait:
             question = given.question
@@ -188,6 +194,10 @@ class TaskCall:
         self._id = last.task
         self._after = last.after
         self._rounds = last.number
+        async with self._cancel_with_call():
+            return await self._resume(last, responses)
+
+    async def _resume(self, last: Round, responses: Any) -> Result:
         try:
             self.tool = ToolNames(await self.access.offers()).answer
             result, questions = await self._look_up()
@@ -218,10 +228,6 @@ class TaskCall:
                     if (asked := await self._ask(found)) is not None:
                         return asked
                 return found
-        except asyncio.CancelledError:
-            if not self.stopping.has_begun:
-                await self._cancel()
-            raise
         except Exception as failed:  # noqa: BLE001 - whatever happened to it is for the model to read
             return self._interrupted(reason(failed))
 
@@ -267,6 +273,16 @@ class TaskCall:
     async def _report(self, progress: float, text: str) -> None:
         if text or progress > self.progress.value:
             await self.progress.report(progress, text)
+
+    @asynccontextmanager
+    async def _cancel_with_call(self) -> AsyncIterator[None]:
+        """Cancel the task if the client cancels the block. ``access`` refuses that for the task of another caller."""
+        try:
+            yield
+        except asyncio.CancelledError:
+            if not self.stopping.has_begun:
+                await self._cancel()
+            raise
 
     async def _cancel(self) -> None:
         """Cancel the task. After ``CANCEL_S`` the request ends, and the attempts continue in the background."""

@@ -91,6 +91,7 @@ class ControlAccess:
         await self._ask("task-answer", id=id, value=value, question=question)
 
     async def cancel(self, id: str) -> None:
+        await self.info(id)  # refuses a task of another namespace
         await self._ask("task-wish", id=id, want="cancel")
 
     def changes(self) -> AsyncIterator[Any]:

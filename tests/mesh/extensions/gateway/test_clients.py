@@ -21,6 +21,7 @@ from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import aiohttp
 import pytest
@@ -91,6 +92,34 @@ def host() -> Agent:
     async def plan(text: str, ctx: TaskContext) -> str:
         return f"{text} at {await ctx.ask('When?')}"
 
+    began = defaultdict[str, asyncio.Event](asyncio.Event)
+    ended = defaultdict[str, asyncio.Event](asyncio.Event)
+
+    async def hang(key: str) -> None:
+        began[key].set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ended[key].set()
+
+    @agent.capability("hang")
+    async def hang_in_call(key: str) -> None:
+        await hang(key)
+
+    @agent.task("hang_in_step")
+    async def hang_in_step(key: str, ctx: TaskContext) -> None:
+        await ctx.step("hang", hang, key)
+
+    @agent.capability("ended")
+    async def wait_for_end(key: str) -> str:
+        await ended[key].wait()
+        return "ended"
+
+    @agent.capability("began")
+    async def wait_for_beginning(key: str) -> str:
+        await began[key].wait()
+        return "began"
+
     return agent
 
 
@@ -133,6 +162,7 @@ async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
     tokens.write_text("".join(f"{TOKEN}{client}\n" for client in A2A_CLIENTS | MCP_CLIENTS))
 
     async with two_nodes(host()) as nodes, AsyncExitStack() as opened:
+        opened.enter_context(patch("mesh.extensions.mcp.progress.HEARTBEAT_S", 0.1))
         listening = opened.enter_context(socket.create_server(("127.0.0.1", 0)))
         address = f"127.0.0.1:{listening.getsockname()[1]}"
         made = Site({}, f"https://{address}{prefix}", {"a2a": [], "mcp": []}, authority.path)
@@ -195,8 +225,9 @@ async def test_a2a_clients_call_stream_and_answer(site: Site, runs: dict[str, An
 
 
 @pytest.mark.parametrize("client", MCP_CLIENTS)
-async def test_mcp_clients_call_see_progress_and_answer(site: Site, runs: dict[str, Any], client: str) -> None:
-    assert await runs[client] == [RECEIVED | {"has_form": client in WITH_FORMS}] * len(urls_for(site, client))
+async def test_mcp_clients_call_see_progress_answer_and_cancel(site: Site, runs: dict[str, Any], client: str) -> None:
+    received = RECEIVED | {"has_form": client in WITH_FORMS, "cancelled": ["ended", "ended"]}
+    assert await runs[client] == [received] * len(urls_for(site, client))
 
 
 async def test_nginx_sends_each_path_to_the_gateways_of_its_kind_in_turns(site: Site, runs: dict[str, Any]) -> None:

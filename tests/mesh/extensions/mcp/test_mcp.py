@@ -72,7 +72,8 @@ async def test_a_stream_reports_its_items_as_progress(nodes: Any) -> None:
     seen = []
 
     async def look(done: float, total: float | None, message: str | None) -> None:
-        seen.append((done, message))
+        if message:  # not a heartbeat
+            seen.append((done, message))
 
     async with MCPGateway(nodes[1]) as gateway, Client(gateway.url) as client:
         answer = await client.call_tool("count", {"n": 3}, progress_callback=look)

@@ -122,7 +122,7 @@ async def test_questions_over_http(node: Node) -> None:
             result = await client.call_tool("quiz", {"count": 12})  # more rounds than the client allows
             assert next_call(result)["question"] == f"Number {ROUNDS_MAX}?"
             assert text(await client.call_tool("answer_task", {**next_call(result), "answer": 1})) == "12"
-        async with Client(gateway.url, mode="legacy", elicitation_callback=user.fill) as client:  # it has no session
+        async with Client(gateway.url, mode="legacy", elicitation_callback=user.fill) as client:  # it gets no forms
             result = await client.call_tool("order")
             assert '"required": ["size", "note"]' in result.content[1].text
             missing = await client.call_tool("answer_task", {"task": next_call(result)["task"]})

@@ -32,6 +32,7 @@ for (const url of urls) {
 
   const [key, stream, acknowledged] = [randomUUID(), [], []];
   const onprogress = ({ message }) => {
+    if (!message) return; // a heartbeat
     stream.push(message);
     acknowledged.push(run("acknowledge", { key }));
   };
@@ -45,6 +46,17 @@ for (const url of urls) {
     const [, asked, tool, args] = result.match(/asks: (.*)\n.* call (\w+) with (.*)/);
     [question, result] = [asked, await run(tool, { ...JSON.parse(args), answer: "noon" })];
   }
-  console.log(JSON.stringify({ call, stream, question, result, has_form: form !== null }));
+
+  const cancelled = [];
+  for (const tool of ["hang", "hang_in_step"]) {
+    const [key, stop] = [randomUUID(), new AbortController()];
+    await new Promise((onprogress, reject) => run(tool, { key }, { signal: stop.signal, onprogress }).catch(reject));
+    // A load balancer alternates, so after two requests it sends the cancel to the gateway that lacks the call.
+    await run("began", { key });
+    await run("began", { key });
+    stop.abort();
+    cancelled.push(await run("ended", { key }));
+  }
+  console.log(JSON.stringify({ cancelled, call, stream, question, result, has_form: form !== null }));
   await client.close();
 }

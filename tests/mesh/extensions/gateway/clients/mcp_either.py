@@ -13,14 +13,15 @@ from uuid import uuid4
 
 import mcp
 from mcp.client.streamable_http import streamable_http_client
-from mcp.types import ElicitResult
+from mcp.types import CancelledNotification, ClientNotification, ElicitResult
 
+IS_OLD = version("mcp").startswith("1.")
 HTTP = {"headers": {"Authorization": f"Bearer {os.environ['TOKEN']}"}, "timeout": None}
 
 
 @asynccontextmanager
 async def connect(url: str, fill: Any) -> AsyncIterator[Any]:
-    if version("mcp").startswith("1."):
+    if IS_OLD:
         import httpx
 
         async with (
@@ -48,6 +49,8 @@ async def visit(url: str) -> dict[str, Any]:
         return ElicitResult(action="accept", content={"answer": "noon"})
 
     async def on_progress(progress: float, total: float | None, message: str | None) -> None:
+        if not message:  # a heartbeat
+            return
         stream.append(message)
         acknowledged.append(asyncio.create_task(run("acknowledge", {"key": key})))
 
@@ -55,6 +58,23 @@ async def visit(url: str) -> dict[str, Any]:
         result = await client.call_tool(tool, arguments, **options)
         assert not result.model_dump(by_alias=True)["isError"], result
         return result.content[0].text
+
+    async def cancel(tool: str) -> str:
+        arguments, has_progress = {"key": str(uuid4())}, asyncio.Event()
+
+        async def on_heartbeat(*_: Any) -> None:
+            has_progress.set()
+
+        id = client._request_id if IS_OLD else None
+        calling = asyncio.create_task(run(tool, arguments, progress_callback=on_heartbeat))
+        await has_progress.wait()
+        await run("began", arguments)
+        if IS_OLD:  # it leaves the notification to its user
+            await client.send_notification(ClientNotification(CancelledNotification(params={"requestId": id})))
+        else:
+            calling.cancel()
+        await asyncio.gather(calling, return_exceptions=True)
+        return await run("ended", arguments)
 
     async with connect(url, fill) as client:
         await client.list_tools()
@@ -69,7 +89,16 @@ async def visit(url: str) -> dict[str, Any]:
         else:  # do what a model would do
             ((question, tool, arguments),) = re.findall(r"asks: (.*)\n.* call (\w+) with (.*)", result)
             result = await run(tool, json.loads(arguments) | {"answer": "noon"})
-    return {"call": call, "stream": stream, "question": question, "result": result, "has_form": bool(forms)}
+
+        cancelled = [await cancel(tool) for tool in ("hang", "hang_in_step")]
+    return {
+        "cancelled": cancelled,
+        "call": call,
+        "stream": stream,
+        "question": question,
+        "result": result,
+        "has_form": bool(forms),
+    }
 
 
 if __name__ == "__main__":

@@ -1,0 +1,160 @@
+"""Leads a ``notifications/cancelled`` over HTTP to the call that it names.
+
+Before protocol 2026-07-28, a client cancels with a second request, which has only the id of the first. All clients use
+the same few ids, so each gets a session id. That is only a label: no gateway stores it, and any gateway accepts it. The
+SDK's own sessions would tie a client to one process.
+
+A load balancer may send the cancel to another gateway than the call. That gateway passes it on through the mesh.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Iterator, MutableMapping
+from contextlib import contextmanager, suppress
+from hashlib import sha256
+from typing import Any
+
+import anyio
+import msgspec
+from mcp import MCPError
+from mcp.server.streamable_http import REQUEST_CANCELLED
+
+from mesh.base.errors import Closed, MeshError, NoHandler
+from mesh.base.loggers import escaping_logger
+from mesh.core.extension import Context, Extension, wait_while
+from mesh.extensions.http.request_checks import CALLER, App, Receive, Scope, Send
+from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
+from mesh.transport.tasks import start_later
+
+SESSION = b"mcp-session-id"
+REQUEST = "mesh/mcp-cancel"
+ARRIVAL_S = 1.0  # a cancel has its own connection and can overtake its call, so it waits this long for it (a guess)
+ASK_S = 5.0  # for the answer of another member
+
+log = escaping_logger("gossamer.gateway")
+
+
+class _Params(msgspec.Struct, frozen=True, rename="camel"):
+    request_id: int | str | None = None
+
+
+class _Message(msgspec.Struct, frozen=True):
+    method: str = ""
+    params: _Params = _Params()
+
+
+class OpenCalls(Extension):
+    """The calls with a session at all MCP gateways of one node."""
+
+    def __init__(self) -> None:
+        self._calls: dict[str, list[anyio.CancelScope]] = {}  # bounded by the open requests of the gateways
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        context.serve(REQUEST, self._on_request)
+
+    @contextmanager
+    def cancellable(self, scope: Scope, request_id: int | str) -> Iterator[None]:
+        """Run the call of an HTTP request. If its client cancels it, raise the error that ends its response."""
+        key = _key_of(scope, request_id)
+        if key is None:
+            yield
+            return
+        with anyio.CancelScope() as call:
+            self._calls.setdefault(key, []).append(call)
+            try:
+                yield
+            finally:
+                self._calls[key].remove(call)
+                if not self._calls[key]:
+                    del self._calls[key]
+        if call.cancelled_caught:
+            raise MCPError(REQUEST_CANCELLED, "Request cancelled")
+
+    async def cancel(self, scope: Scope, request_id: int | str) -> None:
+        """Cancel a call of this HTTP request's caller and session, at whichever gateway it is open."""
+        key = _key_of(scope, request_id)
+        if key is None:
+            log.warning("an MCP cancel without Mcp-Session-Id is ignored: send that header, or close the connection")
+        elif key in self._calls:
+            await self._cancel_here(key)
+        else:
+            with suppress(Closed):  # the node has stopped
+                await self._cancel_anywhere(key)
+
+    async def _cancel_anywhere(self, key: str) -> None:
+        members = [peer.id for peer in self.context.peers.values() if peer.is_present]
+        attempts = [start_later(self._cancel_at(member, key), "pass on an MCP cancel") for member in members]
+        trouble = None
+        try:
+            for attempt in asyncio.as_completed(attempts):
+                try:
+                    if await attempt:
+                        return
+                except NoHandler:
+                    continue  # that member has no MCP gateway
+                except MeshError as failed:
+                    trouble = failed
+        finally:
+            for attempt in attempts:
+                attempt.cancel()
+            await asyncio.gather(*attempts, return_exceptions=True)
+        if trouble is not None:
+            log.warning("an MCP cancel did not reach all members, so its call may continue: %s", trouble)
+
+    async def _cancel_at(self, member: NodeId, key: str) -> bool:
+        if member == self.context.id:
+            return await self._cancel_here(key)
+        return bool(await self.context.query(member, REQUEST, key, timeout=ASK_S))
+
+    async def _on_request(self, request: Request[str]) -> bool:
+        return await self._cancel_here(request.body)
+
+    async def _cancel_here(self, key: str) -> bool:
+        """Return whether this node has the call."""
+        await wait_while(lambda: key not in self._calls, ARRIVAL_S)
+        for call in self._calls.get(key, ()):
+            call.cancel()
+        return key in self._calls
+
+
+class Sessions:
+    """ASGI middleware that issues session ids, and acts on the cancels that the SDK accepts and then drops."""
+
+    def __init__(self, app: App, calls: OpenCalls) -> None:
+        self._app = app
+        self._calls = calls
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        message = _Message()
+
+        async def read() -> MutableMapping[str, Any]:
+            nonlocal message
+            event = await receive()
+            if event["type"] == "http.request":  # ``RequestChecks`` passes the body in one piece
+                with suppress(msgspec.DecodeError, UnicodeError, RecursionError):  # the SDK answers invalid ones
+                    message = msgspec.json.decode(event["body"], type=_Message)
+            return event
+
+        async def write(event: MutableMapping[str, Any]) -> None:
+            match message.method, event.get("status"):
+                case "initialize", 200:
+                    event["headers"] = [*event["headers"], (SESSION, secrets.token_hex(16).encode())]
+                case "notifications/cancelled", 202 if message.params.request_id is not None:
+                    # This precedes the response, so that it cannot hit a later call with the same id.
+                    await self._calls.cancel(scope, message.params.request_id)
+            await send(event)
+
+        await self._app(scope, read, write)
+
+
+def _key_of(scope: Scope, request_id: int | str) -> str | None:
+    """Name a call, if it has a session. All members may see the name, so it is a hash."""
+    session = dict(scope["headers"]).get(SESSION)
+    if not session:
+        return None
+    caller = scope[CALLER]
+    return sha256(ascii((caller.namespace, caller.name, session, request_id)).encode()).hexdigest()
