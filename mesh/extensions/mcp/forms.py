@@ -14,6 +14,7 @@ _KEYWORDS = {
     "boolean": (),
 }  # fmt: skip
 _LABELS = ("title", "description")
+_MULTIPLE_CHOICE_SINCE = "2025-11-25"  # protocol versions are dates, so they sort as texts
 _FORMATS = ("date", "date-time", "email", "uri")
 
 
@@ -28,6 +29,11 @@ class Form:
     def answer(self, content: Mapping[str, Any] | None) -> Any:
         filled = dict.fromkeys(self.nullable) | dict(content or {})
         return filled.get(FIELD) if self.is_wrapped else filled
+
+    def fits(self, protocol_version: str) -> bool:
+        """Whether a client of this protocol knows all its kinds of fields."""
+        has_multiple_choice = any(field["type"] == "array" for field in self.schema["properties"].values())
+        return not has_multiple_choice or protocol_version >= _MULTIPLE_CHOICE_SINCE
 
 
 def form_for(returns: Schema | None) -> Form | None:
@@ -53,13 +59,25 @@ def _field(schema: Schema, root: Schema) -> dict[str, Any] | None:
     if isinstance(default := schema.get("default"), str | int | float):  # None is an empty field
         labels["default"] = default
     if "enum" in only or "const" in only:
-        choices = only["enum"] if "enum" in only else [only["const"]]
-        return {"type": "string", "enum": [*choices], **labels} if all(type(each) is str for each in choices) else None
+        choices = _choices([only])
+        return {"type": "string", "enum": choices, **labels} if choices else None
+    if only.get("type") == "array" and "prefixItems" not in only:
+        choices = _choices(options_of(only.get("items"), root))
+        counts = {key: only[key] for key in ("minItems", "maxItems") if key in only}
+        if isinstance(default, list | tuple):
+            labels["default"] = [*default]
+        return {"type": "array", "items": {"type": "string", "enum": choices}, **labels, **counts} if choices else None
     kind = "string" if is_untyped(only) else only.get("type")
     if not isinstance(kind, str) or kind not in _KEYWORDS or "contentEncoding" in only:
         return None
     limits = {key: only[key] for key in _KEYWORDS[kind] if key in only}
     return {"type": kind, **labels, **limits, **({"format": only["format"]} if only.get("format") in _FORMATS else {})}
+
+
+def _choices(options: list[Schema]) -> list[str]:
+    """The texts that these schemas list. Empty if they allow any other value."""
+    values = [value for option in options for value in option.get("enum", [option.get("const")])]
+    return values if all(type(value) is str for value in values) else []
 
 
 def _is_null(schema: Schema) -> bool:

@@ -210,8 +210,9 @@ class MCPGateway(Endpoint):
     - A structured result that is not an object is under ``result``. A task has no output schema.
     - A ``Part`` as an argument is an object, with ``raw`` in base64. Files that a task emits follow its result, up to 4
       MiB in all. The Python client reads events of only 1 MiB, unless it is given ``max_sse_event_size``.
-    - A question becomes a form if its answer is a text, number, boolean, choice of texts, or a class with only such
-      fields. One call shows at most 8 forms. Other questions, and declined forms, go to the model.
+    - A question becomes a form if its answer is a text, number, boolean, choice of texts, list of such choices (from
+      protocol 2025-11-25 on), or a class with only such fields. One call shows at most 8 forms. Other questions, and
+      declined forms, go to the model.
     - Forms over HTTP need protocol 2026-07-28, because older ones would tie a client to one gateway.
       ``@modelcontextprotocol/client`` 2 uses it with ``versionNegotiation: {mode: "auto"}``.
     - Without a majority of a task's keepers, the gateway retries a cancellation for an hour, and then logs the id.

@@ -308,7 +308,9 @@ class TaskCall:
         question = questions[0]
         session = self.ctx.session
         form = form_for(question.schema)
-        if form is None or not _has_forms(session.client_capabilities) or parts_in(question.data):
+        if form is None or not form.fits(self.ctx.protocol_version):
+            return self._through_model(questions)
+        if not _has_forms(session.client_capabilities) or parts_in(question.data):
             return self._through_model(questions)
         message = question.text if _is_bare(question) else f"{question.text}\n\n{as_text(question.data)}"
         if self.ctx.protocol_version in MODERN_PROTOCOL_VERSIONS and self._rounds < ROUNDS_MAX:

@@ -3,7 +3,7 @@
     python -m tests.mesh.extensions.mcp.mcp_kit 9998
     npx @modelcontextprotocol/conformance@0.1.16 server --url http://127.0.0.1:9998/mcp --suite all
 
-Tools for logging, sampling and forms with multiple choice are left out, since the gateway offers none of them.
+Tools for logging, sampling and forms with titled choices are left out, since the gateway offers none of them.
 docs/reference/gateways.md has the result.
 """
 

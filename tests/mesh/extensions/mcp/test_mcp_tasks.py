@@ -8,6 +8,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from enum import Enum
 from typing import Any, Literal
 
 import pytest
@@ -19,7 +20,7 @@ from mcp import Client, MCPError, StdioServerParameters
 from mcp.client.stdio import stdio_client
 from mcp.client.streamable_http import streamable_http_client
 from mcp.shared._httpx_utils import create_mcp_http_client
-from pydantic import create_model
+from pydantic import Field, create_model
 
 from mesh import Agent, Node, Part, TaskContext
 from mesh.control.server import ControlServer
@@ -225,6 +226,9 @@ async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_
         (float, {"answer": 1.5}, 1.5),
         (Literal["yes"], {"answer": "yes"}, "yes"),
         (int | None, None, None),
+        (list[Literal["S", "M"]], {"answer": []}, []),
+        (set[Enum("Size", {"SMALL": "S", "MEDIUM": "M"})], {"answer": ["S", "M"]}, ["S", "M"]),
+        (tuple[Literal["S", "M"], ...] | None, None, None),
         (Order, {"size": "S"}, {"size": "S", "note": None}),
     ],
 )
@@ -246,7 +250,30 @@ def test_a_form_shows_the_default_of_a_field_of_a_model(kind: Any, default: Any)
     assert (shown.get("default"), "default" in shown) == (default, default is not None)
 
 
-@pytest.mark.parametrize("returns", [list[int], dict[str, str], bytes, int | str, Literal[1, 2], Part, list[Order]])
+def test_a_multiple_choice_has_its_limits_and_needs_a_protocol_that_knows_it() -> None:
+    form = form_for(answer_schema(create_model("Sizes", sizes=(list[Literal["M", "S"]], Field(["S"], min_length=1)))))
+    assert form is not None
+    wanted = {"type": "array", "items": {"type": "string", "enum": ["M", "S"]}, "default": ["S"], "minItems": 1}
+    assert wanted.items() <= form.schema["properties"]["sizes"].items()
+    assert [*map(form.fits, ("2025-06-18", "2025-11-25", "2026-07-28"))] == [False, True, True]
+
+
+@pytest.mark.parametrize(
+    "returns",
+    [
+        list,
+        list[str],
+        list[Literal["S"] | None],
+        tuple[Literal["S"], int],
+        list[int],
+        dict[str, str],
+        bytes,
+        int | str,
+        Literal[1, 2],
+        Part,
+        list[Order],
+    ],
+)
 def test_other_types_have_no_form(returns: Any) -> None:
     assert form_for(answer_schema(returns)) is None
 
