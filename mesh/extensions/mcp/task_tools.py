@@ -35,7 +35,8 @@ from mesh.extensions.mcp.content import (
 from mesh.extensions.mcp.forms import FIELD, Form, form_for
 from mesh.extensions.mcp.names import ANSWER, ToolNames
 from mesh.extensions.mcp.progress import Progress
-from mesh.extensions.mcp.tool_access import Question, ToolAccess
+from mesh.extensions.mcp.request_state import Round
+from mesh.extensions.mcp.tool_access import Question, TaskInfo, ToolAccess
 from mesh.extensions.tasks.journal.entries import StepTry
 from mesh.extensions.tasks.journal.errors import UnknownTask
 from mesh.messaging.content.part import Part
@@ -62,15 +63,6 @@ class Answer(msgspec.Struct, frozen=True):
     question: str | None = None
     after: int | None = None
     wait: bool | None = None
-
-
-class Round(msgspec.Struct, frozen=True):
-    """The state that a client sends back with a filled form. It needs no seal, since it allows only an ``Answer``."""
-
-    task: str
-    question: str
-    after: int
-    number: int
 
 
 def answer_tool(name: str) -> types.Tool:
@@ -129,6 +121,7 @@ class TaskCall:
     _id: str = ""
     _after: int = 0
     _rounds: int = 0
+    _form_key: str = ""
 
     def __post_init__(self) -> None:
         self.progress.total = 1.0
@@ -187,12 +180,8 @@ class TaskCall:
 
     async def resume(self, state: str, responses: Any) -> Result:
         """Continue a call that the client has repeated with a filled form."""
-        try:
-            last = msgspec.json.decode(state, type=Round)
-        except msgspec.DecodeError:
-            raise MCPError(types.INVALID_PARAMS, "requestState is not from this server; send it unchanged") from None
+        last = Round.decode(state)
         self._id = last.task
-        self._after = last.after
         self._rounds = last.number
         async with self._cancel_with_call():
             return await self._resume(last, responses)
@@ -205,6 +194,11 @@ class TaskCall:
             return failure(f"the answer was not sent: {reason(unknown)}")
         except Exception as failed:  # noqa: BLE001 - the model has not seen the id yet
             return self._interrupted(f"the answer was not sent: {reason(failed)}")
+        if not last.verify(self._form_key):
+            # A gateway of 0.5 may have sent the form. An error would leave its task waiting, under an unknown id.
+            log.warning("a form of the task %s came back without an HMAC, so its user is asked again", self._id)
+            return await self._wait(result)
+        self._after = last.after
         questions.sort(key=lambda each: each.name != last.question)
         if not isinstance(filled := (responses or {}).get(FIELD), types.ElicitResult):
             return await self._wait(result)  # which asks again
@@ -214,9 +208,14 @@ class TaskCall:
 
     async def _look_up(self) -> tuple[Schema, list[Question]]:
         """The schema of the task's result, and its questions. Raises an error for the task of another caller."""
-        info = await self.access.info(self._id)
+        info = await self._info()
         offer = (await self.access.for_agent(info.agent).offers()).get(info.name)
         return offer.result if offer and offer.is_task else {}, info.questions
+
+    async def _info(self) -> TaskInfo:
+        info = await self.access.info(self._id)
+        self._form_key = info.form_key
+        return info
 
     # -- waiting -----------------------------------------------------------------------------------------------------
 
@@ -233,7 +232,7 @@ class TaskCall:
 
     async def _follow(self, result: Schema) -> types.CallToolResult | list[Question]:
         """Report progress until the task has ended, or waits for answers."""
-        if self._after and (questions := (await self.access.info(self._id)).questions):
+        if self._after and (questions := (await self._info()).questions):
             return questions
         last: Event | None = None
         files = _Files()
@@ -249,7 +248,7 @@ class TaskCall:
                     continue
                 # Earlier events may show a question that has its answer by now, or an end that was followed by a retry.
                 if last.state == "waiting_input":
-                    questions = (await self.access.info(self._id)).questions
+                    questions = (await self._info()).questions
                     if any(each.name == last.text for each in questions):
                         self._after = last.seq
                         return questions
@@ -315,7 +314,7 @@ class TaskCall:
         message = question.text if _is_bare(question) else f"{question.text}\n\n{as_text(question.data)}"
         if self.ctx.protocol_version in MODERN_PROTOCOL_VERSIONS and self._rounds < ROUNDS_MAX:
             params = types.ElicitRequestFormParams(message=message, requested_schema=form.schema)
-            state = msgspec.json.encode(Round(self._id, question.name, self._after, self._rounds + 1)).decode()
+            state = Round(self._id, question.name, self._after, self._rounds + 1).encode(self._form_key)
             return types.InputRequiredResult(
                 input_requests={FIELD: types.ElicitRequest(params=params)}, request_state=state
             )

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import secrets
 from copy import copy
 from typing import Any, NamedTuple, Protocol, Self
 
 import msgspec
 
-from mesh.extensions.gateway.base.mesh_access import MeshAccess, NodeAccess
+from mesh.extensions.gateway.base.mesh_access import MeshAccess, NodeAccess, Offer
 from mesh.extensions.gateway.base.shown_questions import note_question, was_shown
+from mesh.extensions.gateway.base.task_owners import origin_in
 from mesh.extensions.gateway.base.values import with_parts
 
 
@@ -27,6 +29,7 @@ class TaskInfo(NamedTuple):
     name: str
     agent: str
     questions: list[Question]
+    form_key: str = ""  # as in ``Origin``
 
 
 class ToolAccess(MeshAccess, Protocol):
@@ -53,13 +56,17 @@ class NodeToolAccess(NodeAccess):
         narrowed.scope = msgspec.structs.replace(self.scope, agent=agent)
         return narrowed
 
+    async def submit(self, offer: Offer, arguments: Any) -> str:
+        return (await self.create(offer, arguments, form_key=secrets.token_hex(16))).id
+
     async def info(self, id: str) -> TaskInfo:
         status = (await self.task(id)).known
         asked = [
             Question(each.name, each.text or each.name, with_parts(each.data, each.is_parts), each.returns)
             for each in status.open_questions
         ]
-        return TaskInfo(status.task.name, status.task.agent or "", asked)
+        origin = origin_in(status.task.about)
+        return TaskInfo(status.task.name, status.task.agent or "", asked, origin.form_key if origin else "")
 
     async def note_shown(self, id: str, question: str) -> None:
         await note_question(await self.task(id), question)

@@ -259,16 +259,25 @@ class NodeAccess:
         return (await self.create(offer, arguments)).id
 
     async def create(
-        self, offer: Offer, arguments: Any, *, key: str | None = None, context: str = "", message: bytes = b""
+        self,
+        offer: Offer,
+        arguments: Any,
+        *,
+        key: str | None = None,
+        context: str = "",
+        message: bytes = b"",
+        form_key: str = "",
     ) -> TaskHandle:
-        """Submit a task, and record its owner. ``context`` and ``message`` are stored with it; see ``Origin``."""
+        """Submit a task, and record its owner. ``Origin`` describes ``context``, ``message`` and ``form_key``."""
         scope = self.scope
         name = offer.name
         about = None
         if scope.caller is not None:
             result = self._offered_result(name)
             stored = result if len(msgspec.msgpack.encode(result)) <= SCHEMA_BYTES_MAX else None
-            origin = Origin(scope.caller, scope.namespace, context, message, scope.agent, not scope.is_known, stored)
+            origin = Origin(
+                scope.caller, scope.namespace, context, message, scope.agent, not scope.is_known, stored, form_key
+            )
             about = msgspec.to_builtins(origin, builtin_types=(bytes,))
         with self.authorized("task", name):
             return await self._engine.submit(

@@ -16,7 +16,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     ``context`` is the id of its A2A conversation, and ``message`` the one that started it, as protobuf. ``agent`` is
     the agent that the caller addressed, or "" for any. ``is_anonymous``: its gateway admits everyone; a gateway of
     a task of format 2 lacks that. ``result`` is the schema of the task's result, which is needed also when no
-    agent offers the task any more.
+    agent offers the task any more. ``form_key`` protects the state of its MCP forms, and no client may see it.
     """
 
     caller: str
@@ -26,6 +26,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     agent: str = ""
     is_anonymous: bool | None = None
     result: dict[str, Any] | None = None
+    form_key: str = ""
 
 
 def origin_in(about: Any) -> Origin | None:

@@ -161,6 +161,30 @@ async def test_a_task_is_unknown_to_other_callers(node: Node) -> None:
         assert again.is_error and "no longer open" in text(again)
 
 
+async def test_a_form_counts_at_any_gateway_but_only_with_its_unchanged_state() -> None:
+    filled = {"answer": types.ElicitResult(action="accept", content={"answer": 5})}
+    async with two_nodes(shop()) as nodes:
+        async with MCPGateway(nodes[0]) as gateway, Client(gateway.url, elicitation_callback=User().fill) as client:
+            forms = [await client.session.call_tool("quiz", {"count": 1}, allow_input_required=True) for _ in range(2)]
+        state, other = (json.loads(form.request_state) for form in forms)
+        async with MCPGateway(nodes[1]) as gateway, Client(gateway.url, elicitation_callback=User().fill) as client:
+
+            async def send(**changes: Any) -> Any:
+                return await client.session.call_tool(
+                    "quiz", request_state=json.dumps(state | changes), input_responses=filled, allow_input_required=True
+                )
+
+            for field, value in {"task": other["task"], "question": "x", "after": 0, "number": 0, "mac": "é"}.items():
+                with pytest.raises(MCPError, match="requestState"):
+                    await send(**{field: value})
+            assert isinstance(await send(mac=""), types.InputRequiredResult)
+            assert text(await send()) == "5"
+
+            keyless = await nodes[0].submit("quiz", {"count": 1})
+            await anext(event async for event in keyless.events() if event.state == "waiting_input")
+            assert text(await send(task=keyless.id, mac="")) == "5"
+
+
 @pytest.mark.slow
 async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_path: Any) -> None:
     @asynccontextmanager
