@@ -10,7 +10,6 @@ A load balancer may send the cancel to another gateway than the call. That gatew
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Iterator, MutableMapping
 from contextlib import contextmanager, suppress
 from hashlib import sha256
@@ -142,7 +141,9 @@ class Sessions:
         async def write(event: MutableMapping[str, Any]) -> None:
             match message.method, event.get("status"):
                 case "initialize", 200:
-                    event["headers"] = [*event["headers"], (SESSION, secrets.token_hex(16).encode())]
+                    with suppress(Closed):  # a client may connect while the node is not running
+                        session = self._calls.context.entropy(16).hex()
+                        event["headers"] = [*event["headers"], (SESSION, session.encode())]
                 case "notifications/cancelled", 202 if message.params.request_id is not None:
                     # This precedes the response, so that it cannot hit a later call with the same id.
                     await self._calls.cancel(scope, message.params.request_id)

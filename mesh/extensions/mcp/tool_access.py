@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import secrets
 from copy import copy
 from typing import Any, NamedTuple, Protocol, Self
 
 import msgspec
 
+from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.gateway.base.mesh_access import MeshAccess, NodeAccess, Offer
 from mesh.extensions.gateway.base.shown_questions import note_question, was_shown
 from mesh.extensions.gateway.base.task_owners import origin_in
@@ -57,7 +57,8 @@ class NodeToolAccess(NodeAccess):
         return narrowed
 
     async def submit(self, offer: Offer, arguments: Any) -> str:
-        return (await self.create(offer, arguments, form_key=secrets.token_hex(16))).id
+        form_key = AgentsExtension.of(self._node).context.entropy(16).hex()
+        return (await self.create(offer, arguments, form_key=form_key)).id
 
     async def info(self, id: str) -> TaskInfo:
         status = (await self.task(id)).known

@@ -18,6 +18,14 @@ from mcp.types import CancelledNotification, ClientNotification, ElicitResult
 IS_OLD = version("mcp").startswith("1.")
 HTTP = {"headers": {"Authorization": f"Bearer {os.environ['TOKEN']}"}, "timeout": None}
 
+ids: dict[str, int] = {}  # of each tool's last call, which the client of ``mcp`` 1 does not reveal
+
+
+async def note_id(request: Any) -> None:
+    match json.loads(request.content or "{}"):
+        case {"id": id, "params": {"name": tool}}:
+            ids[tool] = id
+
 
 @asynccontextmanager
 async def connect(url: str, fill: Any) -> AsyncIterator[Any]:
@@ -25,7 +33,7 @@ async def connect(url: str, fill: Any) -> AsyncIterator[Any]:
         import httpx
 
         async with (
-            httpx.AsyncClient(**HTTP) as http,
+            httpx.AsyncClient(**HTTP, event_hooks={"request": [note_id]}) as http,
             streamable_http_client(url, http_client=http) as (read, write, _),
             mcp.ClientSession(read, write, elicitation_callback=fill) as session,
         ):
@@ -65,12 +73,11 @@ async def visit(url: str) -> dict[str, Any]:
         async def on_heartbeat(*_: Any) -> None:
             has_progress.set()
 
-        id = client._request_id if IS_OLD else None
         calling = asyncio.create_task(run(tool, arguments, progress_callback=on_heartbeat))
         await has_progress.wait()
         await run("began", arguments)
         if IS_OLD:  # it leaves the notification to its user
-            await client.send_notification(ClientNotification(CancelledNotification(params={"requestId": id})))
+            await client.send_notification(ClientNotification(CancelledNotification(params={"requestId": ids[tool]})))
         else:
             calling.cancel()
         await asyncio.gather(calling, return_exceptions=True)
