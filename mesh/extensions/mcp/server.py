@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from importlib.metadata import PackageNotFoundError, version
 from typing import Any, cast
 
@@ -35,6 +35,8 @@ from mesh.extensions.mcp.content import (
     to_result,
 )
 from mesh.extensions.mcp.names import Target, ToolNames
+from mesh.extensions.mcp.progress import Progress
+from mesh.extensions.mcp.sessions import OpenCalls, Sessions
 from mesh.extensions.mcp.task_tools import Result, TaskCall, answer_tool
 from mesh.extensions.mcp.tool_access import NodeToolAccess, ToolAccess
 
@@ -48,10 +50,14 @@ Opened = Callable[[Any], ToolAccess]  # takes the HTTP request of a call, or Non
 
 
 class ToolServer:
-    """The MCP server that lists and runs the tools. ``access`` returns a caller's view of the mesh."""
+    """The MCP server that lists and runs the tools. ``access`` returns a caller's view of the mesh.
 
-    def __init__(self, access: Opened, *, name: str) -> None:
+    ``calls`` is needed over HTTP. On stdio, the SDK cancels calls itself.
+    """
+
+    def __init__(self, access: Opened, *, name: str, calls: OpenCalls | None = None) -> None:
         self._access = access
+        self._calls = calls
         self._stopping = Stopping()
         self._listeners: set[ListenHandler] = set()
         self.server = Server(
@@ -76,9 +82,11 @@ class ToolServer:
         return types.ListToolsResult(tools=[*tools, answer_tool(names.answer)] if has_tasks else tools)
 
     async def _call(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
+        progress = Progress(ctx.session)
+        cancellable = self._calls.cancellable(ctx.request.scope, ctx.request_id) if self._calls else nullcontext()
         try:
-            with tool_span(params.name, ctx.meta):
-                return await self._run(ctx, params)
+            with cancellable, tool_span(params.name, ctx.meta), progress.heartbeat():
+                return await self._run(ctx, params, progress)
         except Stopped as stopped:
             return failure(stopped.of_call)
         except MCPError:
@@ -86,15 +94,16 @@ class ToolServer:
         except Exception as failed:  # noqa: BLE001 - whatever the node or an agent raises is for the model to read
             return failure(reason(failed))
 
-    async def _run(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
+    async def _run(self, ctx: Any, params: types.CallToolRequestParams, progress: Progress) -> Result:
         access = self._access(ctx.request)
         given = params.arguments or {}
         if params.request_state is not None:
-            return await TaskCall(ctx, access, self._stopping).resume(params.request_state, params.input_responses)
+            call = TaskCall(ctx, access, self._stopping, progress)
+            return await call.resume(params.request_state, params.input_responses)
         offers = await access.offers()
         names = ToolNames(offers)
         if names.is_answer(params.name):
-            return await TaskCall(ctx, access, self._stopping, names.answer).answer(given)
+            return await TaskCall(ctx, access, self._stopping, progress, names.answer).answer(given)
         target = names.find(params.name)
         if target is not None and target.agent:
             access = access.for_agent(target.agent)
@@ -106,10 +115,10 @@ class ToolServer:
         arguments = from_arguments(given, offer.arguments, is_imported=offer.is_imported)
         check_size(arguments, "the arguments")
         if offer.is_task:
-            return await TaskCall(ctx, access, self._stopping, names.answer).run(offer, arguments)
+            return await TaskCall(ctx, access, self._stopping, progress, names.answer).run(offer, arguments)
         async with self._stopping.limit():
             if offer.streams:
-                value = await _collect(ctx, access, offer, arguments)
+                value = await _collect(progress, access, offer, arguments)
             else:
                 value = with_parts(*await access.call(offer, arguments), offer.result)
         # Checking a large result against its schema takes seconds.
@@ -149,16 +158,17 @@ class ToolServer:
             await self.server.run(read, write, options)
 
 
-async def _collect(ctx: Any, access: ToolAccess, offer: Offer, arguments: Any) -> list[Any]:
+async def _collect(progress: Progress, access: ToolAccess, offer: Offer, arguments: Any) -> list[Any]:
     """Collect the items of a stream, and report each as progress when it arrives. They count as one result."""
     items: list[Any] = []
     size = 0
+    progress.blank = ""  # clients join the messages of a stream, so each must be a text
     async with aclosing(access.stream(offer, arguments)) as stream:
         async for item in stream:
             size += len(pack(item.value, "an item"))
             check_bytes(size, "the items of the stream")
             items.append(with_parts(*item, offer.result))
-            await ctx.session.report_progress(len(items), None, as_progress(items[-1]))
+            await progress.report(len(items), as_progress(items[-1]))
     return items
 
 
@@ -200,8 +210,9 @@ class MCPGateway(Endpoint):
     - A structured result that is not an object is under ``result``. A task has no output schema.
     - A ``Part`` as an argument is an object, with ``raw`` in base64. Files that a task emits follow its result, up to 4
       MiB in all. The Python client reads events of only 1 MiB, unless it is given ``max_sse_event_size``.
-    - A question becomes a form if its answer is a text, number, boolean, choice of texts, or a class with only such
-      fields. One call shows at most 8 forms. Other questions, and declined forms, go to the model.
+    - A question becomes a form if its answer is a text, number, boolean, choice of texts, list of such choices (from
+      protocol 2025-11-25 on), or a class with only such fields. One call shows at most 8 forms. Other questions, and
+      declined forms, go to the model.
     - Forms over HTTP need protocol 2026-07-28, because older ones would tie a client to one gateway.
       ``@modelcontextprotocol/client`` 2 uses it with ``versionNegotiation: {mode: "auto"}``.
     - Without a majority of a task's keepers, the gateway retries a cancellation for an hour, and then logs the id.
@@ -218,11 +229,14 @@ class MCPGateway(Endpoint):
 
     @asynccontextmanager
     async def _application(self) -> AsyncIterator[App]:
-        self._tools = ToolServer(self._access, name=f"gossamer {self._node.mesh_name}")
-        # Without sessions, any gateway behind a balancer can answer any request.
-        yield self._tools.server.streamable_http_app(
+        calls = OpenCalls.of(self._node)
+        self._tools = ToolServer(self._access, name=f"gossamer {self._node.mesh_name}", calls=calls)
+        # Without stored sessions, any gateway behind a balancer can answer any request.
+        app = self._tools.server.streamable_http_app(
             stateless_http=True, transport_security=GUARDED, max_request_body_size=self._admission.limits.body_bytes_max
         )
+        app.add_middleware(Sessions, calls)
+        yield app
 
     def _before_close(self) -> None:
         self._tools.close()

@@ -24,7 +24,6 @@ from mesh.extensions.gateway.base.schemas import for_clients
 from mesh.extensions.gateway.base.stopping import Stopped, Stopping
 from mesh.extensions.gateway.base.values import check_size, is_file, is_raw, parts_in, result_refusal
 from mesh.extensions.mcp.content import (
-    MESSAGE_CHARS_MAX,
     as_progress,
     as_text,
     failure,
@@ -35,7 +34,9 @@ from mesh.extensions.mcp.content import (
 )
 from mesh.extensions.mcp.forms import FIELD, Form, form_for
 from mesh.extensions.mcp.names import ANSWER, ToolNames
-from mesh.extensions.mcp.tool_access import Question, ToolAccess
+from mesh.extensions.mcp.progress import Progress
+from mesh.extensions.mcp.request_state import Round
+from mesh.extensions.mcp.tool_access import Question, TaskInfo, ToolAccess
 from mesh.extensions.tasks.journal.entries import StepTry
 from mesh.extensions.tasks.journal.errors import UnknownTask
 from mesh.messaging.content.part import Part
@@ -47,8 +48,6 @@ CANCEL_MAX_S = 3600.0  # for all attempts; a longer outage has an operator
 CANCELS_MAX = 1000  # that are repeated at a time; further ones are given up after ``CANCEL_S``
 REFUSALS = frozenset({"TaskOver", "UnknownTask", "AccessDenied"})  # by name, as the control socket reports them
 ENDED = frozenset({"completed", "failed", "canceled", "rejected"})
-RISE = 1e-6  # progress has to rise with each report, also where only the text is new
-HEARTBEAT_S = 5.0  # progress is reported at least this often: clients give up on a silent call, many after 60 s
 ROUNDS_MAX = 8  # forms in one call of a client that repeats it for each; the official ones give up after 10
 
 Result: TypeAlias = types.CallToolResult | types.InputRequiredResult
@@ -64,15 +63,6 @@ class Answer(msgspec.Struct, frozen=True):
     question: str | None = None
     after: int | None = None
     wait: bool | None = None
-
-
-class Round(msgspec.Struct, frozen=True):
-    """The state that a client sends back with a filled form. It needs no seal, since it allows only an ``Answer``."""
-
-    task: str
-    question: str
-    after: int
-    number: int
 
 
 def answer_tool(name: str) -> types.Tool:
@@ -126,19 +116,23 @@ class TaskCall:
     ctx: Any
     access: ToolAccess
     stopping: Stopping
+    progress: Progress
     tool: str = ANSWER
     _id: str = ""
     _after: int = 0
     _rounds: int = 0
-    _progress: float = 0.0
-    _sending: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _form_key: str = ""
+
+    def __post_init__(self) -> None:
+        self.progress.total = 1.0
 
     async def run(self, offer: Offer, arguments: Any) -> Result:
         """Submit a task, and wait for its result or its question."""
         with anyio.CancelScope(shield=True):  # without its id, the task of a cancelled call could not be canceled
             self._id = await self.access.submit(offer, arguments)
         log.info("the call of %r is the task %s", offer.name, self._id)
-        return await self._wait(offer.result)
+        async with self._cancel_with_call():
+            return await self._wait(offer.result)
 
     async def answer(self, arguments: dict[str, Any]) -> Result:
         """Answer a question of a task, and wait for its result or its next question."""
@@ -148,6 +142,10 @@ class TaskCall:
         check_size(given.answer, "the answer")
         self._id = given.task
         self._after = given.after or 0
+        async with self._cancel_with_call():
+            return await self._answer(given)
+
+    async def _answer(self, given: Answer) -> Result:
         result, questions = await self._look_up()
         if not given.wait:
             question = given.question
@@ -182,13 +180,13 @@ class TaskCall:
 
     async def resume(self, state: str, responses: Any) -> Result:
         """Continue a call that the client has repeated with a filled form."""
-        try:
-            last = msgspec.json.decode(state, type=Round)
-        except msgspec.DecodeError:
-            raise MCPError(types.INVALID_PARAMS, "requestState is not from this server; send it unchanged") from None
+        last = Round.decode(state)
         self._id = last.task
-        self._after = last.after
         self._rounds = last.number
+        async with self._cancel_with_call():
+            return await self._resume(last, responses)
+
+    async def _resume(self, last: Round, responses: Any) -> Result:
         try:
             self.tool = ToolNames(await self.access.offers()).answer
             result, questions = await self._look_up()
@@ -196,6 +194,11 @@ class TaskCall:
             return failure(f"the answer was not sent: {reason(unknown)}")
         except Exception as failed:  # noqa: BLE001 - the model has not seen the id yet
             return self._interrupted(f"the answer was not sent: {reason(failed)}")
+        if not last.verify(self._form_key):
+            # A gateway of 0.5 may have sent the form. An error would leave its task waiting, under an unknown id.
+            log.warning("a form of the task %s came back without an HMAC, so its user is asked again", self._id)
+            return await self._wait(result)
+        self._after = last.after
         questions.sort(key=lambda each: each.name != last.question)
         if not isinstance(filled := (responses or {}).get(FIELD), types.ElicitResult):
             return await self._wait(result)  # which asks again
@@ -205,9 +208,14 @@ class TaskCall:
 
     async def _look_up(self) -> tuple[Schema, list[Question]]:
         """The schema of the task's result, and its questions. Raises an error for the task of another caller."""
-        info = await self.access.info(self._id)
+        info = await self._info()
         offer = (await self.access.for_agent(info.agent).offers()).get(info.name)
         return offer.result if offer and offer.is_task else {}, info.questions
+
+    async def _info(self) -> TaskInfo:
+        info = await self.access.info(self._id)
+        self._form_key = info.form_key
+        return info
 
     # -- waiting -----------------------------------------------------------------------------------------------------
 
@@ -219,21 +227,17 @@ class TaskCall:
                     if (asked := await self._ask(found)) is not None:
                         return asked
                 return found
-        except asyncio.CancelledError:
-            if not self.stopping.has_begun:
-                await self._cancel()
-            raise
         except Exception as failed:  # noqa: BLE001 - whatever happened to it is for the model to read
             return self._interrupted(reason(failed))
 
     async def _follow(self, result: Schema) -> types.CallToolResult | list[Question]:
         """Report progress until the task has ended, or waits for answers."""
-        if self._after and (questions := (await self.access.info(self._id)).questions):
+        if self._after and (questions := (await self._info()).questions):
             return questions
         last: Event | None = None
         files = _Files()
         # All events are read, for the files of earlier calls.
-        async with self._heartbeat(), aclosing(self.access.events(self._id)) as events:
+        async with aclosing(self.access.events(self._id)) as events:
             async for event in events:
                 if last is not None and event.seq <= last.seq:  # a majority has replaced what came before
                     files = _Files()
@@ -244,7 +248,7 @@ class TaskCall:
                     continue
                 # Earlier events may show a question that has its answer by now, or an end that was followed by a retry.
                 if last.state == "waiting_input":
-                    questions = (await self.access.info(self._id)).questions
+                    questions = (await self._info()).questions
                     if any(each.name == last.text for each in questions):
                         self._after = last.seq
                         return questions
@@ -266,32 +270,22 @@ class TaskCall:
         return ended
 
     async def _report(self, progress: float, text: str) -> None:
-        if text or progress > self._progress:
-            await self._send_progress(progress, text)
-
-    async def _send_progress(self, progress: float, text: str) -> None:
-        async with self._sending:  # the heartbeat must not overtake a report
-            self._progress = max(progress, self._progress + RISE)
-            await self.ctx.session.report_progress(self._progress, 1.0, text[:MESSAGE_CHARS_MAX] or None)
+        if text or progress > self.progress.value:
+            await self.progress.report(progress, text)
 
     @asynccontextmanager
-    async def _heartbeat(self) -> AsyncIterator[None]:
-        """Report progress during the block, also while a long step or a wait has no events."""
-
-        async def beat() -> None:
-            with suppress(anyio.ClosedResourceError, anyio.BrokenResourceError):  # the SDK then cancels the call
-                while True:
-                    await asyncio.sleep(HEARTBEAT_S)
-                    await self._send_progress(0.0, "")
-
-        beating = start_later(beat(), "progress of a task")
+    async def _cancel_with_call(self) -> AsyncIterator[None]:
+        """Cancel the task if the client cancels the block. ``access`` refuses that for the task of another caller."""
         try:
             yield
-        finally:
-            beating.cancel()
+        except asyncio.CancelledError:
+            if not self.stopping.has_begun:
+                await self._cancel()
+            raise
 
     async def _cancel(self) -> None:
         """Cancel the task. After ``CANCEL_S`` the request ends, and the attempts continue in the background."""
+        self.progress.stop_heartbeat()  # the client has forgotten its token
         background = self.stopping.background
         limit_s = CANCEL_MAX_S if len(background) < CANCELS_MAX else CANCEL_S
         background.add(work := start_later(_cancel(self.access, self._id, self.stopping, limit_s), "cancel a task"))
@@ -313,12 +307,14 @@ class TaskCall:
         question = questions[0]
         session = self.ctx.session
         form = form_for(question.schema)
-        if form is None or not _has_forms(session.client_capabilities) or parts_in(question.data):
+        if form is None or not form.fits(self.ctx.protocol_version):
+            return self._through_model(questions)
+        if not _has_forms(session.client_capabilities) or parts_in(question.data):
             return self._through_model(questions)
         message = question.text if _is_bare(question) else f"{question.text}\n\n{as_text(question.data)}"
         if self.ctx.protocol_version in MODERN_PROTOCOL_VERSIONS and self._rounds < ROUNDS_MAX:
             params = types.ElicitRequestFormParams(message=message, requested_schema=form.schema)
-            state = msgspec.json.encode(Round(self._id, question.name, self._after, self._rounds + 1)).decode()
+            state = Round(self._id, question.name, self._after, self._rounds + 1).encode(self._form_key)
             return types.InputRequiredResult(
                 input_requests={FIELD: types.ElicitRequest(params=params)}, request_state=state
             )

@@ -8,6 +8,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from enum import Enum
 from typing import Any, Literal
 
 import pytest
@@ -19,7 +20,7 @@ from mcp import Client, MCPError, StdioServerParameters
 from mcp.client.stdio import stdio_client
 from mcp.client.streamable_http import streamable_http_client
 from mcp.shared._httpx_utils import create_mcp_http_client
-from pydantic import create_model
+from pydantic import Field, create_model
 
 from mesh import Agent, Node, Part, TaskContext
 from mesh.control.server import ControlServer
@@ -122,7 +123,7 @@ async def test_questions_over_http(node: Node) -> None:
             result = await client.call_tool("quiz", {"count": 12})  # more rounds than the client allows
             assert next_call(result)["question"] == f"Number {ROUNDS_MAX}?"
             assert text(await client.call_tool("answer_task", {**next_call(result), "answer": 1})) == "12"
-        async with Client(gateway.url, mode="legacy", elicitation_callback=user.fill) as client:  # it has no session
+        async with Client(gateway.url, mode="legacy", elicitation_callback=user.fill) as client:  # it gets no forms
             result = await client.call_tool("order")
             assert '"required": ["size", "note"]' in result.content[1].text
             missing = await client.call_tool("answer_task", {"task": next_call(result)["task"]})
@@ -158,6 +159,30 @@ async def test_a_task_is_unknown_to_other_callers(node: Node) -> None:
         assert text(await owner.call_tool("quiz", request_state=state, input_responses=filled)) == "5"
         again = await owner.call_tool("quiz", request_state=state, input_responses=filled)
         assert again.is_error and "no longer open" in text(again)
+
+
+async def test_a_form_counts_at_any_gateway_but_only_with_its_unchanged_state() -> None:
+    filled = {"answer": types.ElicitResult(action="accept", content={"answer": 5})}
+    async with two_nodes(shop()) as nodes:
+        async with MCPGateway(nodes[0]) as gateway, Client(gateway.url, elicitation_callback=User().fill) as client:
+            forms = [await client.session.call_tool("quiz", {"count": 1}, allow_input_required=True) for _ in range(2)]
+        state, other = (json.loads(form.request_state) for form in forms)
+        async with MCPGateway(nodes[1]) as gateway, Client(gateway.url, elicitation_callback=User().fill) as client:
+
+            async def send(**changes: Any) -> Any:
+                return await client.session.call_tool(
+                    "quiz", request_state=json.dumps(state | changes), input_responses=filled, allow_input_required=True
+                )
+
+            for field, value in {"task": other["task"], "question": "x", "after": 0, "number": 0, "mac": "é"}.items():
+                with pytest.raises(MCPError, match="requestState"):
+                    await send(**{field: value})
+            assert isinstance(await send(mac=""), types.InputRequiredResult)
+            assert text(await send()) == "5"
+
+            keyless = await nodes[0].submit("quiz", {"count": 1})
+            await anext(event async for event in keyless.events() if event.state == "waiting_input")
+            assert text(await send(task=keyless.id, mac="")) == "5"
 
 
 @pytest.mark.slow
@@ -225,6 +250,9 @@ async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_
         (float, {"answer": 1.5}, 1.5),
         (Literal["yes"], {"answer": "yes"}, "yes"),
         (int | None, None, None),
+        (list[Literal["S", "M"]], {"answer": []}, []),
+        (set[Enum("Size", {"SMALL": "S", "MEDIUM": "M"})], {"answer": ["S", "M"]}, ["S", "M"]),
+        (tuple[Literal["S", "M"], ...] | None, None, None),
         (Order, {"size": "S"}, {"size": "S", "note": None}),
     ],
 )
@@ -246,13 +274,38 @@ def test_a_form_shows_the_default_of_a_field_of_a_model(kind: Any, default: Any)
     assert (shown.get("default"), "default" in shown) == (default, default is not None)
 
 
-@pytest.mark.parametrize("returns", [list[int], dict[str, str], bytes, int | str, Literal[1, 2], Part, list[Order]])
+def test_a_multiple_choice_has_its_limits_and_needs_a_protocol_that_knows_it() -> None:
+    form = form_for(answer_schema(create_model("Sizes", sizes=(list[Literal["M", "S"]], Field(["S"], min_length=1)))))
+    assert form is not None
+    wanted = {"type": "array", "items": {"type": "string", "enum": ["M", "S"]}, "default": ["S"], "minItems": 1}
+    assert wanted.items() <= form.schema["properties"]["sizes"].items()
+    assert [*map(form.fits, ("2025-06-18", "2025-11-25", "2026-07-28"))] == [False, True, True]
+
+
+@pytest.mark.parametrize(
+    "returns",
+    [
+        list,
+        list[str],
+        list[Literal["S"] | None],
+        tuple[Literal["S"], int],
+        list[int],
+        dict[str, str],
+        bytes,
+        int | str,
+        Literal[1, 2],
+        Part,
+        list[Order],
+    ],
+)
 def test_other_types_have_no_form(returns: Any) -> None:
     assert form_for(answer_schema(returns)) is None
 
 
-async def test_a_long_step_sends_rising_progress(monkeypatch) -> None:
-    monkeypatch.setattr("mesh.extensions.mcp.task_tools.HEARTBEAT_S", 0.01)
+@pytest.mark.parametrize("mode", ["auto", "legacy"])
+@pytest.mark.parametrize("tool", ["think", "call", "stream"])
+async def test_every_long_call_sends_rising_progress(monkeypatch, tool: str, mode: str) -> None:
+    monkeypatch.setattr("mesh.extensions.mcp.progress.HEARTBEAT_S", 0.01)
     agent, reports = Agent("thinker"), list[float]()
 
     @agent.task("think")
@@ -260,11 +313,23 @@ async def test_a_long_step_sends_rising_progress(monkeypatch) -> None:
         await ctx.step("wait", eventually, lambda: len(reports) >= 10)
         return "done"
 
+    @agent.capability("call")
+    async def call() -> str:
+        await eventually(lambda: len(reports) >= 10)
+        return "done"
+
+    @agent.capability("stream")
+    async def stream() -> AsyncIterator[str]:
+        yield "begun"
+        await eventually(lambda: len(reports) >= 10)
+        yield "done"
+
     async def on_progress(progress: float, total: float | None, message: str | None) -> None:
         reports.append(progress)
 
-    async with two_nodes(agent) as (_, node), MCPGateway(node) as gateway, Client(gateway.url) as client:
-        assert text(await client.call_tool("think", progress_callback=on_progress)) == "done"
+    async with two_nodes(agent) as (_, node), MCPGateway(node) as gateway, Client(gateway.url, mode=mode) as client:
+        result = await client.call_tool(tool, progress_callback=on_progress)
+    assert not result.is_error and "done" in str(result.content)
     assert reports == sorted(set(reports))
 
 
