@@ -238,7 +238,7 @@ def show(id: str, target: Target) -> None:
     up to 16 MiB, and {"$large": BYTES} for larger ones. Its "timeline" lists kind, name, at_ms, duration_ms, outcome,
     node, text, traceback and task. Its "children" lists name, id, task, detached, state and children, which is null
     beyond 200 descendants. "unresolved" names an uncertain `once`. "running" lists kind, name, at_ms, duration_ms and
-    stack of up to 32 steps, and is null if the task's node does not answer.
+    stack of up to 32 steps, and is null if the task's node does not answer. "undos" lists name, id, task and state.
     """
     from mesh.extensions.tasks.cli.task_details import print_details
 

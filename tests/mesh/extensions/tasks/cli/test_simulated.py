@@ -59,6 +59,13 @@ def define(agent: Agent) -> None:
             raise Fatal("out of date")
         return attempt
 
+    @agent.task("trip")
+    async def trip(ctx: TaskContext) -> None:
+        await ctx.undo("visa", "leaf")
+        await ctx.undo("flight", "book")
+        await ctx.undo(f"hotel {RED}", "stock")
+        raise Fatal("card declined")
+
     @agent.task("leaf")
     async def leaf() -> None: ...
 
@@ -119,6 +126,20 @@ def test_a_failed_parent_shows_its_timeline_tree_and_traceback(typed: Any, monke
     assert head.count("second line") == 1 and "await" not in head
     monkeypatch.setattr(control, "TREE_MAX", 1)
     assert f"{part['id']} failed [not read" in typed(f"task show {id}").out
+
+
+def test_a_task_shows_the_present_state_of_its_undos(typed: Any) -> None:
+    def states() -> list[str]:
+        return [undo["state"] for undo in typed(f"task show {id} --json")["undos"]]
+
+    id = typed("task submit trip --json")["id"]
+    assert states() == ["failed", "scheduled", "recorded"]
+    failed = typed(f"task show {id} --json")["undos"][0]["id"]
+    shown = typed(f"task show {id}").out
+    assert f"{failed}  failed" in shown and "\x1b" not in shown
+    typed("task retry --name stock --from-step read --yes")
+    typed(f"task cancel {id} --force")
+    assert states() == ["completed", "canceled", "discarded"]
 
 
 def test_later_starts_and_lists_by_state(typed: Any, world: World) -> None:
