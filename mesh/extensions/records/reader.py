@@ -241,6 +241,8 @@ class RecordReader:
             await self.poll()
             if progress(self.header) != progress(before) or self.is_held != was_held:
                 return True
+            # The poll has replaced the header by an equal one, which must not pass for a change below.
+            before = self.header
         keepers = before.config.members
         if members.me in keepers:
             keepers = (members.me, *keepers)
