@@ -25,7 +25,7 @@ from mesh.extensions.tasks.execution.child_handle import ChildHandle
 from mesh.extensions.tasks.execution.children import Children
 from mesh.extensions.tasks.execution.forgotten import Answer
 from mesh.extensions.tasks.execution.name_reuse import digest_of
-from mesh.extensions.tasks.execution.names import site_of
+from mesh.extensions.tasks.execution.names import SleepSite, site_of
 from mesh.extensions.tasks.execution.operations import Step
 from mesh.extensions.tasks.execution.progress import ProgressReports
 from mesh.extensions.tasks.execution.replay import Operation
@@ -389,20 +389,16 @@ class TaskContext(BaseTaskContext, Steps):
         """
         attempt = self._attempt
         duration = durations.seconds("a sleep", seconds)
-        place = ""
-        if name is None:
-            # The line is counted from the start of the function, so that an edit above the function does not change it.
-            caller = sys._getframe(1)
-            place = f"{caller.f_code.co_name}:{caller.f_lineno - caller.f_code.co_firstlineno}"
+        site = SleepSite.of(sys._getframe(1)) if name is None else SleepSite()
 
         def make_name() -> str:
             if name is not None:
                 return attempt.calls.names.use(name, STEP.get(), is_timer=True)
             return attempt.calls.names.sleep(
-                round(duration * 1000), STEP.get(), place, attempt.status, attempt.calls.position.seen
+                round(duration * 1000), STEP.get(), site, attempt.status, attempt.calls.position.seen
             )
 
-        return self._operate(make_name, lambda operation: operations.sleep(attempt, operation, duration, place))
+        return self._operate(make_name, lambda operation: operations.sleep(attempt, operation, duration, site))
 
     @overload
     def ask(

@@ -10,6 +10,7 @@ from functools import lru_cache
 from hashlib import blake2b
 from types import CodeType, FrameType
 from typing import NamedTuple
+from zlib import crc32
 
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.journal.entries import (
@@ -33,10 +34,56 @@ LASTING_SAMPLE = f"{TIMER}{NAMED}{SAMPLE}"  # of one that outlasts checkpoints
 
 
 class SleepSite(NamedTuple):
-    """Where a sleep without a name was called: in which step, and at which place in the code."""
+    """Where a sleep without a name is called. A replay finds the sleep by this if its duration varies.
 
-    step: str
-    place: str
+    The line distinguishes two sleeps of a function even if a replay skips one, as it does with a wait for a time that
+    has passed. Once the ``layout`` of the function has changed, lines mean nothing, and only the order is left.
+    """
+
+    place: str = ""  # "FUNCTION:LINE"
+    layout: int = 0
+
+    @classmethod
+    def of(cls, caller: FrameType) -> SleepSite:
+        code = caller.f_code
+        # Both count from the start of the function, so that an edit above the function changes neither.
+        return cls(f"{code.co_name}:{caller.f_lineno - code.co_firstlineno}", crc32(code.co_linetable))
+
+    def is_edited_since(self, timer: TimerStarted, status: Status) -> bool:
+        """Return whether ``timer`` began in this function, and its line may have moved since."""
+        if timer.place.partition(":")[0] != self.place.partition(":")[0]:
+            return False
+        return timer.layout != self.layout if timer.layout else status.call_records.has_edit
+
+    def is_past(self, timer: TimerStarted, status: Status, seen: int) -> bool:
+        """Return whether an edited function has gone beyond ``timer``, whose sleep the edit may have removed."""
+        records = status.call_records
+        # A step that a deploy has added raises ``seen`` too early, so an equal line is the better evidence then.
+        if not self.is_edited_since(timer, status) or (records.has_deploy and timer.place == self.place):
+            return False
+        name = TIMER + timer.name
+        if name in status.outcomes:
+            return status.outcomes[name].position <= seen
+        return records.has_deploy and name not in records.last_waits
+
+
+class RecordedSleeps:
+    """The sleeps without a name that have begun in earlier runs."""
+
+    def __init__(self, status: Status) -> None:
+        self._by_step: dict[str, list[TimerStarted]] = defaultdict(list)
+        self._by_site: dict[tuple[str, SleepSite], deque[TimerStarted]] = {}
+        for timer in status.timers.sleeps.values():
+            step = timer.name.rsplit("/", 2)[0]  # without the duration and the count
+            self._by_step[step].append(timer)
+
+    def candidates(self, step: str, site: SleepSite, status: Status) -> deque[TimerStarted]:
+        """Return those of ``step`` that may have begun at ``site``, in order. The caller removes the used ones."""
+        if (step, site) not in self._by_site:
+            timers = self._by_step[step]
+            matching = (timer for timer in timers if timer.place == site.place or site.is_edited_since(timer, status))
+            self._by_site[step, site] = deque(matching)
+        return self._by_site[step, site]
 
 
 class OperationNames:
@@ -57,7 +104,7 @@ class OperationNames:
         self._used_waits: set[str] = set()
         self._wait_counts: dict[str, int] = {}  # by prefix
         self._recorded_samples: dict[str, RecordedSamples] = {}  # by prefix; read anew when its count begins
-        self._recorded_sleeps: dict[SleepSite, deque[TimerStarted]] | None = None  # built when it is first needed
+        self._recorded_sleeps: RecordedSleeps | None = None  # built when it is first needed
         self._finished_sleeps: list[tuple[int, str]] | None = None  # the same; with the positions of their outcomes
 
     def __len__(self) -> int:
@@ -131,8 +178,8 @@ class OperationNames:
         step.names.clear()
         step.sleeps.clear()
 
-    def sleep(self, duration_ms: int, parent: Operation | None, place: str, status: Status, seen: int = 0) -> str:
-        """Return a name for a sleep that has none, and is called at ``place`` in the code.
+    def sleep(self, duration_ms: int, parent: Operation | None, site: SleepSite, status: Status, seen: int = 0) -> str:
+        """Return a name for a sleep that has none, and is called at ``site``.
 
         It consists of the enclosing step, the duration, and the count among equal sleeps since the last checkpoint.
         ``seen`` is the position of the outcome that the function has seen last.
@@ -146,12 +193,15 @@ class OperationNames:
         operation = self._next_wait(f"{TIMER}{step}/{duration_ms}/")
         if operation not in status.timers.sleeps and operation not in status.outcomes:
             # A duration with jitter differs in each run, and the sleep would begin anew in each replay.
-            site = SleepSite(step, place)
-            if similar := self._similar_sleep(site, duration_ms, status):
-                operation = similar
-            elif finished := self._finished_sleep(site, seen, status):
-                # It is not used up, since this sleep may have been added before it.
-                return finished
+            timers = self._unused_sleeps(step, site, status, seen)
+            similar = self._similar_sleep(timers, site, duration_ms, status)
+            is_edited = bool(timers) and site.is_edited_since(timers[0], status)
+            if similar is None or (is_edited and status.call_records.has_deploy):
+                finished = self._finished_sleep(step, site, seen, status, is_edited=is_edited)
+                if finished is not None and similar in (None, finished):
+                    # It is not used up, since this sleep may have been added before it.
+                    return finished
+            operation = similar or operation
         self._open_waits.add(operation)
         self._used_waits.add(operation)
         while parent is not None:
@@ -212,32 +262,43 @@ class OperationNames:
             if not self._is_taken(wait):
                 return wait
 
-    def _similar_sleep(self, site: SleepSite, duration_ms: int, status: Status) -> str | None:
-        """Return the next recorded sleep at ``site``, if its duration is similar."""
+    def _unused_sleeps(self, step: str, site: SleepSite, status: Status, seen: int) -> deque[TimerStarted]:
+        """Return the recorded sleeps that may have begun at ``site``, from the first that this run can still use."""
         if self._recorded_sleeps is None:
-            self._recorded_sleeps = _sleeps_by_site(status)
-        timers = self._recorded_sleeps.get(site)
-        while timers and self._is_taken(TIMER + timers[0].name):
+            self._recorded_sleeps = RecordedSleeps(status)
+        timers = self._recorded_sleeps.candidates(step, site, status)
+        while timers and (self._is_taken(TIMER + timers[0].name) or site.is_past(timers[0], status, seen)):
             timers.popleft()
-        if not timers:
-            return None
-        timer = timers[0]
-        is_similar = timer.duration_ms / JITTER_MAX <= duration_ms <= timer.duration_ms * JITTER_MAX
-        return TIMER + timer.name if is_similar else None
+        return timers
 
-    def _finished_sleep(self, site: SleepSite, seen: int, status: Status) -> str | None:
+    def _similar_sleep(
+        self, timers: Iterable[TimerStarted], site: SleepSite, duration_ms: int, status: Status
+    ) -> str | None:
+        """Return the next of ``timers``, if its duration is similar."""
+        for timer in timers:
+            name = TIMER + timer.name
+            if self._is_taken(name):
+                continue
+            if timer.duration_ms / JITTER_MAX <= duration_ms <= timer.duration_ms * JITTER_MAX:
+                return name
+            # After an edit, an unfinished sleep may be one that an earlier run has abandoned on another line.
+            if name in status.outcomes or not site.is_edited_since(timer, status):
+                break
+        return None
+
+    def _finished_sleep(self, step: str, site: SleepSite, seen: int, status: Status, *, is_edited: bool) -> str | None:
         """Return the next finished sleep that ran alone, if this one may be it with another duration."""
         if self._finished_sleeps is None:
             sleeps = (
                 name for name in status.operations.unnamed if name.startswith(f"{TIMER}in/") and name in status.outcomes
             )
             self._finished_sleeps = sorted((status.outcomes[name].position, name) for name in sleeps)
-        overlapping = status.operations.calls.get(site.step.removeprefix("in/"), {})
+        overlapping = status.operations.calls.get(step.removeprefix("in/"), {})
         for _, name in self._finished_sleeps[bisect_left(self._finished_sleeps, (seen + 1, "")) :]:
-            is_in_step = name.rsplit("/", 2)[0] == TIMER + site.step
+            is_in_step = name.rsplit("/", 2)[0] == TIMER + step
             is_at_place = name in status.timers.sleeps and status.timers.sleeps[name].place == site.place
             is_free = name not in overlapping and name not in self.repeated and not self._is_taken(name)
-            if is_in_step and is_free and (is_at_place or status.call_records.has_deploy):
+            if is_in_step and is_free and (is_at_place or is_edited or status.call_records.has_deploy):
                 return name
         return None
 
@@ -255,15 +316,6 @@ class OperationNames:
         self._wait_counts = {prefix: count for prefix, count in counts if prefix.startswith(LASTING_SAMPLE)}
         self._recorded_sleeps = None
         self._finished_sleeps = None
-
-
-def _sleeps_by_site(status: Status) -> dict[SleepSite, deque[TimerStarted]]:
-    sleeps: dict[SleepSite, deque[TimerStarted]] = {}
-    for timer in status.timers.sleeps.values():
-        if timer.place:
-            step = timer.name.rsplit("/", 2)[0]  # without the duration and the count
-            sleeps.setdefault(SleepSite(step, timer.place), deque()).append(timer)
-    return sleeps
 
 
 class SignalNames:

@@ -19,6 +19,7 @@ from mesh.core.function_threads import call_as_simulated_process
 from mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
 from mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
 from mesh.extensions.tasks.execution.forgotten import is_unstarted
+from mesh.extensions.tasks.execution.names import SleepSite
 from mesh.extensions.tasks.execution.replay import Operation, bounded_names
 from mesh.extensions.tasks.execution.scheduler import Scope
 from mesh.extensions.tasks.execution.step_options import Policy
@@ -639,7 +640,7 @@ async def _wait_for_answer(
     return outcome
 
 
-async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, place: str) -> None:
+async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, site: SleepSite) -> None:
     """Sleep, for the rest of the time if it has begun before. In another try of its step it begins anew."""
     name = operation.name.removeprefix(TIMER)
     loop = asyncio.get_running_loop()
@@ -661,7 +662,7 @@ async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, p
             if seconds >= SLEEP_RECORDED_S:
                 duration_ms = round(seconds * 1000)
                 now_ms = await attempt.own.clock.now_ms()
-                timer = TimerStarted(name, now_ms + duration_ms, duration_ms, place)
+                timer = TimerStarted(name, now_ms + duration_ms, duration_ms, site.place, site.layout)
                 await attempt.write(operation, timer)
             await attempt.wait(operation, lambda: False, ends - loop.time())
         # A short sleep need not wait for the keepers. But beside other calls it would overtake their writes, and in a

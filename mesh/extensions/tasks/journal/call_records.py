@@ -51,6 +51,11 @@ class CallRecords:
         """Whether the owners of the task have had different code."""
         return len(set(self._codes.values())) > 1
 
+    @property
+    def has_edit(self) -> bool:
+        """Whether the owners of the task have had different source texts, if only by a comment."""
+        return len(self._codes) > 2  # one text and its tree
+
     def identify(self, text: bytes, tree: bytes = b"") -> bytes:
         """Return the one name of all fingerprints that share ``text`` or ``tree``, which is called ``code`` here."""
         return self._codes.get(text) or self._codes.get(tree) or text
