@@ -3,7 +3,7 @@
 o/KEY, c/KEY   an open, a sealed record: its header, and its lines while they are few and small
 e/KEY/SEQ      a line of a larger one
 t/…, u/…       the index of the sealed records: see ``index``
-removed        what ``was_removed`` knows
+removed…       what ``was_removed`` knows: see ``removals``
 heirs          see ``set_successors``
 
 Changes reach the disk in their order, but a crash may come between any two. So the lines of a record are written
@@ -12,18 +12,16 @@ before its header, and removed after it.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
-from zlib import crc32
 
 from mesh.base.errors import StorageFault
 from mesh.extensions.records.bystander import SUCCESSORS_KEY
 from mesh.extensions.records.index import SealedIndex, entry_of, key_of
-from mesh.extensions.records.log import stamp_of
 from mesh.extensions.records.marks import key_sum
+from mesh.extensions.records.removals import Removals
 from mesh.extensions.records.restored import RestoredRows
 from mesh.extensions.records.wire import Header, Line, Row, decode_line, decode_row, encode, id_of
 from mesh.extensions.storage.write_buffer import REMOVED, WriteBuffer
@@ -34,8 +32,6 @@ SMALL_LINES = 8
 SMALL_BYTES = 1024
 RECENT_MAX = 1000  # sealed records that stay in memory after they were used
 PROBE_BYTES = 200 << 10  # a disk works again if it takes as much as one message
-BUCKETS = 1024  # see ``was_removed``
-_stamps = struct.Struct(f">{BUCKETS}Q")
 
 
 class RecordArchive(Protocol):
@@ -79,8 +75,7 @@ class RecordStore:
         self._changed: dict[str, None] = {}  # since the last write began
         self._sealing: dict[str, tuple[str, ...]] = {}  # by id: the keys that were sealed since then
         self._sealing_now: dict[str, tuple[str, ...]] = {}  # and those in the write under way
-        self._removed = [0] * BUCKETS
-        self._has_removed = False  # since the last write began
+        self._removals = Removals()
         self.index = SealedIndex(store, self.buffer)
         self.archive: RecordArchive | None = None
 
@@ -89,11 +84,7 @@ class RecordStore:
         rows = {row.header.key: row async for row in self._rows("o/", self._decode_open)}
         with suppress(StorageFault):
             self.successors = await self._store.get(SUCCESSORS_KEY, [])
-        with suppress(StorageFault):
-            raw = await self._store.get("removed")
-            if raw is not None:
-                # After a failed write, memory knows of removals that the disk does not.
-                self._removed = list(map(max, self._removed, _stamps.unpack(raw)))
+        await self._removals.load(self._store)
         self.open = {}
         self._open_ids = {}
         self.keys_by_sum = {}
@@ -103,7 +94,7 @@ class RecordStore:
     @property
     def was_used(self) -> bool:
         """Whether it holds a record, or has held one."""
-        return bool(self.open or self.index.by_keepers or any(self._removed))
+        return bool(self.open or self.index.by_keepers or self._removals)
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
@@ -162,13 +153,8 @@ class RecordStore:
         return decode_line(raw)
 
     def was_removed(self, key: str) -> bool:
-        """Whether this node may have held the record, and removed it. Never False for one that it did remove.
-
-        It remembers the latest creation stamp among the removed records of each bucket of keys. That takes 8 KiB
-        however many there were, where a tombstone for each would grow without a bound. The price is a false positive
-        for an older record of the same bucket that this node never had.
-        """
-        return stamp_of(key) <= self._removed[_bucket(key)]
+        """Whether this node may have removed the record, or one that ran in its place. There are false positives."""
+        return self._removals.covers(key)
 
     # -- changing ----------------------------------------------------------------------------------------------------
 
@@ -257,15 +243,10 @@ class RecordStore:
         name, entry = entry_of(header)
         self.index.remove(name, entry, header.until_ms)
 
-    def _note_removal(self, key: str) -> None:
-        bucket = _bucket(key)
-        self._removed[bucket] = max(self._removed[bucket], stamp_of(key))
-        self._has_removed = True
-
     def _remove(self, row: Row) -> None:
         header = row.header
         key = header.key
-        self._note_removal(key)
+        self._removals.add(header)
         if header.is_sealed:
             self.buffer.set(f"c/{key}", REMOVED)
             self._recent.pop(key, None)
@@ -295,7 +276,7 @@ class RecordStore:
             self._remove(row)
         elif key in self.unreadable and key not in self.open:
             self.unreadable.discard(key)
-            self._note_removal(key)
+            self._removals.add_key(key)
             self.buffer.set(f"c/{key}", REMOVED)
             # Without the header, the number of lines is unknown.
             with suppress(StorageFault):
@@ -314,11 +295,10 @@ class RecordStore:
     def _begin_write(self) -> Callable[[dict[str, Any]], object]:
         self._sealing_now = self._sealing
         self._sealing = {}
-        if self._has_removed:
-            self._has_removed = False
+        for name, table in self._removals.take_changes():
             # This goes first. If a crash left a removal without it, this node would take an outdated copy back from
             # another keeper, and a finished task would run again.
-            self.buffer.set("removed", _stamps.pack(*self._removed), first=True)
+            self.buffer.set(name, table, first=True)
         changed = list(self._changed)
         self._changed = {}
         return partial(self._end_write, changed)
@@ -340,7 +320,3 @@ class RecordStore:
 
 def _line_key(key: str, seq: int) -> str:
     return f"e/{key}/{seq:010d}"
-
-
-def _bucket(key: str) -> int:
-    return crc32(key.encode()) % BUCKETS

@@ -101,7 +101,7 @@ def test_a_line_that_no_keeper_can_read_is_named(world: World) -> None:
 def test_a_damaged_header_on_one_of_two_keepers_loses_no_task(
     world: World, monkeypatch: pytest.MonkeyPatch, has_forgotten_others: bool
 ) -> None:
-    monkeypatch.setattr("mesh.extensions.records.store._bucket", lambda key: 0)  # as after some thousand tasks
+    monkeypatch.setattr("mesh.extensions.records.removals._bucket", lambda key: 0)  # as after some thousand tasks
     a, b = start(world, 2, Shop(keep=1.0))
     task = waiting_order(world, a)
     if has_forgotten_others:

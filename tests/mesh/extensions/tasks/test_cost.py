@@ -124,7 +124,7 @@ def test_disks_have_no_more_than_finished_tasks_may_take_while_a_member_is_away(
         each.skew(8 * 86_400.0)
         each.restart()
     world.run_for(5.0)
-    assert [world.run(keys(each.node)) for each in nodes[:2]] == [["removed"], ["removed"]]
+    assert [world.run(keys(each.node)) for each in nodes[:2]] == [["removed ids"], ["removed ids"]]
 
 
 @pytest.mark.slow

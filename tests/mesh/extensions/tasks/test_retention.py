@@ -142,7 +142,7 @@ def test_a_damaged_task_leaves_nothing_behind(world: World) -> None:
     async def keys() -> list[str]:
         return [key async for key, _ in a.node.store("mesh.records.3").scan()]
 
-    assert world.run(keys()) == ["removed"]
+    assert world.run(keys()) == ["removed", "removed ids"]
 
 
 def test_a_node_that_stops_copies_only_what_no_staying_keeper_has(world: World, monkeypatch) -> None:

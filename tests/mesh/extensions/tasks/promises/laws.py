@@ -24,7 +24,6 @@ REFUSALS = ("NotAsked", "AlreadyAnswered", "TaskOver", "UnknownTask")  # after a
 RETRIES = 2  # of a step without options
 MINORITY_S = 35.0  # a node may take this long to meet the others again after a fault
 AWAKE_S = 10.0  # and this long after time was skipped
-CREATION_S = 0.02  # a few round trips
 UNKNOWN_S = 10.0  # a node that has just started waits this long before it writes as a minority
 
 
@@ -89,16 +88,8 @@ class Task:
 
     def may_be_duplicated(self) -> bool:
         """Whether its key was submitted several times, and once while a fault could hide a majority of the keepers,
-        or by a node that froze in the call until the key had expired.
-
-        Or whether a node failed amid the creation of the task or of a child, and returned after ``keep``. The page on
-        data loss has both limits."""
+        or by a node that froze in the call until the key had expired."""
         history, submits = self.history, self.of("submit")
-        moments = [each.began for each in submits] + [each.at for each in self.of("submitting")]
-        for fault in history.during(-inf, inf, "Kill", "PowerCut", "Freeze"):
-            is_amid_creation = any(0 <= fault.begin - moment < CREATION_S for moment in moments)
-            if is_amid_creation and fault.end - fault.begin > history.keep:
-                return True
         for each in submits if len(submits) > 1 else ():
             if each.at - each.began > history.keep:
                 return True
