@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, settings
 
 from crdt.core.blocks import BlockCache
 from tests import inside
+from tests.spinning import spins  # noqa: F401 - a fixture of every test
 
 # How long an example takes says nothing of what we test. CI tries the same examples each time, so that a failure is the
 # fault of the change it stands at. Elsewhere they are new ones, with `--hypothesis-profile=many` twenty times as many.

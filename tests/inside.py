@@ -159,6 +159,11 @@ def keepers_of(node: Any, id: str) -> tuple[bytes, ...]:
     return RecordsExtension.of(node).records.members.place(id)
 
 
+def world_ns(component: Any) -> int | None:
+    """The time of the simulated world in which a part of a node runs, if it does."""
+    return getattr(getattr(component._env, "_loop", None), "now", None)
+
+
 def open_copies(node: Any, id: str) -> list[Any]:
     """The headers of the open records that a node holds under the id of a task."""
     return [
