@@ -6,8 +6,8 @@ from __future__ import annotations
 import ast
 import functools
 import re
-import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -151,29 +151,77 @@ def sources(*patterns: str) -> list[Path]:
     """Files of ours that a pattern names: one file, or ``folder/*`` for all below it. Each has to name some."""
     found: dict[Path, None] = {}
     for pattern in patterns:
-        named = sorted(ROOT.glob(f"{pattern[:-2]}/**/*.py")) if pattern.endswith("/*") else [ROOT / pattern]
-        assert named and all(each.is_file() for each in named), f"{pattern} names nothing: is the table still true?"
+        named = _files_below(ROOT / pattern[:-2]) if pattern.endswith("/*") else [ROOT / pattern]
+        assert named and named[0].is_file(), f"{pattern} names nothing: is the table still true?"
         found.update(dict.fromkeys(named))
     return list(found)
 
 
+@functools.cache
+def _files_below(folder: Path) -> list[Path]:
+    return sorted(folder.rglob("*.py"))
+
+
+@dataclass
+class Source:
+    """What the rules need of one file. The syntax trees of all files would take too much memory."""
+
+    has_docstring: bool
+    imported: list[tuple[int, str, bool]] = field(default_factory=list)  # line, dotted name, whether only for types
+    used: list[tuple[int, str]] = field(default_factory=list)  # line and text of each attribute: ``os.urandom``
+    classes: list[tuple[str, set[str]]] = field(default_factory=list)  # with the attributes that each declares or sets
+
+
 @functools.cache  # every rule reads the same files
-def read(path: Path) -> tuple[list[tuple[int, str, bool]], list[tuple[int, str]]]:
-    """Line and dotted name of each import, wherever it stands, and whether it is for types only; line and text of
-    each attribute that is read, as it is written: ``os.urandom``, ``random.random``."""
-    imported, used, only_types = [], [], set()
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
-        if isinstance(node, ast.If) and ast.unparse(node.test).endswith("TYPE_CHECKING"):
-            only_types |= {id(each) for part in node.body for each in ast.walk(part)}
-        elif isinstance(node, ast.Attribute):
-            used.append((node.lineno, ast.unparse(node)))
-        elif isinstance(node, ast.Import):
-            imported += [(node.lineno, alias.name, id(node) in only_types) for alias in node.names]
-        elif isinstance(node, ast.ImportFrom):
+def read(path: Path) -> Source:
+    """Parse a file as the oldest supported Python does, and visit each node once."""
+    tree = ast.parse(path.read_text(encoding="utf-8"), filename=str(path), feature_version=(3, 11))
+    source = Source(bool(ast.get_docstring(tree)))
+    _collect(path, source, tree.body, only_types=False)
+    return source
+
+
+def _collect(path: Path, source: Source, nodes: Iterable[ast.AST], *, only_types: bool) -> set[str]:
+    """Add ``nodes`` and all below them to ``source``. Return the attributes of ``self`` that they set or cache."""
+    attributes = set()
+    pending = list(nodes)
+    for node in pending:
+        kind = type(node)
+        if kind is ast.Name or kind is ast.Constant:
+            continue
+        if kind is ast.Attribute:
+            owner = _text_of(node.value)
+            source.used.append((node.lineno, f"{owner}.{node.attr}"))
+            if owner == "self" and isinstance(node.ctx, ast.Store):
+                attributes.add(node.attr)
+            pending.append(node.value)
+        elif kind is ast.Import:
+            source.imported += [(node.lineno, alias.name, only_types) for alias in node.names]
+        elif kind is ast.ImportFrom:
             module = _absolute(path, node)
             names = [module, *(f"{module}.{alias.name}" for alias in node.names)]
-            imported += [(node.lineno, name, id(node) in only_types) for name in names]
-    return imported, used
+            source.imported += [(node.lineno, name, only_types) for name in names]
+        elif kind is ast.If and _text_of(node.test).endswith("TYPE_CHECKING"):
+            attributes |= _collect(path, source, node.body, only_types=True)
+            pending += [node.test, *node.orelse]
+        elif kind is ast.ClassDef:
+            declared = {_text_of(part.target) for part in node.body if isinstance(part, ast.AnnAssign)}
+            assigned = _collect(path, source, ast.iter_child_nodes(node), only_types=only_types)
+            source.classes.append((node.name, declared | assigned))
+        else:
+            if kind is ast.FunctionDef and "cached_property" in map(_text_of, node.decorator_list):
+                attributes.add(node.name)
+            pending += ast.iter_child_nodes(node)
+    return attributes
+
+
+def _text_of(node: ast.expr) -> str:
+    """A dotted name, with all else left out. ``ast.unparse`` takes longer than parsing."""
+    if isinstance(node, ast.Name):
+        return node.id
+    if isinstance(node, ast.Attribute):
+        return f"{_text_of(node.value)}.{node.attr}"
+    return f"{_text_of(node.func)}(…)" if isinstance(node, ast.Call) else "(…)"
 
 
 def _absolute(path: Path, node: ast.ImportFrom) -> str:
@@ -189,14 +237,14 @@ def _absolute(path: Path, node: ast.ImportFrom) -> str:
 
 def imports(path: Path, *, for_types: bool = False) -> Iterator[tuple[int, str]]:
     """Line and name of each import; those under ``if TYPE_CHECKING`` only if asked."""
-    found = ((line, name) for line, name, only_types in read(path)[0] if for_types or not only_types)
+    found = ((line, name) for line, name, only_types in read(path).imported if for_types or not only_types)
     upwards = {name for file, name in UPWARDS if ROOT / file == path}
     return ((line, name) for line, name in found if name not in upwards)
 
 
 def uses(path: Path) -> list[tuple[int, str]]:
     """Line and text of each attribute that is read."""
-    return read(path)[1]
+    return read(path).used
 
 
 def enters_the_world(path: Path) -> Iterator[str]:
@@ -321,19 +369,27 @@ def test_extensions_know_the_interface_of_a_node_only() -> None:
 COMPAT_OF_PARTS = tuple(f"mesh.compat.{each.parent.name}." for each in ROOT.glob("mesh/compat/*/__init__.py"))
 
 
+@functools.cache
+def folder_of(name: str) -> str | None:
+    """The folder of our module or package ``name``, if it is one."""
+    target = Path(*name.split("."))
+    if (ROOT / target).is_dir():
+        return str(target)
+    return str(target.parent) if (ROOT / target).with_suffix(".py").exists() else None
+
+
+@functools.cache
 def folder_imports() -> dict[str, dict[str, str]]:
     """Per folder the folders that it imports from, also for types only, and one place where it does."""
     found: dict[str, dict[str, str]] = {}
     for path in sources(*(f"{package}/*" for package in PACKAGES)):
-        here = path.parent.relative_to(ROOT)
+        here = str(path.parent.relative_to(ROOT))
         for line, name in imports(path, for_types=path != ROOT / TABLE):
             if name.startswith(COMPAT_OF_PARTS):
                 continue
-            target = Path(*name.split("."))
-            there = target if (ROOT / target).is_dir() else target.parent
-            is_module = (ROOT / target).with_suffix(".py").exists() or (ROOT / target).is_dir()
-            if is_module and here != there:
-                found.setdefault(str(here), {}).setdefault(str(there), located(path, line, f"imports {name}"))
+            there = folder_of(name)
+            if there not in (None, here) and there not in found.setdefault(here, {}):
+                found[here][there] = located(path, line, f"imports {name}")
     return found
 
 
@@ -430,7 +486,7 @@ def test_every_package_says_what_it_is_for() -> None:
     wrong = [
         located(path, 1, "no docstring")
         for path in sources(*(f"{package}/*" for package in PACKAGES))
-        if not ast.get_docstring(ast.parse(path.read_text(encoding="utf-8")))
+        if not read(path).has_docstring
     ]
     assert not wrong, "\n".join(wrong)
 
@@ -440,25 +496,12 @@ ATTRIBUTES_MAX = 35
 STORED_FORMATS = {("mesh/extensions/tasks/journal/head.py", "Head")}  # its fields are the keys of one map on disk
 
 
-def attributes_of(definition: ast.ClassDef) -> set[str]:
-    """The fields that a class declares, and the attributes that its own methods set or cache."""
-    found = {ast.unparse(node.target) for node in definition.body if isinstance(node, ast.AnnAssign)}
-    for node in ast.walk(definition):
-        match node:
-            case (
-                ast.Attribute(value=ast.Name(id="self"), attr=name, ctx=ast.Store())
-                | ast.FunctionDef(name=name, decorator_list=[ast.Name(id="cached_property")])
-            ):
-                found.add(name)
-    return found
-
-
 def test_no_class_has_more_attributes_than_a_reader_can_follow() -> None:
     too_large = {
-        (path.relative_to(ROOT).as_posix(), node.name)
+        (path.relative_to(ROOT).as_posix(), name)
         for path in sources(*ALL_SOURCE)
-        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
-        if isinstance(node, ast.ClassDef) and len(attributes_of(node)) > ATTRIBUTES_MAX
+        for name, attributes in read(path).classes
+        if len(attributes) > ATTRIBUTES_MAX
     }
     assert too_large == STORED_FORMATS
 
@@ -466,8 +509,7 @@ def test_no_class_has_more_attributes_than_a_reader_can_follow() -> None:
 def test_the_oldest_supported_python_can_read_it() -> None:
     """No syntax that 3.11 does not know."""
     for path in sources(*(f"{package}/*" for package in (*PACKAGES, "tests"))):
-        ast.parse(path.read_text(encoding="utf-8"), filename=str(path), feature_version=(3, 11))
-    assert sys.version_info >= (3, 11)
+        read(path)
 
 
 def test_a_request_is_answered_by_the_extension_that_sends_it_or_by_one_that_it_needs() -> None:
@@ -480,3 +522,30 @@ def test_a_request_is_answered_by_the_extension_that_sends_it_or_by_one_that_it_
     for name, manifest in extensions.INSTALLED.items():
         present[name] = {name}.union(*(present[needed] for needed in manifest.needs))
     assert [(name, tag) for name, tag in asked if owners.get(tag, name) not in present[name]] == []
+
+
+NOT_PORTABLE = re.compile(
+    r"""fcntl|resource|pwd|grp|termios|tty|pty|msvcrt|winreg|_winapi|sys\.platform|platform\.system|time\.clock_gettime
+    |os\.(name|fork|register_at_fork|kill|killpg|setsid|setpgid|waitpid|nice|umask|uname|get(e?[ug]id|loadavg)|f?chown
+        |fchmod|f?statvfs|fdatasync|pread|pwrite|link|symlink|mkfifo|posix_\w+|O_(NO\w+|CLOEXEC|DIRECTORY|BINARY))
+    |signal\.(SIG(?!INT|TERM|_)\w+|pthread_\w+|alarm|setitimer)|select\.\w+|socket\.(AF_UNIX|SO_REUSE\w+)
+    |.*\.(add_signal_handler|\w+_unix_(server|connection)|connect_read_pipe|chmod|symlink_to|NamedTemporaryFile)""",
+    re.VERBOSE,
+)
+
+
+def not_portable(path: Path) -> list[str]:
+    return [f"{path}:{line}: {name}" for line, name in (*imports(path), *uses(path)) if NOT_PORTABLE.fullmatch(name)]
+
+
+def test_only_one_folder_knows_the_operating_system() -> None:
+    checked = {*sources("crdt/*", "transport/*", "mesh/*", "gossamer/*")}
+    checked -= {*sources("transport/system/*", "gossamer/bench/*")}
+    wrong = [place for path in sorted(checked) for place in not_portable(path)]
+    assert not wrong, "move these to transport/system:\n" + "\n".join(wrong)
+
+
+@pytest.mark.parametrize("source", ["import fcntl", "from os import killpg", "signal.SIGHUP", "Path(x).chmod(0)"])
+def test_code_for_one_system_is_found(source: str, tmp_path: Path) -> None:
+    (tmp_path / "module.py").write_text(source)
+    assert not_portable(tmp_path / "module.py")

@@ -1,8 +1,7 @@
-"""What differs between operating systems is in ``transport/system``, and files from Windows are read everywhere."""
+"""Files from Windows are read everywhere."""
 
 import contextlib
 import json
-import re
 import ssl
 from datetime import datetime
 from pathlib import Path
@@ -21,34 +20,8 @@ from mesh.cli.output.values import ascii_json
 from mesh.extensions.http.tls import Tls
 from mesh.transport.mesh_keys import new_secret, spelled
 from tests.fuzz.trust import INVITE
-from tests.test_house import imports, sources, uses
 
-NOT_PORTABLE = re.compile(
-    r"""fcntl|resource|pwd|grp|termios|tty|pty|msvcrt|winreg|_winapi|sys\.platform|platform\.system|time\.clock_gettime
-    |os\.(name|fork|register_at_fork|kill|killpg|setsid|setpgid|waitpid|nice|umask|uname|get(e?[ug]id|loadavg)|f?chown
-        |fchmod|f?statvfs|fdatasync|pread|pwrite|link|symlink|mkfifo|posix_\w+|O_(NO\w+|CLOEXEC|DIRECTORY|BINARY))
-    |signal\.(SIG(?!INT|TERM|_)\w+|pthread_\w+|alarm|setitimer)|select\.\w+|socket\.(AF_UNIX|SO_REUSE\w+)
-    |.*\.(add_signal_handler|\w+_unix_(server|connection)|connect_read_pipe|chmod|symlink_to|NamedTemporaryFile)""",
-    re.VERBOSE,
-)
 ENCODINGS = ("utf-8", "utf-16-le", "utf-16-be")
-
-
-def not_portable(path: Path) -> list[str]:
-    return [f"{path}:{line}: {name}" for line, name in (*imports(path), *uses(path)) if NOT_PORTABLE.fullmatch(name)]
-
-
-def test_only_one_folder_knows_the_operating_system() -> None:
-    checked = {*sources("crdt/*", "transport/*", "mesh/*", "gossamer/*")}
-    checked -= {*sources("transport/system/*", "gossamer/bench/*")}
-    wrong = [place for path in sorted(checked) for place in not_portable(path)]
-    assert not wrong, "move these to transport/system:\n" + "\n".join(wrong)
-
-
-@pytest.mark.parametrize("source", ["import fcntl", "from os import killpg", "signal.SIGHUP", "Path(x).chmod(0)"])
-def test_code_for_one_system_is_found(source: str, tmp_path: Path) -> None:
-    (tmp_path / "module.py").write_text(source)
-    assert not_portable(tmp_path / "module.py")
 
 
 def from_windows(text: str, encoding: str) -> bytes:

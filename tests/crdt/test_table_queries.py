@@ -43,7 +43,8 @@ def test_queries_follow_writes_merges_and_rollbacks(rng):
                     table[id] = Sale(**some_fields(rng))
                     Query.drawn(rng).answered(table)
                     raise ZeroDivisionError
-        fitting = [id for id in ids if id in table and doc.get("t")[id]["paid"] != "voucher"]
+        stored = doc.get("t")
+        fitting = [id for id in ids if id in table and stored[id]["paid"] != "voucher"]
         records = {id: table[id] for id in fitting}
         for _ in range(3):
             query = Query.drawn(rng)
