@@ -74,7 +74,8 @@ def test_comments_and_restarts_do_not_change_when_a_task_ends(program, restart_s
         for version in range(3)
     ]
     restarted = duration_of(*versions, restart_s=restart_s + 0.5, has_layout=has_layout)
-    assert restarted == pytest.approx(duration_of(versions[0]), abs=1)
+    # A restart itself can delay a task by a second or two. A sleep that begins anew adds at least four.
+    assert -0.5 < restarted - duration_of(versions[0]) < 3
 
 
 @pytest.mark.parametrize("has_layout", [True, False])
