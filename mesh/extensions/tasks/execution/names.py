@@ -10,7 +10,6 @@ from functools import lru_cache
 from hashlib import blake2b
 from types import CodeType, FrameType
 from typing import NamedTuple
-from zlib import crc32
 
 from mesh.extensions.tasks.execution.replay import Operation
 from mesh.extensions.tasks.journal.entries import (
@@ -37,23 +36,22 @@ class SleepSite(NamedTuple):
     """Where a sleep without a name is called. A replay finds the sleep by this if its duration varies.
 
     The line distinguishes two sleeps of a function even if a replay skips one, as it does with a wait for a time that
-    has passed. Once the ``layout`` of the function has changed, lines mean nothing, and only the order is left.
+    has passed. Once the source of the task has changed, lines mean nothing, and only the order is left.
     """
 
     place: str = ""  # "FUNCTION:LINE"
-    layout: int = 0
 
     @classmethod
     def of(cls, caller: FrameType) -> SleepSite:
         code = caller.f_code
-        # Both count from the start of the function, so that an edit above the function changes neither.
-        return cls(f"{code.co_name}:{caller.f_lineno - code.co_firstlineno}", crc32(code.co_linetable))
+        # The line counts from the start of the function, so that an edit above the function does not change it.
+        return cls(f"{code.co_name}:{caller.f_lineno - code.co_firstlineno}")
 
     def is_edited_since(self, timer: TimerStarted, status: Status) -> bool:
         """Return whether ``timer`` began in this function, and its line may have moved since."""
         if timer.place.partition(":")[0] != self.place.partition(":")[0]:
             return False
-        return timer.layout != self.layout if timer.layout else status.call_records.has_edit
+        return status.call_records.has_edit
 
     def is_past(self, timer: TimerStarted, status: Status, seen: int) -> bool:
         """Return whether an edited function has gone beyond ``timer``, whose sleep the edit may have removed."""

@@ -20,7 +20,6 @@ from mesh.core.function_threads import call_as_simulated_process
 from mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
 from mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
 from mesh.extensions.tasks.execution.forgotten import is_unstarted
-from mesh.extensions.tasks.execution.names import SleepSite
 from mesh.extensions.tasks.execution.replay import Operation, bounded_names
 from mesh.extensions.tasks.execution.scheduler import Scope
 from mesh.extensions.tasks.execution.step_options import Policy
@@ -665,7 +664,7 @@ async def _wait_for_answer(
     return outcome
 
 
-async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, site: SleepSite) -> None:
+async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, place: str) -> None:
     """Sleep, for the rest of the time if it has begun before. In another try of its step it begins anew."""
     name = operation.name.removeprefix(TIMER)
     loop = asyncio.get_running_loop()
@@ -687,7 +686,7 @@ async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, s
             if seconds >= SLEEP_RECORDED_S:
                 duration_ms = round(seconds * 1000)
                 now_ms = await attempt.own.clock.now_ms()
-                timer = TimerStarted(name, now_ms + duration_ms, duration_ms, site.place, site.layout)
+                timer = TimerStarted(name, now_ms + duration_ms, duration_ms, place)
                 await attempt.write(operation, timer)
             await attempt.wait(operation, lambda: False, ends - loop.time())
         # A short sleep need not wait for the keepers. But beside other calls it would overtake their writes, and in a

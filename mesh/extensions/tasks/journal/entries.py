@@ -380,7 +380,6 @@ class TimerStarted(TimedEntry, frozen=True, tag="sleep"):
     until_ms: int
     duration_ms: int = 0
     place: str = ""  # where the code calls an unnamed sleep; a replay finds it by this if its duration has jitter
-    layout: int = 0  # a checksum of the line table of that function; before format 6 it was not recorded
 
 
 class TimerFired(TimedEntry, frozen=True, tag="woke"):
