@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping
-from functools import partial
 
 from mesh.base.dispatch import Handled
 from mesh.base.messages import PARTS_AHEAD, BlocksWant, SnapshotPart, SnapshotPull
@@ -165,10 +164,8 @@ class Serving:
         else:
             found = self._spaces.logs.frames_after(slot, after, READ_BYTES)
             if found is None:
-                whole = self._spaces.logs.snapshot_for(peer, slot, partial(self._serve_again, peer, slot, after))
-                if whole is not None:
-                    self._begin(peer, queue, slot, whole)
-                    queue.wanted[slot] = self._spaces.logs.floor_of(slot)
+                self._begin(peer, queue, slot, self._spaces.logs.snapshot(slot.stream))
+                queue.wanted[slot] = self._spaces.logs.floor_of(slot)
                 return
             frames = found
             last = self._spaces.logs.last_of(found[-1]) if found else after
@@ -177,10 +174,6 @@ class Serving:
             queue.wanted[slot] = last
         else:
             self._feed(Served(peer, slot, after))
-
-    def _serve_again(self, peer: NodeId, slot: Slot, after: int) -> None:
-        if peer in self._queues:
-            self.serve(peer, slot, after)
 
     def _begin(self, peer: NodeId, queue: _PeerQueue, slot: Slot, whole: Whole) -> None:
         """Send the stream's snapshot in answer to a request for ``slot``, unless the peer was just sent it.

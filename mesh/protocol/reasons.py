@@ -99,7 +99,7 @@ class DropReason(StrEnum):
     )
     SNAPSHOT_WITH_HOLES = (
         "snapshot_with_holes",
-        "a space lacks damaged records, and a member that reads no blocks would delete them too: upgrade that member",
+        "no longer occurs, since all members read the snapshot of a space that lacks damaged records",
     )
     DISK_UNREADABLE = (
         "disk_unreadable", "reading from disk failed, so that what peers sent or asked for had to wait",

@@ -13,8 +13,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 
 from mesh.base.dispatch import Handled
-from mesh.base.messages import RepairAsk, Want
-from mesh.protocol.record import BLOCKS_VERSION
+from mesh.base.messages import RepairAsk
 from mesh.state.base.services import Services
 from mesh.state.members.comparisons import Comparisons
 from mesh.state.members.reports import ENTRIES_MAX
@@ -112,14 +111,7 @@ class Repairs:
 
     def _ask(self, replica: Replica, peer: NodeId) -> None:
         holes = replica.state.base.holes
-        member = self._services.network.table.get(peer)
-        if member is None or not self._comparisons.allows(peer, replica.name):
-            return
-        if member.record.version < BLOCKS_VERSION:
-            # Such a member does not know ``RepairAsk``, so it is asked for the frames of a random gap. If it has folded
-            # them, it answers with its base as it is.
-            actor, bounds = self._rng.choice(sorted(self._rng.choice(holes).gaps))
-            self._services.send(peer, Want(replica.name, Origin.parse(actor), bounds[0]))
+        if not self._comparisons.allows(peer, replica.name):
             return
         floors = [(bytes(origin), log.floor.seq) for origin, log in replica.logs.items() if log.floor.seq]
         floors = self._rng.sample(floors, min(len(floors), ENTRIES_MAX))

@@ -318,7 +318,6 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     base.signature = bytes(new.raw[-SIGNATURE_BYTES:])
     base.blocks.maps = new.snapshot.maps
     base.holes = new.snapshot.holes  # the document has the same gaps, so a failed commit need not restore them
-    base.flat = None
     state.folds.checkpoint = None
 
     cuts: list[Cut] = []

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from mesh.base.messages import BlocksWant
 from mesh.protocol.effects import Slot
 from mesh.protocol.reasons import DropReason
-from mesh.protocol.record import BLOCKS_VERSION
 from mesh.state.base.services import Services
 from mesh.state.disk.pieces import Whole
 from mesh.state.replica import backup, offers
@@ -106,26 +105,6 @@ class HeldLogs:
         except StorageFault:
             self._services.emit_dropped(DropReason.DISK_UNREADABLE)
         return Whole(Snapshot(stream, {}, b"").seal(self._services.identity, self._services.mesh))
-
-    def snapshot_for(self, peer: NodeId, slot: Slot, on_ready: Callable[[], None]) -> Whole | None:
-        """Return the base in a format that ``peer`` reads. After ``None``, ``on_ready`` may be called later."""
-        replica = self._replicas.get(slot.stream)
-        if replica is None or not self._vouches(replica):
-            return self.snapshot(slot.stream)
-        if not (replica.state.base.blocks.maps or replica.state.base.holes):
-            return self.snapshot(slot.stream)
-        member = self._services.network.table.get(peer)
-        if member is None:
-            return None  # its version is not known yet, and it will ask again
-        if member.record.version >= BLOCKS_VERSION:
-            return self.snapshot(slot.stream)
-        if replica.state.base.holes:  # it would take them for deletions
-            self._services.emit_dropped(DropReason.SNAPSHOT_WITH_HOLES)
-            return None
-        if (flat := replica.state.base.flat) is not None:
-            return Whole(flat)
-        replica.perform(offers.flatten(replica.state, (peer, slot), on_ready))
-        return None
 
     def blocks(self, message: BlocksWant) -> Whole | None:
         """Return the blocks that a peer asks for, or ``None`` if the offer has expired. The caller must close them."""

@@ -1,33 +1,25 @@
 """Sends the base of a space (``base.py``) whose large maps are stored as separate blocks.
 
-A peer first gets the signed snapshot, which lists the blocks, and then asks for those that it lacks. A member whose
-protocol version has no blocks gets one snapshot with all records, which is made when it asks.
+A peer first gets the signed snapshot, which lists the blocks, and then asks for those that it lacks.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Hashable
-from dataclasses import replace
+from collections.abc import Callable
 from functools import partial
 from itertools import accumulate
 
 from crdt.core.blocks import Block, Read
 from crdt.engine.paging import Maps, blocks_in
-from mesh.state.base import records
 from mesh.state.disk import pieces
 from mesh.state.disk.pieces import Whole
 from mesh.state.replica import base
-from mesh.state.replica.actions import Actions, Bridge, Pause, RunOnThread, Start
-from mesh.state.replica.snapshot import Snapshot
+from mesh.state.replica.actions import Actions, Pause
 from mesh.state.replica.state import OfferedBase, SpaceState
-from mesh.state.replica.stored_blocks import BlockDamaged
-from mesh.transport.base import SECOND, StorageFault
-from mesh.transport.spool import Bytes
+from mesh.transport.base import SECOND
 
 OFFERED_NS = 30 * SECOND  # how long a peer may ask for blocks after their snapshot was sent
-FLAT_NS = 60 * SECOND  # how long a snapshot with all records is kept for further peers
-AGAIN_NS = SECOND // 4  # the pause between attempts while a fold is running
 
 
 def begin(state: SpaceState) -> OfferedBase:
@@ -88,51 +80,3 @@ def _piece(blocks: list[Block], starts: list[int], read: Read, number: int) -> b
     after = bisect_right(starts, start + pieces.PIECE_BYTES - 1)
     raw = b"".join([read(block.digest) for block in blocks[first:after]])
     return raw[start - starts[first] :][: pieces.PIECE_BYTES]
-
-
-# -- for a member that reads no blocks ---------------------------------------------------------------------------------
-
-
-def flatten(state: SpaceState, waiter: Hashable, on_ready: Callable[[], None]) -> Actions:
-    """Make ``Base.flat``, unless that is under way, and then call ``on_ready``. If it fails, the peer asks again."""
-    awaiting = state.base.awaiting_flat
-    is_under_way = bool(awaiting)
-    awaiting[waiter] = on_ready
-    if is_under_way:
-        return
-    while not state.base.is_free:
-        yield Pause(AGAIN_NS)
-    state.base.hold()
-    raw: Bytes | None = None
-    try:
-        raw = yield RunOnThread(partial(_flat, state))
-        if raw is None:
-            yield Bridge()  # the stored base cannot be loaded, so make a new one from the live document
-    except BlockDamaged:
-        yield Start(base.repair(state))
-    except StorageFault:
-        pass
-    finally:
-        state.base.is_held = False
-        state.base.awaiting_flat = {}
-    if raw is None or state.base.is_outdated:
-        return
-    state.base.flat = raw
-    for callback in awaiting.values():
-        callback()
-    yield Pause(FLAT_NS)
-    if state.base.flat is raw:
-        state.base.flat = None
-
-
-def _flat(state: SpaceState) -> Bytes | None:
-    with state.disk.reader() as disk:
-        raw = pieces.load(disk, records.BASE, state.key, state.host.spool)
-    if raw is None:
-        return None
-    paged = Snapshot.parse(raw)
-    if paged.holes:
-        raise StorageFault("a member that reads no blocks would take the holes for deletions")
-    document = paged.document("flat", state.base.blocks.read)
-    whole = state.host.spool().finish(document.state_in_steps(live=False))
-    return replace(paged, state=whole, maps={}).seal(state.host.identity, state.host.mesh, state.host.spool)

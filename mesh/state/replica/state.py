@@ -8,7 +8,7 @@ repair has a small class of its own.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from crdt import Document
@@ -89,9 +89,6 @@ class Base:
         self.comparisons = 0  # running comparisons of a former document with the live one; they read the blocks of both
         self.offers: list[OfferedBase] = []
         self.lent: Counter[Cut] = Counter()  # the number of running transfers of each range of pieces
-
-        self.flat: Bytes | None = None  # the base as one snapshot, for members that cannot read blocks
-        self.awaiting_flat: dict[Hashable, Callable[[], None]] = {}
 
         self.is_held = False  # a lock: one job at a time builds a new base or document from this base
         self.is_outdated = False  # the base or the logs were changed under that job, so it must discard its result

@@ -182,18 +182,6 @@ def test_a_rotten_block_is_fetched_again_and_deletes_nothing_elsewhere(seed):
             require_queries(sales_in(host.node.space()), expected)
 
 
-def test_a_member_of_the_previous_release_gets_one_snapshot_with_all_records(monkeypatch):
-    with World(seed=1) as world:
-        (first,) = world.spawn(1, config=CONFIG)
-        sales_in(first.node.space()).update(some_sales(range(60)))
-        world.run_for(5.0)
-        monkeypatch.setattr("mesh.protocol.record.PROTOCOL_VERSION", 3)
-        monkeypatch.delattr("mesh.state.intake.block_fetches.Fetches.begin")
-        (second,) = world.spawn(1, config=CONFIG)
-        world.run_until(converged, within=20.0)
-        require_queries(sales_in(second.node.space()), some_sales(range(60)))
-
-
 def test_a_partial_space_is_fetched_in_blocks():
     with World(seed=1) as world:
         hosts = world.spawn(3, config=CONFIG)

@@ -7,10 +7,9 @@ from random import Random
 import pytest
 
 from crdt.core.blocks import position_of
-from gossamer import MeshError, NodeConfig, SpaceReadOnly, StateConfig, StorageFault
+from gossamer import MeshError, SpaceReadOnly, StorageFault
 from gossamer.sim import World
-from mesh.protocol.facts import Dropped, PeerMisbehaved, StateDiverged, StateIncomplete
-from mesh.protocol.reasons import DropReason
+from mesh.protocol.facts import PeerMisbehaved, StateDiverged, StateIncomplete
 from mesh.state.base import records
 from mesh.state.replica import salvage
 from tests import inside
@@ -138,35 +137,6 @@ def test_a_loss_that_stays_is_reported_at_each_start_and_the_logs_stay_bounded(m
         assert reporters(facts, StateIncomplete) == {a.name, newcomer.name}
         assert all("'sales'" in fact.reason for _, fact in facts if isinstance(fact, StateIncomplete))
         assert not reporters(facts, StateDiverged)
-
-
-def test_a_member_of_the_previous_release_supplies_the_records(monkeypatch):
-    """It gets no request to fold, and its base lacks the last records."""
-    rarely = NodeConfig(state=StateConfig(gc_interval_s=7.0))
-    with World(seed=1) as world:
-        (a,) = world.spawn(1, config=CONFIG)
-        monkeypatch.setattr("mesh.protocol.record.PROTOCOL_VERSION", 3)
-        (old,) = world.spawn(1, config=rarely)
-        world.run_for(3.0)
-        sales_in(a.node.space()).update(some_sales(range(200)))
-        world.run_for(10.0)
-        rot_sales(a)
-        find_damage(world, a)
-        world.run_for(60.0)
-        assert sales_of(a) == sales_of(old) == some_sales(range(200))
-
-
-def test_a_member_of_the_previous_release_gets_no_state_with_holes(monkeypatch):
-    with World(seed=1) as world:
-        facts = heard_in(world)
-        (a,), _ = with_sales(world, 1)
-        rot_sales(a)
-        find_damage(world, a)
-        monkeypatch.setattr("mesh.protocol.record.PROTOCOL_VERSION", 3)
-        (old,) = world.spawn(1, config=CONFIG)
-        world.run_for(60.0)
-        assert not sales_of(old)
-        assert DropReason.SNAPSHOT_WITH_HOLES in {fact.reason for _, fact in facts if isinstance(fact, Dropped)}
 
 
 def test_a_holder_does_not_delete_its_copy_while_the_keeper_needs_it(monkeypatch):
