@@ -25,9 +25,7 @@ from mesh.control.session import PART_BYTES
 from mesh.control.state_requests import Level, OnDisks, SpaceQuery, confirm_write
 from mesh.core.control_request import (
     ControlExchange,
-    ControlRequest,
     ControlStream,
-    ControlUpload,
     Name,
     NotSo,
     Seconds,
@@ -70,8 +68,11 @@ class ExportSpace(SpaceQuery, ControlStream, frozen=True, tag="export"):
                         yield _report("exporting", capture.done, capture.total)
 
 
-class ImportRequest(ControlRequest, frozen=True):
-    """The base class of the requests that make a space equal to the export that follows."""
+class ImportFile(ControlExchange, frozen=True, tag="import-file"):
+    """Makes a space equal to the export that follows.
+
+    Answers with reports, with the ``losses`` before it writes, and with what it has ``restored``, once durable.
+    """
 
     delays_stop = True
 
@@ -80,29 +81,12 @@ class ImportRequest(ControlRequest, frozen=True):
     confirm: Level | OnDisks | None = None
     timeout: Seconds = 10.0
 
-
-class ImportFile(ImportRequest, ControlExchange, frozen=True, tag="import-file"):
-    """Answers with reports, with the ``losses`` before it writes, and with what it has ``restored``, once durable."""
-
     async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> Answers:
         job = _Import(self, node)
         for stage in (job.check(items), job.find_losses(), job.restore()):
             async with aclosing(stage):
                 async for answer in stage:
                     yield answer
-
-
-class ImportSpace(ImportRequest, ControlUpload, frozen=True, tag="import"):
-    """For a command that lacks ``ImportFile``, and sends the file twice. Answered with what it has restored."""
-
-    preview: bool = False  # only answer with the losses
-
-    async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
-        job = _Import(self, node)
-        await _last(job.check(items))
-        if self.preview:
-            return (await _last(job.find_losses()))["losses"]
-        return (await _last(job.restore()))["restored"]
 
 
 class _Work(Protocol):
@@ -118,7 +102,7 @@ class _Work(Protocol):
 class _Import:
     """The stages of one import, beginning with ``check``."""
 
-    def __init__(self, request: ImportRequest, node: CoreNode) -> None:
+    def __init__(self, request: ImportFile, node: CoreNode) -> None:
         self._request = request
         self._node = node
         self._context = Process.of(node).context
@@ -217,10 +201,3 @@ def _take_turn(steps: Steps, clock: Callable[[], float]) -> bool:
 
 def _report(stage: str, done: int, total: int) -> dict[str, Any]:
     return {"stage": stage, "done": min(done, total), "total": total}
-
-
-async def _last(answers: Answers) -> dict[str, Any]:
-    last: dict[str, Any] = {}
-    async for answer in answers:
-        last = answer
-    return last

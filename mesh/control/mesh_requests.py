@@ -26,7 +26,7 @@ class Changes(msgspec.Struct):
     ``stronger``: the keys of all members at which the client could use more of its rights than at this one.
     ``is_outside``: this member is not in one of the client's private namespaces, and so knows none of its tasks.
     ``is_revoked``: this member is, so that its data is out of date.
-    ``is_outdated``: this member is too old for the client. Such a one leaves the field out, so all others send False.
+    ``is_legacy``: always False. A client of protocol 4 refuses a member that leaves it out.
     """
 
     members: dict[str, Member | None]
@@ -34,7 +34,12 @@ class Changes(msgspec.Struct):
     stronger: list[str] = []
     is_outside: bool = False
     is_revoked: bool = False
-    is_outdated: bool = msgspec.field(default=True, name="is_legacy")
+    is_legacy: bool = False
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the sender is too old for this client. Before protocol 4, members have no machine."""
+        return any(member is not None and not member.machine for member in self.members.values())
 
 
 def to_plain(value: Any) -> Any:
@@ -84,9 +89,7 @@ class MemberRights(ControlQuery, frozen=True, tag="member-rights"):
 
 def _with_rights(context: Context, members: dict[str, Any], agents: dict[str, Any]) -> Changes:
     is_revoked = context.rights.guard is not None and context.rights.guard.is_out
-    return Changes(
-        members, agents, _stronger(context), context.rights.sees_less_than_caller(), is_revoked, is_outdated=False
-    )
+    return Changes(members, agents, _stronger(context), context.rights.sees_less_than_caller(), is_revoked)
 
 
 def _stronger(context: Context) -> list[str]:

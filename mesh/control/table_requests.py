@@ -85,8 +85,6 @@ async def _catch_up(node: CoreNode, space: Space, actor: str, seq: int) -> None:
 class TableRead(ControlQuery, frozen=True, kw_only=True):
     """The base class of the requests that read a table."""
 
-    is_new = True
-
     table: Target
 
     async def need(self, node: CoreNode) -> Need:
@@ -200,7 +198,6 @@ class TableWrite(ControlRequest, frozen=True, kw_only=True):
     """
 
     for_clients = True
-    is_new = True
     delays_stop = True
 
     table: Target

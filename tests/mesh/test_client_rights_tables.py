@@ -11,7 +11,6 @@ import pytest
 
 from gossamer import AccessDenied, Client, ClientTable, MeshError, RecordChange
 from mesh.base import own_names
-from mesh.control import requests, table_requests
 from mesh.trust.statements import Role
 from sim import World
 from sim.extensions.namespaces.scenarios.private import withdraw
@@ -243,14 +242,3 @@ def test_a_grant_for_all_spaces_leaves_out_the_tables_of_the_mesh(office: Office
     for space in sorted(own_names.CORE_SPACES | own_names.SPACES):
         with pytest.raises(AccessDenied):
             office.use(guest, space, WRITES["add"])
-
-
-def test_a_member_without_these_requests_causes_a_clear_error(office: Office, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Release 0.4 answers like this."""
-    monkeypatch.setattr(requests, "CORE", tuple(name for name in requests.CORE if name != table_requests.__name__))
-    monkeypatch.setattr(requests, "own_version", lambda: "0.4.0")
-    guest = office.client("writer")
-    for use in (*(read for read, _ in READS.values()), *WRITES.values()):
-        with pytest.raises(MeshError, match=r"0\.4\.0\).*'table-.*upgrade"):
-            office.use(guest, "main", use)
-    assert office.stored("main") == {"tea": TEA}

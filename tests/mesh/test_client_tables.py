@@ -245,7 +245,7 @@ def test_a_write_whose_answer_is_lost_is_not_repeated(world, monkeypatch):
     assert shop.run(shop.products.get("x")).stock == 4
 
 
-def test_a_client_leaves_members_that_serve_no_tables(world, monkeypatch):
+def test_a_client_leaves_members_that_lack_a_new_request(world, monkeypatch):
     async def answer(request, node):
         if node.id != shop.members[-1].node.id:
             raise NoSuchRequest("it knows no tables")
@@ -256,6 +256,7 @@ def test_a_client_leaves_members_that_serve_no_tables(world, monkeypatch):
     (host,) = world.spawn(program=lambda name, env, data: Client(addresses, secret=SECRET, env=env))
     products = host.node.table("products", Product)
     served = TableWrite.answer
+    monkeypatch.setattr(TableWrite, "is_new", True)
     monkeypatch.setattr(TableWrite, "answer", answer)
     id = world.run_in(host, products.add(Product("tea")))
     assert world.run_in(host, products.changed(id))["title"].member == shop.members[-1].name

@@ -7,7 +7,6 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from functools import partial
-from itertools import tee
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Unpack
 
@@ -15,18 +14,17 @@ import click
 from click.core import ParameterSource
 
 from mesh.base.escaping import escape
-from mesh.cli.commands.state import Done, client_for_write, confirmation_of, level_of
+from mesh.cli.commands.state import Done, confirmation_of, level_of
 from mesh.cli.input.options import PathName, client_of, command, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
 from mesh.cli.output.progress import ProgressLine
 from mesh.cli.output.values import ascii_json
-from mesh.control.errors import ControlError, Misused, NoNode, Refused, UnknownRequest
+from mesh.control.errors import ControlError, Misused, NoNode, Refused
 from mesh.transport.system.console import keeps_unicode
 
 if TYPE_CHECKING:
     from crdt import Document
 
-IMPORT_WAIT_S = 86_400.0  # for a file of any size
 KEYS_SHOWN = 20
 
 
@@ -123,7 +121,7 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
     if click.get_current_context().get_parameter_source("space") is ParameterSource.DEFAULT:
         del fields["space"]
     size = 0 if str(file) == "-" else file.stat().st_size  # that of a pipe is unknown
-    with click.open_file(str(file), "rb") as source, client_for_write(done) as client:
+    with click.open_file(str(file), "rb") as source, client_of(done["data"], done["mesh"]) as client:
         try:
             losses, restored = _import(client, source, size, fields)
         except Refused as refused:
@@ -144,32 +142,18 @@ def _import(client: Any, source: IO[bytes], size: int, fields: dict[str, Any]) -
     outcome: dict[str, Any] = {}
     with closing(ProgressLine()) as in_bytes, closing(ProgressLine(unit="entries")) as in_entries:
         parts = _parts(source, size, in_bytes)
-        try:
-            for answer in client.exchange("import-file", parts, **fields):
-                if answer.get("stage") == "checking":
-                    in_bytes(answer["stage"], answer["done"], answer["total"])
-                    continue
-                in_bytes.close()
-                if "stage" in answer:
-                    in_entries(answer["stage"], answer["done"], answer["total"])
-                    continue
-                in_entries.close()
-                _warn(answer.get("losses", []), fields["dry_run"])
-                outcome |= answer
-        except UnknownRequest:  # it is refused before the first part is read
-            return _import_in_two_requests(client, parts, fields, in_bytes)
+        for answer in client.exchange("import-file", parts, **fields):
+            if answer.get("stage") == "checking":
+                in_bytes(answer["stage"], answer["done"], answer["total"])
+                continue
+            in_bytes.close()
+            if "stage" in answer:
+                in_entries(answer["stage"], answer["done"], answer["total"])
+                continue
+            in_entries.close()
+            _warn(answer.get("losses", []), fields["dry_run"])
+            outcome |= answer
     return outcome["losses"], outcome["restored"]
-
-
-def _import_in_two_requests(
-    client: Any, parts: Iterable[bytes], fields: dict[str, Any], progress: ProgressLine
-) -> tuple[list[str], dict[str, Any]]:
-    """For a node that lacks the request ``import-file``."""
-    previewed, imported = tee(parts)  # a pipe can be read only once
-    losses = client.upload("import", previewed, wait=IMPORT_WAIT_S, preview=True, **fields)
-    progress.close()
-    _warn(losses, fields["dry_run"])
-    return losses, client.upload("import", imported, wait=IMPORT_WAIT_S, **fields)
 
 
 def _parts(source: IO[bytes], size: int, progress: ProgressLine) -> Iterator[bytes]:

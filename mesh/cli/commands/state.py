@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypedDict, Unpack
 
@@ -13,7 +12,6 @@ import click
 from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
 from mesh.cli.input.options import client_of, command, complete_key, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
-from mesh.control.errors import Refused, UnknownRequest
 
 
 @command()
@@ -48,26 +46,8 @@ def confirmation_of(done: Done) -> str | dict[str, Any] | None:
     return {"level": level_of(done), "disks": done["disks"]} if done["disks"] else done["confirm"]
 
 
-@contextmanager
-def client_for_write(done: Done) -> Iterator[Any]:
-    """Like ``client_of``. A node that does not know ``--disks`` only calls the request invalid, so this asks why."""
-    with client_of(done["data"], done["mesh"]) as client:
-        try:
-            yield client
-        except Refused as refused:
-            if done["disks"] and refused.kind == "ValueError" and _has_other_version(client):
-                raise UnknownRequest("the running node does not know --disks, so nothing was written") from None
-            raise
-
-
-def _has_other_version(client: Any) -> bool:
-    from mesh.base.version import own_version
-
-    return bool(client.ask("status")["version"] != own_version())
-
-
 def _write(do: str, key: str, done: Done, **fields: Any) -> Any:
-    with client_for_write(done) as client:
+    with client_of(done["data"], done["mesh"]) as client:
         return client.ask(
             do, wait=done["timeout"] + 30, key=key, space=done["space"], confirm=confirmation_of(done),
             timeout=done["timeout"], **fields,

@@ -29,9 +29,8 @@ from crdt.tables.versions import reverted_versions, saved_versions
 from mesh.base.errors import AnswerLost, SpaceNotReady
 from mesh.control import table_requests as requests
 from mesh.control.client.connection import Attempt, Connection, member_of
-from mesh.control.client.table_watch import ClientTableWatch, needs_upgrade, plain_change
+from mesh.control.client.table_watch import ClientTableWatch, plain_change
 from mesh.control.session import Lost
-from mesh.core.control_request import NoSuchRequest
 
 Other = TypeVar("Other")
 
@@ -262,8 +261,6 @@ class ClientTable(Generic[Record]):
         except SpaceNotReady:
             self._latest_writes.pop(self._space, None)  # its member may never return
             raise
-        except NoSuchRequest as unknown:
-            raise needs_upgrade(unknown) from None
 
     async def _read(self, request: Callable[..., requests.TableRead]) -> Any:
         with self._handling_refusals():

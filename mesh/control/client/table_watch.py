@@ -10,11 +10,10 @@ from typing import Any, Generic, Self
 
 from crdt.tables.change import PlainChange, Record, RecordChange
 from crdt.tables.reading import ABSENT
-from mesh.base.errors import AnswerLost, MeshError
+from mesh.base.errors import AnswerLost
 from mesh.control.client.connection import Attempt, Connection, member_of
 from mesh.control.session import Channel, Lost
 from mesh.control.table_requests import WatchTable
-from mesh.core.control_request import NoSuchRequest
 from mesh.transport.tasks import start_later
 
 
@@ -82,11 +81,6 @@ def plain_change(value: list[Any]) -> PlainChange:
     return PlainChange(id, old[0] if old else ABSENT, new[0] if new else ABSENT, member, local)
 
 
-def needs_upgrade(unknown: NoSuchRequest) -> MeshError:
-    """The error for a member whose gossamer serves no tables."""
-    return MeshError(f"{unknown}, so it cannot serve tables to a client: upgrade that node. Nothing was done")
-
-
 async def _hold(connection: Connection, request: WatchTable, begun: asyncio.Future[Channel | Exception]) -> None:
     """Open the stream, and keep it open until it fails, or this task is cancelled."""
     outcome: Exception = StopAsyncIteration()
@@ -104,8 +98,6 @@ async def _hold(connection: Connection, request: WatchTable, begun: asyncio.Futu
                     finally:
                         channel.close()
                         channel.fail(Lost())  # wakes its reader
-    except NoSuchRequest as unknown:
-        outcome = needs_upgrade(unknown)
     except Exception as error:  # noqa: BLE001 - the reader of the watch raises it
         outcome = error
     finally:

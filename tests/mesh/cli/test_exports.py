@@ -17,8 +17,6 @@ import pytest
 from crdt import Document, Restored
 from gossamer import Node, NodeConfig, StateConfig
 from mesh.cli.__main__ import run
-from mesh.control.connection import Client
-from mesh.control.requests import requests_in
 from mesh.control.server import ControlServer
 from mesh.trust.statements import Privacy
 from tests.lan.lan import NEVER_S
@@ -249,32 +247,6 @@ async def test_a_terminal_gets_the_progress_of_each_stage(capsys: Capture, monke
     printed, shown = capsys.readouterr()
     assert printed == text * 2
     assert shown.count("exporting: 100% of 2 entries") == 2
-
-
-async def test_the_requests_of_release_0_4_get_their_answers() -> None:
-    def as_that_command() -> list[Any]:
-        parts = [Path("shop.json").read_bytes()]
-        with Client(Path("data")) as client:
-            losses = client.upload("import", parts, wait=NEVER_S, preview=True)
-            restored = client.upload("import", parts, wait=NEVER_S)
-            return [losses, restored, b"".join(client.stream("export")).decode()]
-
-    async with serving() as node:
-        node.register("junk").set(1)
-        restored = {"space": "main", "added": ["sold"], "changed": [], "deleted": ["junk"], "conflicts": []}
-        assert await asyncio.to_thread(as_that_command) == [["junk"], restored, node.space().export()]
-
-
-async def test_a_node_of_release_0_4_gets_its_requests(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    def older(modules: tuple[str, ...]) -> dict[str, Any]:
-        return {tag: kind for tag, kind in requests_in(modules).items() if tag != "import-file"}
-
-    monkeypatch.setattr("mesh.control.requests.requests_in", older)
-    async with serving() as node:
-        node.register("junk").set(1)
-        assert await gossamer("import", "shop.json") == 0
-        assert capsys.readouterr() == ("added: sold\ndeleted: junk\n", "gossamer: warning: this deletes junk\n")
-        assert node.space().value == {"sold": 3}
 
 
 async def test_a_backup_is_refused_before_it_is_sent(capsys: Capture) -> None:
