@@ -97,7 +97,7 @@ class EstablishedLink:
         self.rtt_ns = rtt_ns
         self.on_frame: Callable[[Lane, bytes], None] = ignore
         self.on_part: Callable[[], None] = ignore
-        self.on_receipt_due: Callable[[], None] = ignore  # the owner should send the peer a sign of life
+        self.on_receipt_due: Callable[[], object] = ignore  # the owner should send the peer a sign of life
         self.on_writable: Callable[[Lane], None] = ignore
         self.on_close: Callable[[str], None] = ignore
         self.fault: PeerFault | None = None  # the rule the peer broke, when the cause is "banned"

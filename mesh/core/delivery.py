@@ -51,7 +51,7 @@ class Delivery:
     def __init__(
         self, env: Env, identity: Identity, mesh: Mesh, storage: Storage, config: MessagingConfig, *, durable: bool,
         dialer: Dialer, neighbours: Mapping[NodeId, EstablishedLink], spaces: Spaces, registry: Registry,
-        run: int, incarnation_of: Callable[[NodeId], int], has_older_than: Callable[[int], bool],
+        run: int, incarnation_of: Callable[[NodeId], int],
         is_present: Callable[[NodeId], bool], called: Callable[[str], list[NodeId]], dial: Callable[[NodeId], bool],
         deliver: Handler, emit: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None],
         on_silent: Callable[[NodeId], None], drop: Drops,
@@ -61,7 +61,7 @@ class Delivery:
         self.out = Outgoing(
             env, identity, mesh, dialer=dialer, neighbours=neighbours, is_present=is_present,
             dial=dial, deliver=deliver, on_space=self._has_space, drop=drop, run=run, incarnation_of=incarnation_of,
-            has_older_than=has_older_than, on_silent=on_silent,
+            on_silent=on_silent,
         )  # fmt: skip
         self.relay = self.out.relay
         self.direct = Direct(env, self.out, first=first, is_in_transaction=spaces.is_in_transaction)

@@ -532,9 +532,6 @@ def _cleanup(delays: Sequence[Row]) -> Iterator[Finding]:
             left = f"{row['left_s'] / 3600:.1f} h" if row["left_s"] >= 3600 else f"{row['left_s']:.0f} s"
             text += f": it is absent, and removals are kept for it for up to {left} more"
             yield Finding("note", text, f"start or reconnect it, or wait. {retire}")
-        elif row["reason"] == "older":  # from a node that still admits outdated ones
-            text += ": it is outdated, and needs the logs of all nodes that have left"
-            yield Finding("note", text, f"upgrade it. {retire}")
         else:
             text += ": it has no disk and did not stop in order, so its log stays open"
             yield Finding("note", text, f"check whether it still runs. {retire}")

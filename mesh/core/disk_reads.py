@@ -18,7 +18,6 @@ from mesh.base.messages import ORIGIN
 from mesh.core.extension import Context, Peer
 from mesh.core.runtime import Runtime
 from mesh.messaging.content.received import Message
-from mesh.protocol.record import MACHINES_VERSION
 from mesh.transport.identity import NodeId
 
 HEADS = "mesh/heads"
@@ -56,7 +55,7 @@ class DiskReads:
             if len(fetched) >= disks:
                 return
             covered = fetched | {member.machine for member in members if member.id in answers}
-            unasked = [member for member in members if member.machine not in covered and _can_answer(member)]
+            unasked = [member for member in members if member.machine not in covered]
             if unasked and len(covered) < disks:
                 member = min(unasked, key=lambda peer: (failures[peer.id], not self._context.is_linked(peer.id)))
                 with suppress(MeshError, msgspec.ValidationError):
@@ -74,12 +73,4 @@ class DiskReads:
     def _has_fetched(self, member: Peer, answers: dict[NodeId, Heads]) -> bool:
         if member.id == self._context.id:
             return True
-        if not _can_answer(member):
-            # Only as a neighbour does it show what it holds. The rest of ``ready`` waits for the logs in that list.
-            return self._runtime.links.is_compared(member.id)
         return member.id in answers and self._spaces.positions.has_heads(answers[member.id])
-
-
-def _can_answer(member: Peer) -> bool:
-    """Whether the protocol version of ``member`` has the request ``HEADS``."""
-    return member.version >= MACHINES_VERSION

@@ -19,7 +19,6 @@ from mesh.core.node_parts import NodeParts
 from mesh.core.second_process import SecondProcesses
 from mesh.protocol import effects as do
 from mesh.protocol.facts import MemberDown, PeerMisbehaved, PeerRefused
-from mesh.protocol.record import RECEIPTS_VERSION
 from mesh.transport.base import SECOND, Env, Lane
 from mesh.transport.dialer import Dialer
 from mesh.transport.errors import KeyCopied, WrongVersion
@@ -74,7 +73,7 @@ class Links:
     def add(self, link: EstablishedLink) -> None:
         """Put a new link to use."""
         peer = link.peer
-        link.on_receipt_due = partial(self._send_receipt, peer)
+        link.on_receipt_due = partial(self._send, peer, RECEIPT)
         link.on_part = partial(self._on_part, peer)
         self.refusing.discard(peer)
         if not link.is_on_demand:
@@ -203,13 +202,6 @@ class Links:
     def _on_part(self, peer: NodeId) -> None:
         self.on_demand.heard(peer, is_use=True)  # a link on demand must not be released in the middle of a message
         self.on_heard(peer)
-
-    def _send_receipt(self, peer: NodeId) -> None:
-        # Below that version, a member may stop while its messages are under way. Its machine would answer a receipt
-        # with a reset, upon which a proxy drops the messages that it still has.
-        member = self._parts.stack.swim.table.get(peer)
-        if member is None or member.record.version >= RECEIPTS_VERSION:
-            self._send(peer, RECEIPT)
 
     def to_stack(self, peer: NodeId, message: LinkMessage) -> None:
         """Pass a message to the stack. That knows only neighbours, so the probes of other peers are answered here."""

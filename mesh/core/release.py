@@ -11,14 +11,13 @@ nothing, and begins with "no".
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable
 
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Extension
 from mesh.core.runtime import Runtime
 from mesh.protocol.effects import Announce
-from mesh.protocol.record import MACHINES_VERSION, Keeping
+from mesh.protocol.record import Keeping
 from mesh.state.replica.secret_change import META
 from mesh.transport.backoff import Backoff
 from mesh.transport.base import Storage
@@ -27,8 +26,6 @@ from mesh.transport.upkeep import Upkeep
 RELEASED = b"released"  # in ``META``: not empty if the node has handed over all that it had as a keeper
 AGAIN_S = 0.2  # between checks of the hand-over, at first
 AGAIN_MAX_S = 5.0
-
-log = logging.getLogger("gossamer.node")
 
 
 def keeping_at_start(storage: Storage, *, is_keeper: bool, is_first_start: bool) -> Keeping:
@@ -55,34 +52,21 @@ class Release:
         return self._context.peers[self._context.id].keeping
 
     async def run(self) -> None:
-        """Keep the node's record up to date for as long as it runs."""
+        """Hand the copies over, and then announce that this node keeps nothing."""
         changed = asyncio.Event()
         self._context.on_members(changed.set)
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._context.rng("release"))
-        while True:
+        while self._keeping == "ending":
             changed.clear()
-            await self._advance()
-            if self._keeping == "ending" and self._has_successor():
-                with Upkeep():
-                    await asyncio.sleep(backoff.next_s())
-            else:
+            if not self._has_successor():
                 await changed.wait()
                 backoff.reset()
-
-    async def _advance(self) -> None:
-        if unaware := self._unaware_members():
-            if self._keeping != "yes":
-                log.warning("keeper=False has no effect until these members are upgraded: %s", ", ".join(unaware))
-                self._announce("yes")
-        elif self._keeping == "yes":
-            self._announce("ending")
-        elif self._keeping == "ending" and self._has_successor() and await self._has_handed_over():
-            self._announce("no")
-
-    def _unaware_members(self) -> list[str]:
-        """Return the members too old to read ``keeping``. They would choose this node as a keeper, and wait for it."""
-        unaware = [peer for peer in self._context.peers.values() if peer.version < MACHINES_VERSION]
-        return [peer.name for peer in unaware if peer.is_present or self._runtime.spaces.quorum.counts(peer.id)]
+            elif await self._has_handed_over():
+                self._announce_release()
+                return
+            else:
+                with Upkeep():
+                    await asyncio.sleep(backoff.next_s())
 
     def _has_successor(self) -> bool:
         return any(peer.is_present and peer.keeping == "yes" for peer in self._context.peers.values())
@@ -95,6 +79,6 @@ class Release:
         except MeshError:
             return False  # such as a fault of the disk, which is reported elsewhere
 
-    def _announce(self, keeping: Keeping) -> None:
-        self._runtime.spaces.keep([(META, RELEASED, b"1" if keeping == "no" else b"")])
-        self._runtime.feed(Announce(self._context.peers[self._context.id].status, keeping))
+    def _announce_release(self) -> None:
+        self._runtime.spaces.keep([(META, RELEASED, b"1")])
+        self._runtime.feed(Announce(self._context.peers[self._context.id].status, "no"))

@@ -304,7 +304,6 @@ class Runtime:
             neighbours=self.neighbours,
             run=incarnation,
             incarnation_of=self._incarnation_of,
-            has_older_than=self.stack.swim.table.has_older_than,
             spaces=self.spaces,
             registry=registry,
             is_present=self.stack.is_present,

@@ -15,7 +15,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
-from mesh.protocol.record import MACHINES_VERSION, MemberRecord
+from mesh.protocol.record import MemberRecord
 from mesh.transport.identity import NodeId, fingerprint
 
 MEMBERS_FEW = 32  # in a larger mesh, news and frames come in bursts and are batched
@@ -176,18 +176,8 @@ class MemberTable:
             (member.record.node, _WORDS[member.state], member.record.durable, member.since) for member in self.by_name()
         ]
 
-    def has_older_than(self, version: int) -> bool:
-        """Whether a present member has an earlier version of the protocol."""
-        return any(member.state.is_present and member.record.version < version for member in self)
-
     def shared_machines(self) -> dict[NodeId, str]:
-        """Return the machine of each member that shares it with another one, for ``placement.spread``.
-
-        The result is empty while a present member is too old to know about machines, because all members have to choose
-        the same keepers.
-        """
-        if self.has_older_than(MACHINES_VERSION):
-            return {}
+        """Return the machine of each member that shares it with another one, for ``placement.spread``."""
         machines = {node: member.record.machine for node, member in self._members.items()}
         counts = Counter(machines.values())
         return {node: machine for node, machine in machines.items() if counts[machine] > 1}

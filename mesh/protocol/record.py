@@ -26,12 +26,7 @@ from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Sui
 
 PURPOSE = b"member"  # covered by the signature, so that it is not valid for anything but a record
 PROTOCOL_VERSION = 5  # each release raises it, and sends its new forms once ``Quorum.older`` is empty
-BLOCKS_VERSION = 4  # from here on, the member reads snapshots whose large maps are in blocks
-MACHINES_VERSION = 4  # from here on, it reads ``machine`` and ``keeping``
-CREDIT_VERSION = 4  # from here on, it answers ``TopicCreditAsk``
-LARGE_BOXES_VERSION = 4  # from here on, it accepts a relayed message of any size that a link carries
-RECEIPTS_VERSION = 4  # from here on, its stop waits until its messages have arrived, so it may get receipts
-OLDEST_VERSION = 3  # a node with an earlier one is outdated, and is refused
+OLDEST_VERSION = 4  # a node with an earlier one is outdated, and is refused
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
 # The size of the caches of decoded and verified records, 8 MB at most. All nodes of a process share them, so a

@@ -6,7 +6,6 @@ import pytest
 
 from gossamer import Agent, KeepersUnreachable, Node, NotConfirmed, TaskContext
 from gossamer.sim import World
-from mesh.protocol import record
 
 MOMENT_S = 3.0  # less than it takes to notice that a member is silent
 
@@ -161,22 +160,3 @@ def test_a_partial_space_is_not_kept_by_the_laptop(world):
     laptop.crash()
     desktop.node.space("ledger").counter("sold").increment()
     world.run_in(desktop, desktop.node.space("ledger").confirm(), within=MOMENT_S)
-
-
-def test_it_has_no_effect_while_a_member_of_protocol_3_remains(world, monkeypatch, caplog):
-    office = Office(world, keeper=False)
-    with monkeypatch.context() as patch:
-        patch.setattr(record, "PROTOCOL_VERSION", 3)
-        (old,) = world.spawn(names=["old"])
-    world.run_for(5)
-    old.crash()
-    world.run_for(60)
-    assert "upgraded: old" in caplog.text
-    desktop = office.desktop
-    with world.partition([desktop]):
-        desktop.node.counter("sold").increment()
-        with pytest.raises(NotConfirmed) as error:
-            world.run_in(desktop, desktop.node.space().confirm())
-    assert office.laptop.node.id in error.value.missing
-    old.restart()
-    world.run_until(lambda: not desktop.inside.spaces.quorum.votes(office.laptop.node.id), within=60)

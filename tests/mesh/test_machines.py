@@ -8,12 +8,8 @@ import pytest
 from gossamer import Agent, Node, NotConfirmed, SpaceNotReady, TaskContext
 from gossamer.sim import World
 from mesh.base.machines import machine_from
-from mesh.base.placement import rank
-from mesh.control.node_requests import Status
 from mesh.core.diagnosis import diagnose
 from mesh.core.disk_reads import DiskReads
-from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.protocol import record
 from mesh.transport.system.machine_ids import linux_ids
 
 
@@ -217,19 +213,6 @@ def test_ready_asks_each_disk_again_after_all_have_failed(world, monkeypatch, re
     assert world.now > recovers_at
 
 
-def test_ready_counts_a_disk_of_protocol_3_only_once_it_has_listed_its_logs(world, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setattr(record, "PROTOCOL_VERSION", 3)
-        (server,) = world.spawn(1)
-    _, script = world.spawn(2, data=None)
-    space = script.node.space()
-    with world.partition([server], [script]):
-        world.run_for(30)
-        with pytest.raises(SpaceNotReady):
-            world.run_in(script, space.ready(timeout=5, disks=1))
-    world.run_in(script, space.ready(timeout=60, disks=1))
-
-
 @pytest.mark.parametrize("level", ["one", "quorum"])
 def test_scripts_that_may_not_be_alone_do_not_confirm_each_other(world, level):
     (server,) = world.spawn(1)
@@ -241,34 +224,6 @@ def test_scripts_that_may_not_be_alone_do_not_confirm_each_other(world, level):
         world.run_in(script, script.node.space().confirm(level))
     server.restart()
     world.run_in(script, script.node.space().confirm(level, timeout=60))
-
-
-def test_machines_are_ignored_while_a_member_of_protocol_3_is_present(world, monkeypatch):
-    """It places by rank alone, and the members would move each copy back and forth."""
-    crew, others = crews(world, [3, 1])
-    with monkeypatch.context() as patch:
-        patch.setattr(record, "PROTOCOL_VERSION", 3)
-        world.spawn(1, data=None)
-    world.run_for(5)
-    node, ids = crew[0].node, [member.node.id for member in crew + others]
-    blobs = [world.run_in(crew[0], node.blobs.put(b"photo %d" % number)) for number in range(10)]
-    for blob in blobs:
-        holders = [
-            member.node.id for member in crew + others if str(blob) in BlobsExtension.of(member.node).shard.store.sizes
-        ]
-        assert set(holders) == set(rank(str(blob), ids)[:2])
-
-    async def open_spaces():
-        for number in range(10):
-            await node.space(f"shop{number}", replicas=2).ready()
-
-    world.run_in(crew[0], open_spaces())
-    world.run_for(5)
-    spaces = world.run_in(crew[0], Status().answer(node))["spaces"]
-    assert len(spaces) == 10
-    for space in spaces:
-        keepers = {holder["id"] for holder in space["holders"] if holder["role"] == "keeper"}
-        assert keepers == set(map(str, rank(space["name"], ids)[:2]))
 
 
 @pytest.mark.parametrize(

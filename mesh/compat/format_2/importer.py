@@ -227,7 +227,6 @@ class Importer:
             return await self._disk.read(question)
         self.add(question.id)
         copy = (await self._disk.read(Read(question.id, -1))).header
-        # An importer of 0.4 would take ``DONE`` for the promise of a keeper of 0.3 to fence the task's owner.
         return Answer(FENCED, header=copy or Header(format_2.KIND, question.id, COPIES))
 
     async def _on_list(self, request: Request[str]) -> AsyncIterator[bytes]:

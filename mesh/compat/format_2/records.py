@@ -15,7 +15,7 @@ from msgspec import Raw, Struct
 from msgspec.structs import replace
 
 from mesh.extensions.blobs.log import FOREVER_MS
-from mesh.extensions.blobs.wire import COPIES, Append, Epoch, Header, Line, Read, Word
+from mesh.extensions.blobs.wire import COPIES, Epoch, Header, Line, Read, Word
 from mesh.extensions.tasks.journal.entries import (
     EMPTY_NAME,
     Answered,
@@ -53,8 +53,7 @@ class Claim(Struct, array_like=True, frozen=True, tag=2):
     epoch: Epoch
 
 
-# An importer of 0.4 sends ``Append`` where this one sends a second ``Claim``.
-Question: TypeAlias = Claim | Append | Read
+Question: TypeAlias = Claim | Read
 
 decode_questions = msgspec.msgpack.Decoder(list[Question]).decode
 

@@ -33,11 +33,6 @@ TAKEN_OVER_MAX = 256  # frames of a closed link that are relayed instead; encryp
 FLOODED_BYTES_MAX = 16 << 10  # a larger body waits for a path: on all links at once it would hold up the probes (guess)
 SOON_MAX = 4096  # messages of ``send_soon`` that wait for one peer; a stream or durable message needs only a few
 
-TOO_LARGE = (
-    "there is no direct link, and the message with its metadata is too large to be relayed while a member has an "
-    "older protocol version. Upgrade all members, or make the body 5 KiB smaller"
-)
-
 
 class Outgoing:
     """Sends the link messages of all components of one node.
@@ -51,8 +46,7 @@ class Outgoing:
         self, env: Env, identity: Identity, mesh: Mesh, *, dialer: Dialer, neighbours: Mapping[NodeId, EstablishedLink],
         is_present: Callable[[NodeId], bool], dial: Callable[[NodeId], bool],
         deliver: Handler, on_space: Callable[[NodeId], None], drop: Drops, run: int,
-        incarnation_of: Callable[[NodeId], int], has_older_than: Callable[[int], bool],
-        on_silent: Callable[[NodeId], None],
+        incarnation_of: Callable[[NodeId], int], on_silent: Callable[[NodeId], None],
     ) -> None:  # fmt: skip
         self._me = identity.id
         self._links = dialer.links
@@ -63,7 +57,7 @@ class Outgoing:
         self.loopback = Loopback(env, deliver=partial(deliver, self._me), writable=partial(on_space, self._me))
         self.relay = Relay(
             env, identity, mesh, links=neighbours, is_member=is_present, deliver=self._on_opened, expiry=self._expiry,
-            drop=drop, run=run, incarnation_of=incarnation_of, has_older_than=has_older_than, on_sent=self._on_relayed,
+            drop=drop, run=run, incarnation_of=incarnation_of, on_sent=self._on_relayed,
         )  # fmt: skip
         self._deliver = deliver
         self._drop = drop
@@ -166,8 +160,6 @@ class Outgoing:
                 return
             if not self._has_way(peer):
                 raise NotReached(peer, "there is no connection to it now")
-            if is_large and not self.is_near(peer) and self.relay.is_too_large(message):
-                raise NotReached(peer, TOO_LARGE)
             await self._wait_for_space(peer, lane)
         raise Closed(f"a message to {peer.short}")
 

@@ -13,8 +13,7 @@ they cannot deadlock. ``retransmission`` repairs the losses.
 
 A *run* is the time from a node's start to its stop. It is identified by the incarnation with which the node started.
 A message names the run of its receiver, so that a restarted node does not handle it a second time. The run is also the
-end of the nonce, where a relay cannot change it. A sender of protocol version 3 has random bytes there, which read as a
-run far in the future.
+end of the nonce, where a relay cannot change it.
 """
 
 from __future__ import annotations
@@ -42,7 +41,6 @@ from mesh.base.wire import KindUnknown, decode, encode, with_hops
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
 from mesh.protocol.reasons import DropReason
-from mesh.protocol.record import LARGE_BOXES_VERSION
 from mesh.transport.base import MILLISECOND, Env, Lane, Link
 from mesh.transport.errors import PeerFault
 from mesh.transport.identity import Identity, Mesh, NodeId, signed_bytes
@@ -55,8 +53,6 @@ KEYS_MAX = 1024  # cached shared keys; one takes 100 us to compute
 NONCE_BYTES = 24
 RUN_BYTES = 8  # the end of the nonce; its other 128 bits are random
 TAG_BYTES = 16
-SMALL_BOX_BYTES_MAX = 257 << 10  # before ``LARGE_BOXES_VERSION``, a member bans the neighbour that sends a larger box
-NUMBERING_BYTES = 27  # the most that ``ordering.py`` adds to a ``Send``
 EXTRA = 256  # the most bytes that relaying adds to a message: two keys, number, hops, nonce, tag and their headers
 PURPOSE = b"relay"
 # Added to the number of a message for each retransmission. Relays then forward it as a new message, and the receiver
@@ -74,7 +70,7 @@ class Relay:
         self, env: Env, identity: Identity, mesh: Mesh, *, links: Mapping[NodeId, Link],
         is_member: Callable[[NodeId], bool], deliver: Callable[[NodeId, LinkMessage], object],
         expiry: ExpiryQueue, drop: Drops, run: int, incarnation_of: Callable[[NodeId], int],
-        has_older_than: Callable[[int], bool], on_sent: Callable[[NodeId, Repaired, Lane, bool, int, int], None],
+        on_sent: Callable[[NodeId, Repaired, Lane, bool, int, int], None],
     ) -> None:  # fmt: skip
         self._env = env
         self._identity = identity
@@ -86,7 +82,6 @@ class Relay:
         self._drop = drop
         self._run = run  # the incarnation with which this node started
         self._incarnation_of = incarnation_of  # returns the last known incarnation of a member
-        self._has_older_than = has_older_than  # whether a present member has an earlier version of the protocol
         self._paths: dict[NodeId, NodeId] = {}  # the next hop to each member
         self._seen: dict[tuple[bytes, int], bool] = {}  # by sender and number: whether this node has flooded it
         # The messages to this node, by sender and original number, with the number of the attempt that arrived. There
@@ -111,18 +106,8 @@ class Relay:
         self._paths.pop(member, None)
 
     def has_way(self, to: NodeId) -> bool:
-        """Whether ``send`` can fail only for lack of space, or because the message ``is_too_large``."""
+        """Whether ``send`` can fail only for lack of space."""
         return bool(self._links) and self._is_member(to) and self._key(to) is not None
-
-    def is_too_large(self, message: LinkMessage) -> bool:
-        """Whether ``send`` may refuse ``message`` for its size, so that waiting for space is of no use."""
-        return not self._fits(NONCE_BYTES + len(encode(message)) + NUMBERING_BYTES + TAG_BYTES)
-
-    def _fits(self, box_bytes: int) -> bool:
-        """Whether all members accept a box of this size. Any of them may be on its path."""
-        if box_bytes <= SMALL_BOX_BYTES_MAX:
-            return True
-        return box_bytes <= BOX_BYTES_MAX and not self._has_older_than(LARGE_BOXES_VERSION)
 
     def would_flood(self, to: NodeId) -> bool:
         """Whether a message would go to all neighbours."""
@@ -149,7 +134,7 @@ class Relay:
         if not message.relayed or to == self._identity.id or not self._is_member(to):
             return False
         plain = encode(message)
-        if not self._fits(NONCE_BYTES + len(plain) + TAG_BYTES):
+        if NONCE_BYTES + len(plain) + TAG_BYTES > BOX_BYTES_MAX:
             return False
         size = len(plain) + EXTRA
         links = self._next_hop(to, None) or self._links.values()
@@ -190,7 +175,7 @@ class Relay:
             return
         if to == self._identity.id:
             self._open(sender, peer, message)
-        elif (message.flood and message.hops <= 1) or not self._is_member(to) or not self._fits(len(message.box)):
+        elif (message.flood and message.hops <= 1) or not self._is_member(to):
             self._drop(DropReason.NO_ROUTE)
         else:
             if not is_repeat:
@@ -211,7 +196,7 @@ class Relay:
         box = message.box[NONCE_BYTES:]
         sealed_run = int.from_bytes(nonce[-RUN_BYTES:], "big")
         # Arrivals are forgotten at a restart. A message for an earlier run is dropped, as that run may have handled it.
-        is_for_earlier_run = 0 < sealed_run < self._run or 0 < message.run < self._run
+        is_for_earlier_run = 0 < sealed_run < self._run
         if first in self._arrived or is_for_earlier_run:
             return
         header = self._header(self._identity.id, sender, message.number)

@@ -16,8 +16,8 @@ Like TCP with a closed window, the publisher asks again until it has credit. So 
 publishers, and a lost question or answer needs no repair.
 
 Only ``publish_many`` with ``on_full="wait"`` uses credit. It does not wait for a subscription whose reader has stalled,
-for a member that is too old to grant credit or has received nothing for ``PATIENCE_NS``, or for more than
-``AUDIENCE_MAX`` other members. Such subscriptions may overflow, and then drop their oldest messages.
+for a member that has received nothing for ``PATIENCE_NS``, or for more than ``AUDIENCE_MAX`` other members. Such
+subscriptions may overflow, and then drop their oldest messages.
 """
 
 from __future__ import annotations
@@ -37,7 +37,6 @@ from mesh.messaging.topics.subscription import CREDIT_BYTES_MIN, ENTRY_BYTES
 from mesh.messaging.topics.topiclog import TOPICS, TopicLogs
 from mesh.protocol.effects import slot_of
 from mesh.protocol.members import DOWN, Member
-from mesh.protocol.record import CREDIT_VERSION
 from mesh.transport.base import MILLISECOND, SECOND, Env
 from mesh.transport.identity import NodeId
 
@@ -185,7 +184,7 @@ class Credit:
         return has_credit
 
     def _audience(self, topic: str, listed_as: str) -> list[NodeId]:
-        """Return this node, and up to ``AUDIENCE_MAX`` members that may subscribe to ``topic`` and grant credit."""
+        """Return this node, and up to ``AUDIENCE_MAX`` members that may subscribe to ``topic``."""
         table = self._table
         if table.others < DIRECT_ABOVE:  # the directory may list no subscriptions
             members = [member for member in table if member.record.node != table.me]
@@ -195,7 +194,7 @@ class Credit:
         for member in members:
             account = self._accounts.get(member.record.node)
             is_silent_subscriber = self._is_silent(member) and (account is None or account.may_subscribe(topic))
-            if (member.state.is_present or is_silent_subscriber) and member.record.version >= CREDIT_VERSION:
+            if member.state.is_present or is_silent_subscriber:
                 others.append(member.record.node)
         return [table.me, *others[:AUDIENCE_MAX]]
 

@@ -4,7 +4,7 @@ Decisions are stored in an internal space. So they reach every member, even one 
 partition converge. Each decision has one key:
 
     member ID     a flag: that member is retired. If it returns after all, it clears the flag itself
-    older ID      a flag: that member was seen with protocol version 2. Never set here (see ``clear_older``)
+    older ID      a flag that data of format 4 may have; it is ignored
     space NAME    a multi-value register: how often that space was dropped (``generations.py``); the highest counts
 
 A node acts on its own drop only after that is on disk, so that it deletes nothing for a decision that it could lose.
@@ -30,7 +30,6 @@ from mesh.trust.trust import Trust
 SPACE = "gossamer.decisions"
 MEMBER = "member "
 DROPPED = "space "
-OLDER = "older "
 DELETE_S = 10.0  # guess: for the disk to remove a large space
 RETRY_S = 0.2
 
@@ -53,7 +52,6 @@ class Decisions:
         self._on_dropped = on_dropped  # receives the name of a space and its new generation
         self._trust = trust
         self._retired: set[NodeId] = set()
-        self._is_flagged_older = False
         self._changes: Watch | None = None  # the decisions that were not acted on yet
         self.generations = Generations()
 
@@ -86,8 +84,6 @@ class Decisions:
                         self._retired.add(node)
                     else:
                         self._retired.discard(node)
-            elif key == f"{OLDER}{self._me}":
-                self._is_flagged_older = value is True
             elif key.startswith(DROPPED):
                 name = key.removeprefix(DROPPED)
                 generation = min(_generation(value), self._limit(name))
@@ -113,12 +109,6 @@ class Decisions:
         self._doc.flag(f"{MEMBER}{node}").enable()
         self._retired.add(node)  # safe before the commit: if the write is undone, the watch reports that too
         self._on_retired()
-
-    def clear_older(self) -> None:
-        """Clear this node's ``older`` flag. A member that obeys it prunes no log and admits no replica meanwhile."""
-        if self._is_flagged_older:
-            with contextlib.suppress(MeshError):  # the next round of clean-up tries again
-                self._doc.flag(f"{OLDER}{self._me}").disable()
 
     def clear_retired(self) -> None:
         """Undo the retirement of this node, which has evidently returned."""

@@ -66,7 +66,6 @@ class Upkeep:
         self._schedule_round()  # comes first, so that an error below does not end all clean-up
         self._decisions.apply_new()
         self._decisions.clear_retired()
-        self._decisions.clear_older()
         self._holders.tend()
         self._writers.tend()
         mesh_census = (self._quorum.leads(), self._quorum.counted())

@@ -12,22 +12,7 @@ from tests.mesh.cli.nodes import SHOP, Nodes, until
 OLDER = """
 import mesh.protocol.record
 from tests.mesh.cli.shop import agent
-mesh.protocol.record.PROTOCOL_VERSION = 2
-"""
-WITHOUT_MACHINES = """
-from mesh.control import node_requests, state_requests
-from tests.mesh.cli.shop import agent
-
-status_of_today = node_requests.Status.answer
-
-async def status(self, node):
-    return await status_of_today(self, node) | {"version": "0.4.0"}
-
-async def refuse(self, node):
-    raise ValueError("the request is not valid")
-
-node_requests.Status.answer = status
-state_requests.Put.answer = refuse
+mesh.protocol.record.PROTOCOL_VERSION = 3
 """
 
 
@@ -81,13 +66,3 @@ def test_commands_count_machines(nodes: Nodes) -> None:
     assert refused.returncode and "of 4 required machines" in " ".join(refused.stderr.split())
     if machine_ids():
         assert "one machine, with ann, bob, has a majority" in nodes.run("doctor", "--data", "ann").stdout
-
-
-@pytest.mark.slow
-def test_a_write_with_disks_names_the_upgrade_if_the_node_does_not_know_machines(nodes: Nodes) -> None:
-    (nodes.folder / "older.py").write_text(WITHOUT_MACHINES)
-    nodes.start("ann", program=str(nodes.folder / "older.py"))
-    nodes.wait_for_all()
-    refused = " ".join(nodes.run("put", "tax", "7", "--disks", "1", "--data", "ann").stderr.split())
-    assert "know --disks" in refused and "restart" in refused
-    assert "not valid" in nodes.run("put", "tax", "7", "--data", "ann").stderr

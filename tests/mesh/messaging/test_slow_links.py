@@ -13,7 +13,6 @@ from mesh.base.errors import AnswerLost
 from mesh.core.config import NodeConfig
 from mesh.core.links import RECEIPT, Links
 from mesh.messaging.config import MessagingConfig
-from mesh.protocol import record
 from mesh.protocol.hyparview import HyParViewConfig
 from mesh.protocol.stack import StackConfig
 from mesh.transport.config import DialerConfig
@@ -283,8 +282,7 @@ def test_a_frozen_peer_delays_a_stop_only_if_it_may_lack_a_message(world, start,
     assert len(warnings(caplog)) == is_recent
 
 
-@pytest.mark.parametrize("version, has_receipts", [(3, False), (4, True)])
-def test_only_a_member_whose_stop_waits_gets_receipts(monkeypatch, version: int, has_receipts: bool) -> None:
+def test_a_member_that_only_sends_gets_receipts(monkeypatch) -> None:
     receipts = []
     on_probe_ack = Links.on_probe_ack
 
@@ -292,7 +290,6 @@ def test_only_a_member_whose_stop_waits_gets_receipts(monkeypatch, version: int,
         receipts.append(message == RECEIPT)
         on_probe_ack(self, peer, message)
 
-    monkeypatch.setattr(record, "PROTOCOL_VERSION", version)
     monkeypatch.setattr(Links, "on_probe_ack", noting)
     with World(1) as world:
         a, b = world.spawn(2)
@@ -301,4 +298,4 @@ def test_only_a_member_whose_stop_waits_gets_receipts(monkeypatch, version: int,
         receipts.clear()
         world.run_in(a, a.node.send(b.name, LARGE))
         world.run_for(1.0)
-    assert any(receipts) == has_receipts
+    assert any(receipts)

@@ -236,10 +236,7 @@ def test_a_task_waits_while_a_refused_node_may_run_it(world: World, monkeypatch)
     world.run_until(lambda: shop.ran, within=200.0)
 
 
-@pytest.mark.parametrize(
-    "question", [[2, ID, [2, "me"]], [3, ID, [2, "me"], 5, b"", [], {}, 1, 2]], ids=["claim", "closing of 0.4"]
-)
-def test_a_member_hands_out_its_copy_and_imports_it_when_another_importer_names_it(world: World, question) -> None:
+def test_a_member_hands_out_its_copy_and_imports_it_when_another_importer_names_it(world: World) -> None:
     holder, asker = start(world, 2, Shop())
     leave(world, ASKING, [])
     restart(holder, asker)
@@ -249,7 +246,8 @@ def test_a_member_hands_out_its_copy_and_imports_it_when_another_importer_names_
         return decode(world.run(asker.node.request(holder.name, "mesh/records", encode(questions))))
 
     read = [5, ID, 0]
-    copy, named = ask(read, question)
+    claim = [2, ID, [2, "me"]]
+    copy, named = ask(read, claim)
     assert [decode(body) for _, body, _ in copy[3]] == ASKING
     assert (named[0], named[2]) == (FENCED, copy[2])
     world.run_for(1.0)
