@@ -191,6 +191,16 @@ class SimLoop(IsolatedLoop):
             raise NotSimulated("call_soon_threadsafe from a real thread: start the thread in a simulated program")
         return self.call_soon(callback, *args, context=context)
 
+    @contextmanager
+    def in_order(self) -> Iterator[None]:
+        """Let the tasks that are created in such blocks take their first steps in order, like plain callbacks."""
+        picks = self._picks
+        self._picks = None
+        try:
+            yield
+        finally:
+            self._picks = picks
+
     def _enqueue(self, handle: asyncio.Handle) -> None:
         """Make ``handle`` ready. Steps of tasks go to ``_steppable``, from which the seed picks one at a time."""
         task = getattr(handle._callback, "__self__", None)  # type: ignore[attr-defined]

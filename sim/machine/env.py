@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Container, Coroutine, Sequence
+from contextvars import Context
 from functools import partial
 from random import Random
 from typing import Any, TypeVar
@@ -14,6 +15,8 @@ from typing import Any, TypeVar
 from mesh.transport.base import MILLISECOND, SECOND, Discovery, Elsewhere, Thread, Usage
 from mesh.transport.identity import Suite
 from mesh.transport.spool import Spool, Spools
+from mesh.transport.tasks import unobserved_context
+from mesh.transport.upkeep import CURRENT as UPKEEP
 from sim.base.errors import Gone
 from sim.base.occurrence import OWNER, Occurrence
 from sim.base.seed import exponential
@@ -161,8 +164,25 @@ class SimEnv:
         return function(*arguments)
 
     def spawn(self, task: Coroutine[Any, Any, None], name: str) -> SpawnedTask:
+        return self._spawn(task, name, self.process.context.copy())
+
+    def spawn_handler(self, task: Coroutine[Any, Any, None], name: str) -> SpawnedTask:
+        """Like ``spawn``, but as on a real loop: the task copies the current context, and such tasks start in order."""
         process = self.process
-        spawned = process.event_loop.create_task(task, name=f"{process.name}/{name}", context=process.context.copy())
+        context = unobserved_context()
+        if context.get(OWNER) is not process:  # the test itself has called the node
+            for variable, value in process.context.items():
+                if variable not in context:
+                    context.run(variable.set, value)
+            context.run(process.adopt_context)
+        if context.get(UPKEEP) is not None:  # the handler may have real work, although its caller only polls
+            context.run(UPKEEP.set, None)
+        with self._loop.in_order():
+            return self._spawn(task, name, context)
+
+    def _spawn(self, task: Coroutine[Any, Any, None], name: str, context: Context) -> SpawnedTask:
+        process = self.process
+        spawned = process.event_loop.create_task(task, name=f"{process.name}/{name}", context=context)
         spawned.add_done_callback(partial(self._on_task_done, name), context=process.context)
         return SpawnedTask(spawned, self._released)
 
@@ -193,8 +213,8 @@ class OwnEnv(SimEnv):
         super().__init__(process, network, suite)
         self._tasks: dict[asyncio.Task[None], None] = {}
 
-    def spawn(self, task: Coroutine[Any, Any, None], name: str) -> SpawnedTask:
-        timer = super().spawn(task, name)
+    def _spawn(self, task: Coroutine[Any, Any, None], name: str, context: Context) -> SpawnedTask:
+        timer = super()._spawn(task, name, context)
         self._tasks[timer._task] = None
         timer._task.add_done_callback(self._tasks.pop, context=self.process.context)
         return timer
