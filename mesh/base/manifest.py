@@ -65,5 +65,8 @@ class Manifest(NamedTuple):
     # Requests that mostly wait. They have a limit of their own, so that they leave a peer's slots to other requests.
     long_polls: tuple[str, ...] = ()
 
+    # Requests that carry the calls of a program. They count against its limits, so that they cannot starve the mesh.
+    program_requests: tuple[str, ...] = ()
+
     # What a restored data directory must not keep: a table, its first key, and the key after its last.
     dropped_at_restore: tuple[tuple[str, bytes, bytes], ...] = ()

@@ -428,7 +428,10 @@ class Request(ApplicationMessage, frozen=True, tag=41):
 
 
 class Reply(ApplicationMessage, frozen=True, tag=42):
-    """Answer to ``Request``: ``error`` is empty, or the error's kind; then ``body`` is its text as MessagePack."""
+    """Answer to ``Request``: ``error`` is empty, or the error's kind; then ``body`` is its text as MessagePack.
+
+    With the number 0 it answers no request, and ``body`` is a count of the receiver's messages that were dropped.
+    """
 
     number: NUMBER
     error: TEXT

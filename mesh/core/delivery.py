@@ -16,6 +16,7 @@ from mesh.base.dispatch import Handler, join
 from mesh.base.messages import Note
 from mesh.messaging.calls.answers import AnswerStore
 from mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
+from mesh.messaging.calls.overflow import Overflow
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.requests import Direct
 from mesh.messaging.calls.stream_reader import StreamReaders
@@ -34,11 +35,13 @@ from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.facts import Fact
 from mesh.protocol.reasons import DropReason
 from mesh.state.spaces import Spaces
-from mesh.transport.base import Env, Lane, Storage
+from mesh.transport.base import SECOND, Env, Lane, Storage
 from mesh.transport.dialer import Dialer
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.trust.policy import request_need
+
+POLL_S = 0.01  # between the checks of a stop whether handlers have ended, or durable messages have arrived
 
 
 class Delivery:
@@ -64,20 +67,25 @@ class Delivery:
             on_silent=on_silent,
         )  # fmt: skip
         self.relay = self.out.relay
-        self.direct = Direct(env, self.out, first=first, is_in_transaction=spaces.is_in_transaction)
+        self._overflow = Overflow(env, self.out, drop, spaces.quorum.name_of)
+        self.direct = Direct(
+            env, self.out, first=first, is_in_transaction=spaces.is_in_transaction, overflow=self._overflow
+        )
         self.streams = StreamReaders(env, self.out, on_fault=on_fault, first=first)
         self.answers = AnswerStore(env, storage if durable else None, spaces.journal, spaces.batch.add)
         self.begun = asyncio.Event()  # set once the program can use the node
         self.held = Shares(BYTES_MAX, BYTES_LEAST)  # one limit for handlers and streams
-        self._tasks = HandlerTasks(env)
+        held_for_mesh = Shares(BYTES_MAX, BYTES_LEAST)
+        self._tasks = HandlerTasks(env, identity.id)
         self._drain_s = config.drain_s
         self.handlers = Handlers(
             env, registry, self.out, handler_s=config.handler_s, answers=self.answers, tasks=self._tasks,
-            items_of=self.streams.items_of, held=self.held, begun=self.begun, drop=drop,
+            items_of=self.streams.items_of, held=self.held, held_for_mesh=held_for_mesh, begun=self.begun, drop=drop,
+            overflow=self._overflow,
         )  # fmt: skip
         self.feeds = StreamSenders(
             env, registry, self.out, on_fault=on_fault, tasks=self._tasks, items_of=self.streams.items_of,
-            held=self.held, begun=self.begun, first=first, drop=drop,
+            held=self.held, held_for_mesh=held_for_mesh, begun=self.begun, first=first, drop=drop,
         )  # fmt: skip
         self.outbox = Outbox(
             env, storage, spaces.journal, config, out=self.out, is_present=is_present, why_gone=spaces.quorum.why_gone,
@@ -96,6 +104,10 @@ class Delivery:
         self.listeners: dict[str, Callable[[NodeId, bytes], object]] = {}  # of extensions, by the name of a ``Note``
         self._drop = drop
         self._guard = registry.guard
+        self._env = env
+        self._me = identity.id
+        self._has_disk = durable
+        self._name_of = spaces.quorum.name_of
 
     def _on_note(self, sender: NodeId, note: Note) -> None:
         """Pass a ``Note`` to the extension that listens to its name, unless the sender lacks the right to send it."""
@@ -158,6 +170,56 @@ class Delivery:
 
     # -- the end -----------------------------------------------------------------------------------------------------
 
+    def on_stop_called(self) -> None:
+        """If a handler has called ``stop``, neither wait for it nor report it."""
+        self._tasks.on_stop_called()
+
+    def admitted(self) -> list[Callable[[], bool]]:
+        """Return the checks with which ``wait_for_handlers`` waits for the messages and requests that are here now."""
+        return [self.handlers.admitted(), self.inbox.admitted()]
+
+    async def wait_for_handlers(self, admitted: list[Callable[[], bool]], timeout_s: float) -> None:
+        deadline = self._env.mono() + timeout_s * SECOND
+        while any(is_unfinished() for is_unfinished in admitted) and self._env.mono() < deadline:
+            await self._env.sleep(POLL_S)
+
+    async def drain_outbox(self, patience_s: float, timeout_s: float) -> None:
+        """On a node without a disk, wait until the online members have handled its durable messages.
+
+        This gives up when they have handled none for ``patience_s``.
+        """
+        if self._has_disk:
+            return
+        outbox = self.outbox
+        began = self._env.mono()
+        progress_at = began
+        while any(peer != self._me and outbox.is_taking(peer) for peer in outbox.counts()):
+            if self._env.mono() >= min(began + timeout_s * SECOND, progress_at + patience_s * SECOND):
+                return
+            finished = outbox.finished
+            await self._env.sleep(POLL_S)
+            if outbox.finished > finished:
+                progress_at = self._env.mono()
+
+    def left_behind(self) -> list[str]:
+        """After ``close``, return what the stop has abandoned, as clauses of its warning."""
+        counts = {
+            "running handlers": self.handlers.interrupted,
+            "unhandled messages": self.handlers.unhandled,
+            "durable messages that their senders will repeat": self.inbox.abandoned,
+        }
+        clauses = []
+        if abandoned := [f"{what} ({count})" for what, count in counts.items() if count]:
+            clauses.append(f"it abandons {' and '.join(abandoned)}: give them time with stop(grace=SECONDS) or --grace")
+        if self.feeds.interrupted:
+            clauses.append(f"it ends open streams ({self.feeds.interrupted})")
+        if not self._has_disk and (unsent := self.outbox.counts()):
+            receivers = ", ".join(f"{self._name_of(peer)!r} ({count})" for peer, count in unsent.items())
+            clauses.append(
+                f"it has no disk, so its durable messages to {receivers} may be lost: give it a data directory"
+            )
+        return clauses
+
     def finish(self) -> None:
         """Refuse new requests as busy, and stop durable messages. Unacknowledged ones are repeated after a restart."""
         self.handlers.finish()
@@ -168,6 +230,7 @@ class Delivery:
 
     def close(self) -> None:
         """Cancel all handlers, and fail the calls that still wait."""
+        self._overflow.close()
         self.out.stop()
         self.direct.close()
         self._resequencer.close()

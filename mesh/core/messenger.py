@@ -255,7 +255,7 @@ class Messenger:
         def begin(peer: NodeId, scope: contextlib.ExitStack) -> tuple[bytes, int]:
             about = scope.enter_context(calling("stream", name, peer, context, cause, variables))
             offered = isinstance(body, AsyncIterable)
-            return about, scope.enter_context(runtime.delivery.feeds.offer(peer, body)) if offered else 0
+            return about, scope.enter_context(runtime.delivery.feeds.offer(peer, name, body)) if offered else 0
 
         raw = b"" if isinstance(body, AsyncIterable) else encode_body(body)
 
@@ -320,7 +320,7 @@ class Messenger:
         context = runtime.delivery.causes.of(cause, key)
         with self._registry.hooks.calling("request", name, peer, context, cause) as about:
             if isinstance(body, AsyncIterable):
-                with runtime.delivery.feeds.offer(peer, body) as items:
+                with runtime.delivery.feeds.offer(peer, name, body) as items:
                     answer = await runtime.delivery.direct.request(peer, name, b"", about, timeout, priority, items)
             else:
                 answer = await runtime.delivery.direct.request(peer, name, encode_body(body), about, timeout, priority)

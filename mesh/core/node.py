@@ -427,6 +427,10 @@ class CoreNode(SharedState, Messenger, Membership):
         Running steps of tasks and blocks of locks first get ``grace`` seconds to finish (default: ``config.grace_s``,
         10). Then tasks, blobs and quota rights are handed over to the members that stay.
 
+        Only if you pass ``grace`` does it also apply to the messages and requests that have arrived before this call.
+        Other handlers and all streams are cancelled, and a warning counts them. A node without a data directory waits
+        for online members to handle its durable messages.
+
         Everyone who calls this waits until that is done; repeated calls are safe. A handler of the node may call it,
         and continues afterwards: its caller gets ``AnswerLost``, and a durable message counts as handled. A start that
         is running is cancelled. In a child process after ``fork()`` it does nothing. Raises ``AnotherLoop`` and
@@ -438,6 +442,8 @@ class CoreNode(SharedState, Messenger, Membership):
             self._abandon()
             raise AnotherLoop("node.stop()", is_closed=True)
         check_home(self._env, "node.stop()")
+        if self._runtime is not None:
+            self._runtime.delivery.on_stop_called()
         if self._starting is not None:
             starting = self._starting
             self._starting = None
@@ -459,23 +465,30 @@ class CoreNode(SharedState, Messenger, Membership):
         self._transition = asyncio.Event()
         try:
             async with opened:
-                await self._hand_over(self._config.grace_s if grace is None else to_seconds(grace))
+                grace_s = self._config.grace_s if grace is None else to_seconds(grace)
+                await self._hand_over(grace_s, awaits_handlers=grace is not None)
         finally:
             self._end_transition()
 
-    async def _hand_over(self, grace_s: float) -> None:
+    async def _hand_over(self, grace_s: float, *, awaits_handlers: bool) -> None:
         """Let running work finish, and give the node's data to the members that stay. The node still answers.
 
         All extensions drain at the same time, and then all hand over. The slowest may need the whole period, and a
         service manager waits for each period only once.
         """
         assert self._context is not None
+        assert self._runtime is not None
+        delivery = self._runtime.delivery
+        # A handler may be a long poll, which would delay every stop by the whole period.
+        admitted = delivery.admitted() if awaits_handlers else []
         grace_ends = self._context.clock() + grace_s
         limit_s = grace_s + HAND_OVER_S
         busy = [extension for extension in reversed(self._extensions.values()) if not extension.is_idle]
         await asyncio.gather(*(_run_phase(extension, extension.drain, grace_s, limit_s) for extension in busy))
+        await delivery.wait_for_handlers(admitted, grace_ends - self._context.clock())
         for extension in [*self._extensions.values()]:
             await extension._after_drain(grace_ends - self._context.clock())
+        await delivery.drain_outbox(patience_s=grace_s, timeout_s=max(grace_s, HAND_OVER_S))
         deadline = self._context.clock() + HAND_OVER_S
         if self._context.joining.awaits("writes") and any(map(_has_data, self._extensions.values())):
             await self._context.catch_up()  # else it would take itself for the last member

@@ -152,11 +152,18 @@ def declare_queues(metrics: Metrics, runtime: Runtime, config: NodeConfig) -> No
         "Receipts and refusals for one peer whose link is full. At the limit they are dropped.",
         delivery.out.soon_fill,
     )
-    busy = "At the limit requests raise `Busy`, and messages are dropped."
-    queue("handlers", "items", f"Running handlers. {busy}", delivery.handlers.fill)
-    queue("handlers_of_peer", "items", f"Running handlers for one peer. {busy}", delivery.handlers.peer_fill)
-    queue("handler_bodies", "bytes", f"Bodies and replies of the handlers for one peer. {busy}", delivery.held.fill)
-    queue("streams", "items", "Streams that this node sends. At the limit readers get `Busy`.", delivery.feeds.fill)
+    busy = "At the limit requests raise `Busy`, and messages"
+    handlers = delivery.handlers.for_program
+    queue("handlers", "items", f"Running handlers of the program. {busy} wait.", handlers.fill)
+    queue("handlers_of_peer", "items", f"Running handlers for one peer. {busy} wait.", handlers.peer_fill)
+    bodies = "Waiting messages, and bodies and replies of handlers, for one peer."
+    queue("handler_bodies", "bytes", f"{bodies} {busy} are dropped.", delivery.held.fill)
+    queue(
+        "streams",
+        "items",
+        "Streams that this node sends. At the limit readers get `Busy`.",
+        delivery.feeds.for_program.fill,
+    )
     queue(
         "outbox",
         "bytes",

@@ -454,6 +454,7 @@ class Runtime:
         if self._recount_timer is not None:
             self._recount_timer.cancel()
         self.delivery.close()
+        self.left_behind.extend(self.delivery.left_behind())
         self.serving.close()
         self.tunnel.close()
         self.dialer.close()

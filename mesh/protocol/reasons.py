@@ -32,7 +32,7 @@ class DropReason(StrEnum):
     # messages to a handler here
     NO_HANDLER = "no_handler", "this node has no handler for messages: register one with @node.on_message", "no handler"
     DENIED = "denied", "the sender has no right to send this: see `gossamer audit show`"
-    HANDLERS_BUSY = "handlers_busy", "too many handlers were running already", "handlers busy"
+    HANDLERS_BUSY = "handlers_busy", "the queue of the handlers was full, or the node was stopping", "handlers busy"
     HANDLER_FAILED = "handler_failed", "the handler raised an exception; the log has it", "handler failed"
     HANDLER_TIMEOUT = "handler_timeout", "the handler took longer than it may, and was cancelled", "handler out of time"
     INVALID_BODY = "invalid_body", "the body is not of the type that the handler is annotated with", "another body"

@@ -86,7 +86,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 )
 @click.option(
     "--grace", type=Seconds(), default=GRACE_S, show_default=True, envvar=GRACE_VARIABLE,
-    help="Time for running steps of tasks to finish when the node stops.",
+    help="Time for running steps of tasks to finish when the node stops. If it is given, handlers get it too.",
 )  # fmt: skip
 @click.option(
     "--log-level", type=click.Choice(LOG_LEVELS, case_sensitive=False), default=None, envvar="GOSSAMER_LOG_LEVEL",
@@ -156,7 +156,7 @@ def read_options(
         name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, advertise=advertise, join=join,
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, grace_s=grace,
         invite=invite, profile=profile, alone=not not_alone, settings=settings or DEFAULTS,
-        pair_code=pair_code, remembers=True, is_mesh_given=_is_given("mesh"),
+        pair_code=pair_code, remembers=True, is_mesh_given=_is_given("mesh"), is_grace_given=_is_given("grace"),
         machine=machine, keeper=not no_keeper if _is_given("no_keeper") else None,
     )  # fmt: skip
     return options.with_plugins(installed_plugins(), of_plugins)

@@ -42,6 +42,7 @@ class UpOptions:
     chaos: bool
     advertise: str | None = None
     grace_s: float = DEFAULT.grace_s
+    is_grace_given: bool = False
     agents: tuple[Agent, ...] = ()
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
     name_prefix: str = ""  # of its name in the mesh, and not of its data directory

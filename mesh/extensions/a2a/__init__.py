@@ -9,5 +9,6 @@ from mesh.base.manifest import Manifest
 MANIFEST = Manifest(
     needs=("http", "records", "agents", "tasks", "gateway"),
     entry_points={"gateway": "gateway:A2AGateway"},
+    program_requests=("mesh/a2a-stream",),
     spaces=("mesh.a2a",),
 )

@@ -19,6 +19,7 @@ MANIFEST = Manifest(
     errors=("errors",),
     spaces=("mesh.agents", "mesh.providers"),
     requests=("mesh/call-arguments", "mesh/call-result", "mesh/drain", "mesh/load"),
+    program_requests=("mesh/call-arguments", "mesh/call-result"),
     reader_requests=("mesh/load",),
     member_spaces=("mesh.agents", "mesh.providers"),
 )

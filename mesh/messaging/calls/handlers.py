@@ -4,6 +4,8 @@ The handler of a request is cancelled when the caller's timeout is over, or the 
 idempotency key it runs to its end (``idempotency.py``). The handler of a message may take ``handler_s``, unless it was
 registered with another timeout. An exception ends only the handler that raised it.
 
+When too many handlers run, a request is answered "busy", and a message waits (``backlog.py``).
+
 In this module, ``about`` is the encoded metadata of a message (``content/metadata.py``), and ``letter`` is the id of a
 durable message. A *slot* is an idempotency key together with its sender and handler. A request without a name is a
 message whose sender waits for an acknowledgement.
@@ -15,6 +17,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf
+from typing import TypeAlias
 
 from mesh.base.dispatch import Handled
 from mesh.base.errors import AccessDenied, Closed, MeshError
@@ -22,7 +25,10 @@ from mesh.base.extensions import MANIFESTS
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
 from mesh.messaging.calls.answers import AnswerStore
+from mesh.messaging.calls.backlog import Backlog, Waiting
+from mesh.messaging.calls.capacity import Capacity
 from mesh.messaging.calls.idempotency import Slot
+from mesh.messaging.calls.overflow import Overflow
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import ItemsOf
 from mesh.messaging.content.body import BodyRefused, encode_body
@@ -44,23 +50,23 @@ from mesh.messaging.content.failures import (
     shortened,
 )
 from mesh.messaging.content.handler import Handler, OutOfTime
-from mesh.messaging.content.handler_tasks import HandlerTasks
+from mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks
 from mesh.messaging.content.metadata import NOTHING, Context, read_about
 from mesh.messaging.content.received import Declined, Message, Request
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
-from mesh.transport.base import Env, StorageFault, Timer
+from mesh.transport.base import SECOND, Env, StorageFault
 from mesh.transport.codec import encode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
-HANDLERS_MAX = 1024  # running at once; beyond that, a request is answered "busy" and a message is dropped
+HANDLERS_MAX = 1024  # running at once for the program, and as many for the mesh
 OF_ONE_PEER_MAX = 512  # so that one peer cannot occupy all handlers
 # The names of the requests of extensions whose handlers wait for an event, and so may stay idle for a long time.
 LONG_POLLS = frozenset(name for manifest in MANIFESTS for name in manifest.long_polls)
 POLLS_MAX = 32_768  # long polls have this limit instead, since each idle watch waits in one
-BYTES_MAX = 128 << 20  # of the bodies that are being handled; one peer may use half of it
+BYTES_MAX = 128 << 20  # of the bodies that wait or are being handled, likewise; one peer may use half of it
 BYTES_LEAST = 1 << 20  # each peer may use this much, whatever the others use
 STREAMED = 512 << 10  # the bytes counted for a streamed body: its window and one more item
 CANCELLED_MAX = 4096  # cancellations of requests that have not arrived or have ended; the oldest are forgotten
@@ -73,13 +79,17 @@ NONE = b"\xc0"  # None as MessagePack
 # not stored, so a repeat runs the handler again. The mark is removed before the reply is sent.
 DECLINED = "declined"
 
+# A task, the capacity and the bytes that it takes, and the serial number of its admission.
+_Run: TypeAlias = tuple[HandlerTask, Capacity, int, int]
+
 
 class Handlers:
     """Admits the messages and requests that reach one node, runs their handlers, and sends the replies."""
 
     def __init__(
         self, env: Env, registry: Registry, out: Outgoing, *, handler_s: float, answers: AnswerStore,
-        tasks: HandlerTasks, items_of: ItemsOf, held: Shares, begun: asyncio.Event, drop: Drops,
+        tasks: HandlerTasks, items_of: ItemsOf, held: Shares, held_for_mesh: Shares, begun: asyncio.Event, drop: Drops,
+        overflow: Overflow,
     ) -> None:  # fmt: skip
         self._env = env
         self._out = out
@@ -92,17 +102,20 @@ class Handlers:
         self.handler_s = handler_s  # the default time limit
         self._answers = answers
         self.once = answers.once
-        self._held = held  # by peer, the bytes of bodies that are being handled and of replies that wait for space
+        self.for_program = Capacity(HANDLERS_MAX, OF_ONE_PEER_MAX, held)
+        self._for_mesh = Capacity(HANDLERS_MAX, OF_ONE_PEER_MAX, held_for_mesh)
+        self._for_polls = Capacity(POLLS_MAX, POLLS_MAX, held_for_mesh)
+        self._backlog = Backlog(self.for_program)
+        self._overflow = overflow
+        self.interrupted = 0  # the program's handlers that the stop has ended
+        self.unhandled = 0  # the messages that the stop has dropped
         # By peer and request number. A task that its peer cannot cancel has a negative number.
-        self._running: dict[tuple[NodeId, int], Timer] = {}
-        self._sizes: dict[tuple[NodeId, int], int] = {}  # what each task counts in ``_held``
-        self._polls: set[tuple[NodeId, int]] = set()  # the tasks that are long polls
-        self._of_peer: dict[NodeId, int] = {}  # the number of tasks, without long polls
+        self._running: dict[tuple[NodeId, int], _Run] = {}
         self._keyed: dict[tuple[NodeId, int], Slot] = {}  # requests that wait for an answer under an idempotency key
         self._cancelled: dict[tuple[NodeId, int], None] = {}  # kept because an ``Abandon`` can overtake its request
         # By sender: the id of a durable message that will be retried, and the handlers that have succeeded on it.
         self._partly: dict[NodeId, tuple[str, list[Handler]]] = {}
-        self._number = 0  # of the last task
+        self._serial = 0  # of the last message or request that was admitted
         self.handles: Handled = {Send: self._on_send, RequestMessage: self._on_request, Abandon: self._on_abandon}
 
     def _on_send(self, peer: NodeId, message: Send) -> None:
@@ -130,15 +143,38 @@ class Handlers:
             self._cancelled[task] = None
 
     def on_send_of(self, sender: NodeId, body: bytes, about: bytes = b"") -> None:
-        """Start the handlers for a message that needs no reply."""
+        """Start the handlers for a message that needs no reply, or queue it."""
+        size = len(body) + len(about)
         if self._registry.denial(sender, ""):
             self._drop(DropReason.DENIED)
         elif not self._registry.on_message:
             self._drop(DropReason.NO_HANDLER)
-        elif self._is_full(sender, size := len(body) + len(about)):
-            self._drop(DropReason.HANDLERS_BUSY)
+        elif self._is_stopping:
+            self.unhandled += 1
+            self._overflow.drop(sender)
+        elif self.for_program.may_start(sender):
+            # This overtakes no message: the backlog gets each place as soon as it is free.
+            if self.for_program.held.has_space(sender, size):
+                self._start(self.for_program, sender, None, partial(self._handle, sender, body, about), size)
+            else:
+                self._overflow.drop(sender)
         else:
-            self._start(sender, None, partial(self._handle, sender, body, about), size)
+            self._serial += 1
+            message = Waiting(self._serial, self._env.mono(), body, about, self._tasks.variables_of(sender))
+            if not self._backlog.try_add(sender, message):
+                self._overflow.drop(sender)
+
+    def _start_waiting(self) -> None:
+        """Start the queued messages for which there is capacity."""
+        while (taken := self._backlog.take_next()) is not None:
+            sender, message = taken
+            if self._registry.denial(sender, ""):  # its right may have ended meanwhile
+                self._drop(DropReason.DENIED)
+            elif message.has_expired(sender, self._env.mono()):
+                self._drop(DropReason.EXPIRED)
+            else:
+                work = partial(self._handle, sender, message.body, message.about)
+                self._start(self.for_program, sender, None, work, message.size, message)
 
     def _on_request(self, peer: NodeId, message: RequestMessage) -> None:
         number = message.number
@@ -158,29 +194,34 @@ class Handlers:
             return
         slot = (peer, message.name, context.key) if context.key else None
         size = size_of(message)
+        if message.name in LONG_POLLS and slot is None:
+            capacity = self._for_polls
+        elif self._registry.is_for_mesh(message.name):
+            capacity = self._for_mesh
+        else:
+            capacity = self.for_program
         # This comes first because the table has an answer before it is on disk, and it must not be sent until then.
         if slot is not None and self.once.is_under_way(slot):
             self._wait_for(slot, peer, number)
         elif (
             slot is not None
-            and not self._is_full(peer, 0)
+            and not self._is_full(capacity, peer, 0)
             and (known := self.once.answer(slot, self._env.mono())) is not None
         ):
-            self._start(peer, number, partial(self._reply, peer, Reply(number, "", known)), 0)
+            self._start(capacity, peer, number, partial(self._reply, peer, Reply(number, "", known), capacity), 0)
         elif handler is None if message.name else not self._registry.on_message:
             self._refuse(peer, Reply(number, NO_HANDLER, NONE))
         elif handler is not None and handler.is_stream:
             self._refuse(peer, Reply(number, MANY, NONE))
-        elif message.name in LONG_POLLS and slot is None:
-            self._start_poll(peer, number, partial(self._answer, peer, message, handler, context), size)
-        elif self._is_full(peer, size) or (slot is not None and self._answers.fault is not None):
+        elif self._is_full(capacity, peer, size) or (slot is not None and self._answers.fault is not None):
             self._refuse(peer, Reply(number, BUSY, NONE))
         elif slot is None:
-            self._start(peer, number, partial(self._answer, peer, message, handler, context), size)
+            self._start(capacity, peer, number, partial(self._answer, peer, message, handler, context, capacity), size)
         else:
             self.once.begin(slot)
             self._wait_for(slot, peer, number)
-            self._start(peer, None, partial(self._answer_once, peer, message, handler, context, slot), size)
+            work = partial(self._answer_once, peer, message, handler, context, slot, capacity)
+            self._start(capacity, peer, None, work, size)
 
     def _wait_for(self, slot: Slot, peer: NodeId, number: int) -> None:
         """Add the request to those that are answered when the handler for this idempotency key ends."""
@@ -191,63 +232,70 @@ class Handlers:
 
     # -- running handlers --------------------------------------------------------------------------------------------
 
-    def fill(self) -> tuple[int, int]:
-        """The running handlers, and their limit."""
-        return len(self._running) - len(self._polls), HANDLERS_MAX
+    def _is_full(self, capacity: Capacity, peer: NodeId, size: int) -> bool:
+        """Whether a request of ``size`` bytes from ``peer`` has to be refused."""
+        return self._is_stopping or not capacity.may_start(peer) or not capacity.held.has_space(peer, size)
 
-    def peer_fill(self) -> tuple[int, int]:
-        """The most handlers that run for one peer, and their limit."""
-        return max(self._of_peer.values(), default=0), OF_ONE_PEER_MAX
-
-    def _is_full(self, peer: NodeId, size: int) -> bool:
-        """Whether a body of ``size`` bytes from ``peer`` has to be refused."""
-        running = len(self._running) - len(self._polls)
-        is_crowded = running >= HANDLERS_MAX or self._of_peer.get(peer, 0) >= OF_ONE_PEER_MAX
-        return self._is_stopping or is_crowded or not self._held.has_space(peer, size)
-
-    def _start_poll(self, peer: NodeId, number: int, work: Callable[[], Awaitable[None]], size: int) -> None:
-        if self._is_stopping or len(self._polls) >= POLLS_MAX or not self._held.has_space(peer, size):
-            self._refuse(peer, Reply(number, BUSY, NONE))
-        else:
-            self._polls.add((peer, number))
-            self._start(peer, number, work, size)
-
-    def _start(self, peer: NodeId, number: int | None, work: Callable[[], Awaitable[None]], size: int) -> None:
+    def _start(
+        self,
+        capacity: Capacity,
+        peer: NodeId,
+        number: int | None,
+        work: Callable[[], Awaitable[None]],
+        size: int,
+        waited: Waiting | None = None,
+    ) -> None:
         """Run ``work`` in a task that counts for ``size`` bytes. With a ``number``, the peer can cancel it."""
-        self._number += 1
-        task = (peer, -self._number if number is None else number)
-        if task not in self._polls:
-            self._of_peer[peer] = self._of_peer.get(peer, 0) + 1
-        self._sizes[task] = size
-        self._held.take(peer, size)
-        self._running[task] = self._tasks.spawn(partial(self._until_done, task, work), f"handler {task[1]}")
+        if waited is None:
+            self._serial += 1
+            serial = self._serial
+            variables = None
+        else:
+            serial = waited.serial
+            variables = waited.variables
+        task = (peer, -serial if number is None else number)
+        capacity.take(peer, size)
+        handle = self._tasks.spawn(partial(self._until_done, task, work), f"handler {task[1]}", peer, variables)
+        self._running[task] = handle, capacity, size, serial
 
     async def _until_done(self, task: tuple[NodeId, int], work: Callable[[], Awaitable[None]]) -> None:
+        is_deferred = False
         try:
             await work()
+        except asyncio.CancelledError:
+            run = self._running.get(task)  # ``_cancel`` would have removed it
+            if run is not None and self._out.is_draining:  # see ``cancel_if_stopping``
+                self.interrupted += self._is_awaited(run, self._serial)
+            elif run is not None and self._backlog.queues:
+                # ``asyncio.run`` cancels all tasks before it closes the loop. A task that starts then never ends.
+                self._env.call_at(self._env.mono() + SECOND, partial(self._ended, task))
+                is_deferred = True
+            raise
+        except GeneratorExit:
+            self._backlog.clear()  # the loop has ended without a stop, so no further task can start
+            raise
         finally:
-            self._ended(task)
+            if not is_deferred:
+                self._ended(task)
 
-    def _ended(self, task: tuple[NodeId, int]) -> Timer | None:
-        """Release what the task has used, and return its handle. Return None if it has ended before."""
-        handle = self._running.pop(task, None)
-        if handle is not None:
-            peer, _ = task
-            self._held.take(peer, -self._sizes.pop(task))
-            if task in self._polls:
-                self._polls.remove(task)
-            elif self._of_peer[peer] > 1:
-                self._of_peer[peer] -= 1
-            else:
-                del self._of_peer[peer]
-        return handle
+    def _ended(self, task: tuple[NodeId, int]) -> None:
+        """Release what the task has used, unless it has ended before."""
+        run = self._running.pop(task, None)
+        if run is None:
+            return
+        peer, _ = task
+        _, capacity, size, _ = run
+        capacity.release(peer, size)
+        if self._backlog.queues:
+            self._start_waiting()
 
     def _cancel(self, task: tuple[NodeId, int]) -> bool:
         """Cancel the task, and return whether it was running."""
-        # Release it here: a task that is cancelled before its first step never reaches its ``finally``.
-        handle = self._ended(task)
-        if handle is None:
+        if task not in self._running:
             return False
+        handle, *_ = self._running[task]
+        # Release it here: a task that is cancelled before its first step never reaches its ``finally``.
+        self._ended(task)
         handle.cancel()
         return True
 
@@ -256,15 +304,16 @@ class Handlers:
         if not self._out.send_soon(peer, reply):
             self._drop(DropReason.ANSWER_LOST)
 
-    async def _reply(self, peer: NodeId, reply: Reply) -> None:
+    async def _reply(self, peer: NodeId, reply: Reply, capacity: Capacity) -> None:
         # The reply counts against the peer's share, so a peer that does not read cannot fill this node's memory.
-        self._held.take(peer, len(reply.body))
+        size = len(reply.body)
+        capacity.held.take(peer, size)
         try:
             await self._out.send(peer, reply)
         except MeshError:
             self._drop(DropReason.ANSWER_LOST)  # the caller notices the lost link, or times out
         finally:
-            self._held.take(peer, -len(reply.body))
+            capacity.held.take(peer, -size)
 
     async def _handle(self, peer: NodeId, body: bytes, about: bytes) -> None:
         """Handle a message that needs no reply, and count a failure as a drop."""
@@ -310,7 +359,8 @@ class Handlers:
 
         A durable message that is retried skips the handlers that are known to have succeeded on it.
         """
-        await self._begun.wait()
+        if not self._begun.is_set():
+            await self._begun.wait()
         if self._registry.taps:
             self._registry.taps(Message(body, peer, letter, context))
         retried_id, succeeded = self._partly.pop(peer, ("", [])) if letter else ("", [])
@@ -352,16 +402,24 @@ class Handlers:
         """The writes of the handlers that succeeded were rolled back, so all handlers have to run again."""
         self._partly.pop(peer, None)
 
-    async def _answer(self, peer: NodeId, message: RequestMessage, handler: Handler | None, context: Context) -> None:
+    async def _answer(
+        self, peer: NodeId, message: RequestMessage, handler: Handler | None, context: Context, capacity: Capacity
+    ) -> None:
         """Answer a request without an idempotency key. Its caller can cancel this."""
         reply = await self._run_request(peer, message, handler, context)
         if reply is None:
             self._drop(DropReason.HANDLER_TIMEOUT)  # the caller has timed out too, and needs no reply
         else:
-            await self._reply(peer, reply)
+            await self._reply(peer, reply, capacity)
 
     async def _answer_once(
-        self, peer: NodeId, message: RequestMessage, handler: Handler | None, context: Context, slot: Slot
+        self,
+        peer: NodeId,
+        message: RequestMessage,
+        handler: Handler | None,
+        context: Context,
+        slot: Slot,
+        capacity: Capacity,
     ) -> None:
         """Run a request with an idempotency key to its end, and answer all repeats that wait for it by then."""
         reply: Reply | None = None
@@ -375,7 +433,7 @@ class Handlers:
             waiting = self.once.end(slot)
         for caller, number in waiting:
             if reply is not None:
-                await self._reply(caller, Reply(number, reply.error, reply.body))
+                await self._reply(caller, Reply(number, reply.error, reply.body), capacity)
             self._keyed.pop((caller, number), None)
 
     async def _store_reply(self, slot: Slot, reply: Reply) -> Reply:
@@ -450,13 +508,30 @@ class Handlers:
                 slot = self._keyed.pop((sender, number))
                 self.once.leave(slot, (sender, number))
 
+    def admitted(self) -> Callable[[], bool]:
+        """Return a function that checks whether any of the program's present messages and requests is unfinished."""
+        return partial(self._has_any_until, self._serial)
+
+    def _has_any_until(self, last: int) -> bool:
+        return self._backlog.has_any_until(last) or any(self._is_awaited(run, last) for run in self._running.values())
+
+    def _is_awaited(self, run: _Run, last: int) -> bool:
+        """Whether a stop has to wait for ``run`` or report it, if it covers the serial numbers up to ``last``."""
+        handle, capacity, _, serial = run
+        return capacity is self.for_program and serial <= last and not handle.is_stopping_node
+
     def finish(self) -> None:
         """Start no further handlers. The node is stopping, so their calls to it would fail."""
         self._is_stopping = True
+        for sender, count in self._backlog.clear().items():
+            self.unhandled += count
+            self._overflow.drop(sender, count)
+        self._overflow.flush()
 
     def close(self) -> None:
         """Cancel all handlers without a reply."""
-        for task in list(self._running):
+        for task, run in list(self._running.items()):
+            self.interrupted += self._is_awaited(run, self._serial)
             self._cancel(task)
 
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from mesh.base.callbacks import Callbacks, write
 from mesh.base.errors import AccessDenied
+from mesh.base.extensions import MANIFESTS
 from mesh.messaging.calls.hooks import CallHooks
 from mesh.messaging.content.guard import Guard
 from mesh.messaging.content.handler import Handler
@@ -18,6 +19,8 @@ from mesh.messaging.content.received import Message
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import request_need
 from mesh.trust.principal import Principal
+
+PROGRAM_REQUESTS = frozenset(name for manifest in MANIFESTS for name in manifest.program_requests)
 
 log = logging.getLogger("gossamer")
 
@@ -38,6 +41,10 @@ class Registry:
     def denial(self, sender: NodeId, name: str) -> AccessDenied | None:
         """Report and return the denial if ``sender`` may not call ``name``. The empty name stands for messages."""
         return None if self.guard is None else self.guard.denial(sender, request_need(name))
+
+    def is_for_mesh(self, name: str) -> bool:
+        """Whether the requests called ``name`` count against the limits of the mesh, and not those of the program."""
+        return name in self.hooks.own and name not in PROGRAM_REQUESTS
 
     def caller(self, sender: NodeId) -> Principal | None:
         return None if self.guard is None else self.guard.principal(sender)

@@ -15,6 +15,7 @@ from mesh.base.errors import ON_MESSAGE, AnswerLost, Expired, HandlerFailed, Not
 from mesh.base.messages import Abandon, Reply, Send
 from mesh.base.messages import Request as RequestMessage
 from mesh.base.state_config import TURN_NS_MAX
+from mesh.messaging.calls.overflow import NOTICE, Overflow
 from mesh.messaging.content.failures import failure
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.transport.base import SECOND, Env, Lane
@@ -38,10 +39,13 @@ class Direct:
     Requests are numbered from ``first``, which differs in each run of a node: a reply to an earlier run may still come.
     """
 
-    def __init__(self, env: Env, out: Outgoing, *, first: int, is_in_transaction: Callable[[], bool]) -> None:
+    def __init__(
+        self, env: Env, out: Outgoing, *, first: int, is_in_transaction: Callable[[], bool], overflow: Overflow
+    ) -> None:
         self._env = env
         self._timeout = timeout_of(env)
         self._out = out
+        self._overflow = overflow
         self._is_in_transaction = is_in_transaction
         self._burst_began: int | None = None  # when the first message of this turn of the loop was sent
         # By number: the peer, the name and the answer.
@@ -183,6 +187,9 @@ class Direct:
         return [peer for peer, _, _ in self._waiting.values()]
 
     def _on_reply(self, peer: NodeId, reply: Reply) -> None:
+        if reply.number == NOTICE:
+            self._overflow.on_notice(peer, reply.body)
+            return
         waiting = self._waiting.get(reply.number)
         if waiting is None:
             return  # the caller has given up

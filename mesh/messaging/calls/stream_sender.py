@@ -8,7 +8,7 @@ MessagePack.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, deque
+from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterator
 from contextlib import aclosing, contextmanager, nullcontext, suppress
 from functools import partial
@@ -19,6 +19,7 @@ from mesh.base.dispatch import Handled
 from mesh.base.error_texts import summary
 from mesh.base.errors import AnswerLost, Closed, MeshError, NotReached
 from mesh.base.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
+from mesh.messaging.calls.capacity import Capacity
 from mesh.messaging.calls.handlers import STREAMED, cancel_if_stopping, size_of
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import BEAT_S, ITEM_EXTRA, SILENCE_S, ItemsOf
@@ -37,7 +38,7 @@ from mesh.messaging.content.failures import (
     shortened,
 )
 from mesh.messaging.content.handler import Handler
-from mesh.messaging.content.handler_tasks import HandlerTasks
+from mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks
 from mesh.messaging.content.metadata import NOTHING, read_about
 from mesh.messaging.content.received import Request, handling
 from mesh.messaging.content.shares import Shares
@@ -46,6 +47,7 @@ from mesh.protocol.reasons import DropReason
 from mesh.transport.base import SECOND, Env, Lane, Timer
 from mesh.transport.codec import encode_value
 from mesh.transport.identity import NodeId
+from mesh.transport.tasks import unobserved_context
 
 FEEDS_MAX = 1024  # generators that run at once; a further stream is answered "busy"
 OF_ONE_PEER_MAX = 512
@@ -54,14 +56,28 @@ OF_ONE_PEER_MAX = 512
 class _OutgoingStream:
     """The sending end of one stream."""
 
-    __slots__ = ("allowed", "beat", "end", "has_credit", "heard", "is_relayed", "kept", "sent", "seq", "size", "task")
+    __slots__ = (
+        "allowed",
+        "beat",
+        "capacity",
+        "end",
+        "has_credit",
+        "heard",
+        "is_relayed",
+        "kept",
+        "sent",
+        "seq",
+        "size",
+        "task",
+    )
 
-    task: Timer
+    task: HandlerTask
 
-    def __init__(self, allowed: int, is_relayed: bool, now: int, size: int) -> None:
+    def __init__(self, allowed: int, is_relayed: bool, now: int, capacity: Capacity, size: int) -> None:
         self.allowed = allowed  # bytes that the reader has granted in all
         self.is_relayed = is_relayed
         self.heard = now  # when the last grant arrived
+        self.capacity = capacity
         self.size = size  # what the stream counts against its peer's share
         self.sent = 0  # bytes
         self.seq = 0  # the number of the last item
@@ -74,11 +90,13 @@ class _OutgoingStream:
 class UploadStream(Handler):
     """A stream handler that ``peer`` may open once, to read the body of a request from this node."""
 
-    __slots__ = ("_cause", "_items", "error", "feed", "peer")
+    __slots__ = ("_cause", "_items", "error", "feed", "peer", "request", "variables")
 
-    def __init__(self, peer: NodeId, items: AsyncIterable[Any]) -> None:
+    def __init__(self, peer: NodeId, request: str, items: AsyncIterable[Any]) -> None:
         super().__init__(self._make)
         self.peer = peer
+        self.request = request  # its name
+        self.variables = unobserved_context()  # ``items`` is the caller's code
         self._items = items
         self._cause = handling.get()
         self.feed: _OutgoingStream | None = None  # once ``peer`` has opened it
@@ -112,7 +130,8 @@ class StreamSenders:
 
     def __init__(
         self, env: Env, registry: Registry, out: Outgoing, *, on_fault: Callable[[NodeId, str], None],
-        tasks: HandlerTasks, items_of: ItemsOf, held: Shares, begun: asyncio.Event, first: int, drop: Drops,
+        tasks: HandlerTasks, items_of: ItemsOf, held: Shares, held_for_mesh: Shares, begun: asyncio.Event, first: int,
+        drop: Drops,
     ) -> None:  # fmt: skip
         self._env = env
         self._registry = registry
@@ -121,24 +140,25 @@ class StreamSenders:
         self._tasks = tasks
         self._items_of = items_of
         self._drop = drop
-        self._held = held
+        self.for_program = Capacity(FEEDS_MAX, OF_ONE_PEER_MAX, held)
+        self._for_mesh = Capacity(FEEDS_MAX, OF_ONE_PEER_MAX, held_for_mesh)
+        self.interrupted = 0  # the program's streams that the stop has ended
         self._begun = begun
         self._is_stopping = False
         self._feeds: dict[tuple[NodeId, int], _OutgoingStream] = {}
-        self._of_peer: Counter[NodeId] = Counter()
         self._offers: dict[int, UploadStream] = {}  # streamed bodies that their receiver has not opened yet
         self._number = first
         self.handles: Handled = {StreamOpen: self._on_open, StreamGrant: self._on_grant, StreamStop: self._on_stop}
 
     @contextmanager
-    def offer(self, peer: NodeId, items: AsyncIterable[Any]) -> Iterator[int]:
-        """Let ``peer`` read ``items`` once during the block. Gives the number by which a request names them.
+    def offer(self, peer: NodeId, request: str, items: AsyncIterable[Any]) -> Iterator[int]:
+        """Let ``peer`` read ``items`` once during the block. Gives the number by which ``request`` names them.
 
         An exception of ``items`` is raised here, instead of the error that it causes on ``peer``.
         """
         self._number += 1
         number = self._number
-        offer = UploadStream(peer, items)
+        offer = UploadStream(peer, request, items)
         self._offers[number] = offer
         try:
             yield number
@@ -157,37 +177,34 @@ class StreamSenders:
 
     # -- messages from the reader ------------------------------------------------------------------------------------
 
-    def fill(self) -> tuple[int, int]:
-        """The streams that are being sent, and their limit."""
-        return len(self._feeds), FEEDS_MAX
-
     def _on_open(self, peer: NodeId, message: StreamOpen) -> None:
         key = (peer, message.number)
         handler = self._take_handler(peer, message)
         is_relayed = not self._out.is_near(peer)
         size = size_of(message) + (STREAMED if is_relayed else 0)  # relayed items are kept until they are acknowledged
-        is_crowded = len(self._feeds) >= FEEDS_MAX or self._of_peer[peer] >= OF_ONE_PEER_MAX
+        name = handler.request if isinstance(handler, UploadStream) else message.name
+        capacity = self._for_mesh if self._registry.is_for_mesh(name) else self.for_program
         if key in self._feeds:
             self._on_fault(peer, "a stream has a number of its own")
         elif message.name and (denial := self._registry.denial(peer, message.name)):
             self._out.send_soon(peer, StreamEnd(message.number, DENIED, denial_body(denial)))
-        elif self._is_stopping or is_crowded or not self._held.has_space(peer, size):
+        elif self._is_stopping or not capacity.may_start(peer) or not capacity.held.has_space(peer, size):
             self._out.send_soon(peer, StreamEnd(message.number, BUSY, b"\xc0"))
         elif handler is None:
             self._out.send_soon(peer, StreamEnd(message.number, NO_HANDLER if message.name else LOST, b"\xc0"))
         elif not handler.is_stream:
             self._out.send_soon(peer, StreamEnd(message.number, ONE, b"\xc0"))
         else:
-            self._of_peer[peer] += 1
-            self._held.take(peer, size)
-            feed = self._feeds[key] = _OutgoingStream(message.credit, is_relayed, self._env.mono(), size)
+            capacity.take(peer, size)
+            feed = self._feeds[key] = _OutgoingStream(message.credit, is_relayed, self._env.mono(), capacity, size)
             if feed.is_relayed:
                 self._beat(key)
+            variables = None
             if isinstance(handler, UploadStream):
                 handler.feed = feed
-            feed.task = self._tasks.spawn(
-                partial(self._feed, peer, message, handler, feed), f"stream {message.number} to {peer.short}"
-            )
+                variables = handler.variables
+            work = partial(self._feed, peer, message, handler, feed)
+            feed.task = self._tasks.spawn(work, f"stream {message.number} to {peer.short}", peer, variables)
 
     def _take_handler(self, peer: NodeId, message: StreamOpen) -> Handler | None:
         """Return the named handler. Without a name, remove and return the body that was offered to ``peer``."""
@@ -253,6 +270,8 @@ class StreamSenders:
             with hooks as span:  # a streamed body is already inside the hooks of its request
                 await self._tasks.run(send_all, request, handler.timeout or inf)
         except (AnswerLost, Closed, NotReached) as error:  # a lost connection is reported, but not logged
+            if self._out.is_draining and not feed.is_relayed:  # ``close`` will not find it
+                self._count_interrupted(feed)
             cancel_if_stopping(error, self._out)
             fault = HandlerFault(FAILED, shortened(summary(error)))
         except Exception as error:  # noqa: BLE001 - a handler may raise anything; it is logged and reported
@@ -291,10 +310,7 @@ class StreamSenders:
     def _forget(self, key: tuple[NodeId, int]) -> _OutgoingStream | None:
         if (feed := self._feeds.pop(key, None)) is not None:
             peer, _ = key
-            self._held.take(peer, -feed.size)
-            self._of_peer[peer] -= 1
-            if not self._of_peer[peer]:
-                del self._of_peer[peer]
+            feed.capacity.release(peer, feed.size)
             if feed.beat is not None:
                 feed.beat.cancel()
         return feed
@@ -319,5 +335,10 @@ class StreamSenders:
 
     def close(self) -> None:
         """Close all generators."""
-        for key in list(self._feeds):
+        for key, feed in list(self._feeds.items()):
+            self._count_interrupted(feed)
             self._cancel(key)
+
+    def _count_interrupted(self, feed: _OutgoingStream) -> None:
+        if feed.capacity is self.for_program and feed.end is None and not feed.task.is_stopping_node:
+            self.interrupted += 1

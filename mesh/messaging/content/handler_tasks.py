@@ -16,6 +16,7 @@ import inspect
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
+from contextvars import Context, copy_context
 from math import inf
 from typing import Any
 
@@ -23,6 +24,7 @@ from mesh.messaging.content.handler import CancelledInside, OutOfTime
 from mesh.messaging.content.received import Message, Request, at_work, handling
 from mesh.transport.base import SECOND, Env, Timer
 from mesh.transport.deadlines import Limit, timeout_of
+from mesh.transport.identity import NodeId
 
 CLEAN_UP_NS = 60 * SECOND  # guess: longer than closing a connection or rolling back a transaction takes
 
@@ -32,7 +34,7 @@ log = logging.getLogger("gossamer")
 class HandlerTask:
     """A task that runs handlers, one at a time."""
 
-    __slots__ = ("_env", "clean_up_timer", "limit", "spawned", "task")
+    __slots__ = ("_env", "clean_up_timer", "is_stopping_node", "limit", "spawned", "task")
 
     spawned: Timer  # cancels the task outright, unless its handler is stopping the node (``Env.release``)
     task: asyncio.Task[Any]  # from its first step on
@@ -41,6 +43,7 @@ class HandlerTask:
         self._env = env
         self.limit: Limit | None = None  # of the handler, while one runs
         self.clean_up_timer: Timer | None = None  # set from ``cancel`` until that handler has ended
+        self.is_stopping_node = False  # its handler has called ``stop``, which must not wait for it
 
     def cancel(self) -> None:
         """Cancel the task, without interrupting a handler that was cancelled before."""
@@ -63,18 +66,50 @@ class HandlerTask:
 
 
 class HandlerTasks:
-    """The tasks in which one node runs its handlers of messages, requests and streams."""
+    """The tasks in which one node runs its handlers of messages, requests and streams.
 
-    def __init__(self, env: Env) -> None:
+    Each task has its own context variables: a copy of its local caller's, or else of those with which the node started.
+    """
+
+    def __init__(self, env: Env, me: NodeId) -> None:
         self._env = env
+        self._me = me
         self._timeout = timeout_of(env)
+        # Handlers rely on asyncio: a task copies the current context, and tasks start in order. The simulator's
+        # ``spawn`` does neither, so it has a second method.
+        self._spawn = getattr(env, "spawn_handler", env.spawn)
+        self._node_variables = copy_context()
         self._started: dict[asyncio.Task[Any] | None, HandlerTask] = {}
 
-    def spawn(self, work: Callable[[], Awaitable[None]], name: str) -> HandlerTask:
-        """Start a task for ``work()``, which may call ``run``."""
+    def spawn(
+        self,
+        work: Callable[[], Awaitable[None]],
+        name: str,
+        sender: NodeId | None = None,
+        variables: Context | None = None,
+    ) -> HandlerTask:
+        """Start a task for ``work()``, which may call ``run``.
+
+        Pass ``sender`` while its message is being delivered. Later, pass the ``variables`` of a local caller instead.
+        """
         handler_task = HandlerTask(self._env)
-        handler_task.spawned = self._env.spawn(self._work(handler_task, work), name)
+        coroutine = self._work(handler_task, work)
+        if variables is not None:
+            handler_task.spawned = variables.run(self._spawn, coroutine, name)
+        elif sender == self._me:  # the loopback delivers in the context of the caller
+            handler_task.spawned = self._spawn(coroutine, name)
+        else:
+            handler_task.spawned = self._node_variables.run(self._spawn, coroutine, name)
         return handler_task
+
+    def variables_of(self, sender: NodeId) -> Context | None:
+        """Return the context of the caller whose message is being delivered, if that caller is local."""
+        return copy_context() if sender == self._me else None
+
+    def on_stop_called(self) -> None:
+        """Mark the handler from which the current code stops the node, if there is one."""
+        if (handler_task := self._started.get(at_work.get())) is not None:
+            handler_task.is_stopping_node = True
 
     async def _work(self, handler_task: HandlerTask, work: Callable[[], Awaitable[None]]) -> None:
         task = asyncio.current_task()
@@ -144,3 +179,12 @@ class HandlerTasks:
                 handler_task.clean_up_timer.cancel()
                 handler_task.clean_up_timer = None
                 handler_task.cancel_again()
+
+
+def has_set_variables(before: Context) -> bool:
+    """Whether a handler has changed the current context, of which ``before`` is an earlier copy."""
+    for variable, value in copy_context().items():
+        is_same = variable in before and before[variable] is value
+        if not is_same and variable not in (handling, at_work):
+            return True
+    return False

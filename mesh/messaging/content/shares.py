@@ -34,7 +34,8 @@ class Shares:
 
     def has_space(self, node: NodeId, size: int) -> bool:
         """Whether ``size`` more bytes fit into the share of ``node``."""
-        return self._held.get(node, 0) + size <= self.share(node)
+        needed = self._held.get(node, 0) + size
+        return needed <= self._least or needed <= self.share(node)
 
     def take(self, node: NodeId, size: int) -> None:
         """Add ``size`` bytes to those of ``node``. A negative size releases bytes."""

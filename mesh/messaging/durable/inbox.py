@@ -13,13 +13,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
+from contextvars import copy_context
 from functools import partial
 from typing import Protocol
 
 from mesh.base.dispatch import Handled
 from mesh.base.messages import Post, Receipt
 from mesh.messaging.content.failures import BUSY, DISK, HandlerFault
-from mesh.messaging.content.handler_tasks import HandlerTasks
+from mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks, has_set_variables
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.durable.message import (
     INBOX,
@@ -33,7 +35,7 @@ from mesh.messaging.durable.message import (
 from mesh.messaging.durable.outbox import WINDOW_LETTERS
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.state.disk.other_records import Commit
-from mesh.transport.base import MILLISECOND, Cut, Env, Storage, StorageFault, Timer
+from mesh.transport.base import MILLISECOND, Cut, Env, Storage, StorageFault
 from mesh.transport.identity import NodeId
 
 QUEUE_MAX = 4 * WINDOW_LETTERS  # letters of one sender that wait for the handler; a correct sender stays below it
@@ -82,7 +84,14 @@ class _Sender:
         self.unacknowledged: dict[bytes, int] = {}  # the numbers for the next receipts, by life
         self.is_ack_scheduled = False
         self.turn = 0  # its lowest bit selects which of a life's two rows was written last
-        self.worker: Timer | None = None  # the task that empties the queue
+        self.worker: HandlerTask | None = None  # the task that empties the queue
+
+    def has_any_until(self, numbers: dict[bytes, int]) -> bool:
+        """Whether a letter up to these numbers, by life, can still be handled before the node stops."""
+        if self.worker is None or self.worker.is_stopping_node:
+            return False
+        post = self.current or next(iter(self.queue), None)
+        return post is not None and post.number <= numbers.get(post.life, 0)
 
 
 class Inbox:
@@ -101,6 +110,7 @@ class Inbox:
         self._held = Shares(BYTES_MAX, BYTES_LEAST)  # the bytes of the waiting letters, by sender
         self._rows: dict[tuple[NodeId, bytes], None] = {}  # each remembered sender and life, the oldest first
         self._is_closed = False
+        self.abandoned = 0  # the letters that were waiting or being handled at ``close``
         self.handles: Handled = {Post: self._on_post}
 
     def fill(self) -> tuple[int, int]:
@@ -153,7 +163,11 @@ class Inbox:
             sender.queue.append(post)
             self._held.take(peer, size_of(post))
             if sender.worker is None:
-                sender.worker = self._tasks.spawn(partial(self._work, peer, sender), f"letters of {peer.short}")
+                self._start_worker(peer, sender)
+
+    def _start_worker(self, peer: NodeId, sender: _Sender) -> None:
+        work = partial(self._work, peer, sender)
+        sender.worker = self._tasks.spawn(work, f"letters of {peer.short}")
 
     def _new_sender(self, peer: NodeId) -> _Sender:
         """Create the state for ``peer``. At the limit, drop that of an idle sender with no handled letter."""
@@ -166,6 +180,8 @@ class Inbox:
         return sender
 
     async def _work(self, peer: NodeId, sender: _Sender) -> None:
+        """Handle the queue. Letters share a task, and so a commit, until a handler sets a context variable."""
+        variables = copy_context()
         try:
             count = 0
             while sender.queue:
@@ -174,11 +190,15 @@ class Inbox:
                     await self._handle(peer, sender, post)
                 finally:
                     self._held.take(peer, -size_of(post))
+                if has_set_variables(variables):
+                    break
                 count += 1
                 if count % YIELD_EVERY == 0:
                     await self._env.sleep(0)
         finally:
             sender.worker = None
+        if sender.queue:
+            self._start_worker(peer, sender)
 
     async def _handle(self, peer: NodeId, sender: _Sender, post: Post) -> None:
         sender.current = post
@@ -293,10 +313,18 @@ class Inbox:
                 sender.current = None
                 self._commit_handled(peer, sender, post)
 
+    def admitted(self) -> Callable[[], bool]:
+        """Return a function that checks whether any of the letters that are here now is still to be handled."""
+        taken = [(sender, dict(sender.taken)) for sender in self._senders.values() if sender.worker is not None]
+        return lambda: any(sender.has_any_until(numbers) for sender, numbers in taken)
+
     def close(self) -> None:
         """Stop handling letters. The senders repeat those that are not acknowledged."""
+        if self._is_closed:
+            return
         self._is_closed = True
         for sender in self._senders.values():
+            self.abandoned += len(sender.queue) + (sender.current is not None)
             sender.queue.clear()
             if sender.worker is not None:
                 sender.worker.cancel()

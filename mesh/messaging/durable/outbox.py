@@ -110,6 +110,7 @@ class Outbox:
         self._life = env.entropy(LIFE_BYTES)
         self._clock_steps = ClockSteps(env.now() // MILLISECOND, uptime_ms(env), ClockHistory())
         self._number = 0  # of the last letter in this life
+        self.finished = 0  # the letters that their receivers have handled, or have failed on too often
         self._position = 0  # the highest one in use
         # One receiver may hold half of the total, which makes ``outbox_bytes_max`` its limit.
         self._shares = Shares(2 * config.outbox_bytes_max, config.outbox_bytes_max // 64)
@@ -219,6 +220,14 @@ class Outbox:
             if to in (None, peer)
             for letter in box.letters
         ]
+
+    def counts(self) -> dict[NodeId, int]:
+        """Return the number of unacknowledged letters for each receiver that has any."""
+        return {peer: len(box.letters) for peer, box in self._boxes.items() if box.letters}
+
+    def is_taking(self, peer: NodeId) -> bool:
+        """Whether a receiver in ``counts`` is online, and does not keep refusing its letters."""
+        return self._is_present(peer) and self._boxes[peer].refusals < self._config.tries_max
 
     def discard(self, to: NodeId) -> int:
         """Delete the letters for ``to``, and return their number. Those in flight may still be handled."""
@@ -407,6 +416,7 @@ class Outbox:
     def _remove_first(self, box: Mailbox) -> None:
         """Remove the first letter from memory, and schedule its deletion from disk."""
         letter = box.letters.popleft()
+        self.finished += 1
         self._shares.take(NodeId(letter.to), -letter.size)
         if box.sent:
             box.sent -= 1

@@ -42,7 +42,7 @@ def test_bodies_at_work_are_bounded_in_bytes(
     world: World, start: Start, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     a, b = start(2)
-    shares = inside.held(inside.handlers(b.node))
+    shares = inside.delivery(b.node).held
     inside.put(shares, max=40 * LARGE)
     begun, end = stuck(b)
     for number in range(50):

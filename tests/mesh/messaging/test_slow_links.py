@@ -256,7 +256,7 @@ def test_a_stop_on_a_fast_network_is_quick_and_silent(world, start, caplog, way,
     assert not warnings(caplog)
 
 
-def test_a_whole_mesh_stops_without_a_warning(world, caplog) -> None:
+def test_a_whole_mesh_stops_without_a_warning_of_the_sender(world, caplog) -> None:
     """No neighbour is left to report that the peer of a link on demand has left."""
     sender, receiver = link_on_demand(world)
     world.latency(0.02, between=(sender, receiver))
@@ -265,7 +265,8 @@ def test_a_whole_mesh_stops_without_a_warning(world, caplog) -> None:
             other.begin_stop()
     world.run_in(sender, send(sender.node, receiver.name, "normal", 1))
     assert timed_stop(world, sender, receiver) < 0.5
-    assert not warnings(caplog)
+    (of_receiver,) = warnings(caplog)  # the message arrives after its stop has begun
+    assert "unhandled messages (1)" in of_receiver
 
 
 @pytest.mark.parametrize("is_on_demand", [False, True])

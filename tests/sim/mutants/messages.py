@@ -172,10 +172,12 @@ def keys_forgotten() -> Iterator[None]:
         yield
 
 
-async def _answers_each(self: Any, peer: Any, message: Any, handler: Any, context: Any, slot: Any) -> None:
+async def _answers_each(
+    self: Any, peer: Any, message: Any, handler: Any, context: Any, slot: Any, capacity: Any
+) -> None:
     reply = await self._run_request(peer, message, handler, context)
     if reply is not None:
-        await self._reply(peer, reply)
+        await self._reply(peer, reply, capacity)
 
 
 # -- keys over restarts ------------------------------------------------------------------------------------------------

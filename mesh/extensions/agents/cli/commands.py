@@ -81,6 +81,8 @@ def run(file: Path, is_reloaded: bool, is_checked: bool, **options: Any) -> int:
         from mesh.extensions.agents.cli.crew import run as run_crew
 
         grace_s, data, listen = options.pop("grace"), options.pop("data"), options.pop("listen")
+        if click.get_current_context().get_parameter_source("grace") is click.core.ParameterSource.DEFAULT:
+            grace_s = None
         advertise, folder = options.pop("advertise"), data and data.absolute()
         asyncio.run(
             run_crew(file, _as_typed(options), grace_s, options["mesh"], folder, listen, advertise, options["name"])

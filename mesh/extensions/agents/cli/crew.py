@@ -163,18 +163,19 @@ def _consecutive(option: str, host: str, first: int, nodes: NodeSettings) -> dic
 
 
 def members_of(
-    crew: Crew, path: Path, options: list[str], grace_s: float, data: Path | None, nodes: NodeSettings,
+    crew: Crew, path: Path, options: list[str], grace_s: float | None, data: Path | None, nodes: NodeSettings,
     leaving: Mapping[str, str], listen: str | None = None, advertise: str | None = None,
 ) -> Iterator[Member]:  # fmt: skip
     """Each process of the crew, ready to be started. ``leaving``: the agent of each former node. Raises ``Misused``."""
     listening = listen_options(listen, nodes, advertise)
+    grace = {} if grace_s is None else {GRACE_VARIABLE: str(grace_s)}  # only one that is given applies to handlers
     for at, (name, role) in enumerate(crew.agents.items()):
         environment = {
-            **child_environment(), GRACE_VARIABLE: str(grace_s), **role.env, NODE_VARIABLE: nodes.encode(),
+            **child_environment(), **grace, **role.env, NODE_VARIABLE: nodes.encode(),
             AGENT_VARIABLE: AgentSettings(name, crew.namespace, crew.callers(name), role.config).encode(),
         }  # fmt: skip
         try:
-            own_grace_s = Seconds().convert(environment[GRACE_VARIABLE], None, None)
+            own_grace_s = Seconds().convert(environment.get(GRACE_VARIABLE, GRACE_S), None, None)
         except click.BadParameter as wrong:
             raise Misused(f"{path}: agents.{name}.env.{GRACE_VARIABLE}: {wrong}", "give a number of seconds") from None
         if DATA_VARIABLE in role.env and role.count > 1:
@@ -197,7 +198,7 @@ def members_of(
 
 
 async def run(
-    path: Path, options: list[str], grace_s: float, mesh: str, data: Path | None, listen: str | None = None,
+    path: Path, options: list[str], grace_s: float | None, mesh: str, data: Path | None, listen: str | None = None,
     advertise: str | None = None, crew_name: str | None = None,
 ) -> None:  # fmt: skip
     """Run the crew until all have ended, or Ctrl-C or SIGTERM. ``data`` has the data directories of its nodes."""

@@ -16,6 +16,7 @@ from mesh.extensions.observe.metrics.extension import MetricsExtension
 from mesh.messaging.config import MessagingConfig
 from sim import World
 from sim.node import SimNode
+from tests import inside
 from tests.mesh.extensions.observe.metrics.samples import Scrape
 
 
@@ -95,18 +96,23 @@ def test_the_ratio_is_1_where_a_queue_overflows(world: World) -> None:
     world.run_for(1)
     events = other.node.events()
     other.node.on_message(lambda _: asyncio.sleep(60))
+    held = inside.delivery(other.node).held
 
     async def flood() -> None:
         for number in range(520):
             await one.node.send(other.name, number)
-            await asyncio.sleep(0.5 if number >= 512 else 0)
+            await asyncio.sleep(0.5 if number >= 511 else 0)
+            if number == 511:
+                inside.put(held, max=2 * held.size, least=0)  # no space is left for waiting messages
 
     world.run_in(one, flood())
     scrape = Scrape(other)
     assert scrape("messages_dropped_total", reason="handlers_busy") == 8
     assert scrape("queue_length", queue="handlers") == 512
-    ratios = [scrape("queue_fill_ratio", queue=each) for each in ("handlers_of_peer", "handlers", "events")]
-    assert ratios == [1, 0.5, 1]
+    ratios = [
+        scrape("queue_fill_ratio", queue=each) for each in ("handlers_of_peer", "handlers", "handler_bodies", "events")
+    ]
+    assert ratios == [1, 0.5, 1, 1]
     del events
 
 

@@ -1,0 +1,137 @@
+"""A stop waits for handlers only with an explicit grace, and its warning counts all that it abandons."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import pytest
+
+from gossamer import MeshError
+from mesh.core.node import HAND_OVER_S
+from mesh.messaging.calls import handlers
+from sim.world import SimNode, World
+from tests.mesh.messaging.conftest import Start
+from tests.mesh.messaging.test_backlog import send_all
+
+
+def warning(caplog: pytest.LogCaptureFixture) -> str:
+    return "".join(text for text in caplog.messages if text.startswith("this node stops"))
+
+
+def abandoned(caplog: pytest.LogCaptureFixture) -> int:
+    return sum(map(int, re.findall(r"\((\d+)\)", warning(caplog))))
+
+
+def seconds_to_stop(world: World, host: SimNode, grace: float | None = None) -> float:
+    began = world.now
+    world.run_in(host, host.node.stop(grace), within=200)
+    return world.now - began
+
+
+async def quietly(call: Any) -> None:
+    with suppress(MeshError):
+        await call
+
+
+@pytest.mark.parametrize("grace", [None, 0, 1.5, 100])
+@pytest.mark.parametrize("seed", range(4))
+def test_each_handler_finishes_or_is_counted(seed: int, grace: float | None, monkeypatch, caplog) -> None:
+    monkeypatch.setattr(handlers, "OF_ONE_PEER_MAX", 6)
+    rng = Random(seed)
+    finished = []
+    with World(seed) as world:
+        sender, receiver = world.spawn(2)
+        node = receiver.node
+
+        @node.on_message
+        @node.on("ask")
+        async def handle(received: Any) -> None:
+            is_using_node = rng.random() < 0.5  # such a handler ends with ``Closed``, and is not cancelled
+            for _ in range(200):
+                await asyncio.sleep(0.005)
+                if is_using_node:
+                    node.space()
+            finished.append(received)
+
+        world.run_for(3)
+        for key in ("", "a key"):
+            options = {"key": key} if key else {}
+            world.start_in(sender, quietly(sender.node.request(node.id, "ask", **options)))
+        world.run(send_all(sender.node, receiver.name, range(3), durable=True))
+        world.run(send_all(sender.node, receiver.name, range(15)))
+        world.run_for(0.1)
+        assert seconds_to_stop(world, receiver, grace) < min(grace or 0, 3) + 0.5
+    assert len(finished) + abandoned(caplog) == 20
+    assert bool(warning(caplog)) == (grace != 100)
+
+
+def test_a_grace_waits_neither_for_streams_nor_for_later_messages(world: World, start: Start, caplog) -> None:
+    sender, receiver = start(2)
+    receiver.node.on_message(lambda message: asyncio.sleep(message.body))
+
+    @receiver.node.on("endless")
+    async def endless(request: Any) -> Any:
+        yield await asyncio.Event().wait()
+
+    async def send() -> None:
+        await sender.node.send(receiver.name, 2)
+        await asyncio.sleep(1)
+        await sender.node.send(receiver.name, 50)
+        await sender.node.send(receiver.name, 50, durable=True)
+
+    world.start_in(sender, quietly(anext(sender.node.stream(receiver.name, "endless"))))
+    world.start_in(sender, send())
+    world.run_for(0.1)
+    assert 1.5 < seconds_to_stop(world, receiver, 100) < 3
+    assert abandoned(caplog) == 3
+
+
+@pytest.mark.parametrize("is_durable", [False, True])
+def test_handlers_that_stop_the_node_are_not_waited_for(world: World, start: Start, is_durable: bool, caplog) -> None:
+    sender, receiver = start(2)
+    node = receiver.node
+    stopped = []
+
+    @node.on_message
+    async def stop(message: Any) -> None:
+        await asyncio.sleep(1)
+        stopped.append(await node.stop(grace=100))
+
+    world.run(send_all(sender.node, receiver.name, range(2), durable=is_durable))
+    world.run_until(lambda: stopped, within=3)
+    assert abandoned(caplog) == is_durable  # the second one has not begun
+
+
+@pytest.mark.parametrize(
+    ("receiver_is", "seconds_max"),
+    [("quick", 21), ("slow", HAND_OVER_S + 1), ("stuck", 11), ("without handler", 5), ("offline", 1)],
+)
+def test_an_outbox_in_memory_drains_or_is_reported(world, start, receiver_is: str, seconds_max: float, caplog) -> None:
+    (receiver,) = start(1)
+    (script,) = start(1, data=None)
+    handled = []
+
+    async def handle(message: Any) -> None:
+        await asyncio.sleep({"quick": 1, "slow": 7}.get(receiver_is, 200))
+        handled.append(message.body)
+
+    if receiver_is != "without handler":
+        receiver.node.on_message(handle)
+    if receiver_is == "offline":
+        receiver.stop()
+    world.run(send_all(script.node, receiver.name, range(20), durable=True))
+    assert seconds_to_stop(world, script) < seconds_max
+    assert len(handled) + abandoned(caplog) == 20
+    assert bool(warning(caplog)) == (receiver_is != "quick")
+
+
+def test_an_outbox_on_disk_does_not_delay_a_stop(world: World, start: Start, caplog) -> None:
+    sender, receiver = start(2)
+    receiver.node.on_message(lambda _: asyncio.sleep(1))
+    world.run(send_all(sender.node, receiver.name, range(20), durable=True))
+    assert seconds_to_stop(world, sender) < 1
+    assert not warning(caplog)
