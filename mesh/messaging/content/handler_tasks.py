@@ -128,8 +128,7 @@ class HandlerTasks:
         What it sends continues the trace of ``received``, and a body that was streamed to it is closed afterwards.
         """
         current = self._started[asyncio.current_task()]
-        before = handling.get()
-        handling.set(received)
+        token = handling.set(received)
         at_work.set(current.task)
         has_own_timeout = False
         try:
@@ -158,7 +157,10 @@ class HandlerTasks:
             if current.clean_up_timer is not None:
                 current.clean_up_timer.cancel()
                 current.clean_up_timer = None
-            handling.set(before)
+            try:
+                handling.reset(token)
+            except ValueError:
+                pass  # the garbage collector closes this coroutine, in another context
             if isinstance(received.body, AsyncGenerator):
                 with suppress(RuntimeError):  # a task that the handler left behind still reads; the caller ends that
                     await received.body.aclose()

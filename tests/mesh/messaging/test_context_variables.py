@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from typing import Any
 
 import pytest
@@ -88,3 +88,18 @@ def test_in_the_simulator(world: World) -> None:
 
     world.host("web", main)
     world.run_until(lambda: ended)
+
+
+def test_a_handler_that_is_closed_from_outside_leaves_that_context_alone(world: World) -> None:
+    """The garbage collector does this after a crash."""
+    (host,) = world.spawn(1)
+    node = host.node
+    tasks = []
+    node.on("inner")(lambda _: tasks.append(asyncio.current_task()) or asyncio.sleep(60))
+    node.on_message(lambda _: node.request(node.id, "inner"))
+    world.run(node.send(node.id, None))
+    world.run_until(lambda: tasks)
+    host.crash()
+    other = Context()
+    other.run(tasks[0].get_coro().close)
+    assert not any(other.values())
