@@ -304,7 +304,6 @@ class Runtime:
             neighbours=self.neighbours,
             run=incarnation,
             incarnation_of=self._incarnation_of,
-            has_older_than=self.stack.swim.table.has_older_than,
             spaces=self.spaces,
             registry=registry,
             is_present=self.stack.is_present,
@@ -455,6 +454,7 @@ class Runtime:
         if self._recount_timer is not None:
             self._recount_timer.cancel()
         self.delivery.close()
+        self.left_behind.extend(self.delivery.left_behind())
         self.serving.close()
         self.tunnel.close()
         self.dialer.close()

@@ -13,7 +13,6 @@ from mesh.base.errors import AnswerLost
 from mesh.core.config import NodeConfig
 from mesh.core.links import RECEIPT, Links
 from mesh.messaging.config import MessagingConfig
-from mesh.protocol import record
 from mesh.protocol.hyparview import HyParViewConfig
 from mesh.protocol.stack import StackConfig
 from mesh.transport.config import DialerConfig
@@ -257,7 +256,7 @@ def test_a_stop_on_a_fast_network_is_quick_and_silent(world, start, caplog, way,
     assert not warnings(caplog)
 
 
-def test_a_whole_mesh_stops_without_a_warning(world, caplog) -> None:
+def test_a_whole_mesh_stops_without_a_warning_of_the_sender(world, caplog) -> None:
     """No neighbour is left to report that the peer of a link on demand has left."""
     sender, receiver = link_on_demand(world)
     world.latency(0.02, between=(sender, receiver))
@@ -266,7 +265,8 @@ def test_a_whole_mesh_stops_without_a_warning(world, caplog) -> None:
             other.begin_stop()
     world.run_in(sender, send(sender.node, receiver.name, "normal", 1))
     assert timed_stop(world, sender, receiver) < 0.5
-    assert not warnings(caplog)
+    (of_receiver,) = warnings(caplog)  # the message arrives after its stop has begun
+    assert "unhandled messages (1)" in of_receiver
 
 
 @pytest.mark.parametrize("is_on_demand", [False, True])
@@ -283,8 +283,7 @@ def test_a_frozen_peer_delays_a_stop_only_if_it_may_lack_a_message(world, start,
     assert len(warnings(caplog)) == is_recent
 
 
-@pytest.mark.parametrize("version, has_receipts", [(3, False), (4, True)])
-def test_only_a_member_whose_stop_waits_gets_receipts(monkeypatch, version: int, has_receipts: bool) -> None:
+def test_a_member_that_only_sends_gets_receipts(monkeypatch) -> None:
     receipts = []
     on_probe_ack = Links.on_probe_ack
 
@@ -292,7 +291,6 @@ def test_only_a_member_whose_stop_waits_gets_receipts(monkeypatch, version: int,
         receipts.append(message == RECEIPT)
         on_probe_ack(self, peer, message)
 
-    monkeypatch.setattr(record, "PROTOCOL_VERSION", version)
     monkeypatch.setattr(Links, "on_probe_ack", noting)
     with World(1) as world:
         a, b = world.spawn(2)
@@ -301,4 +299,4 @@ def test_only_a_member_whose_stop_waits_gets_receipts(monkeypatch, version: int,
         receipts.clear()
         world.run_in(a, a.node.send(b.name, LARGE))
         world.run_for(1.0)
-    assert any(receipts) == has_receipts
+    assert any(receipts)
