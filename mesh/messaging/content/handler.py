@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from types import FunctionType, MethodType
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from mesh.base.messages import TEXT_CHARS_MAX
 from mesh.messaging.content.body import BodyType
 
 MessageHandler = Callable[[Any], object]  # a plain or async function
 RequestHandler = Callable[[Any], object]  # a plain or async function, or an async generator
+
+# Each node registers the same few dozen methods, and inspecting them is most of the cost of its start.
+_METHOD_BODIES: WeakKeyDictionary[FunctionType, BodyType] = WeakKeyDictionary()
 
 
 class OutOfTime(Exception):
@@ -48,13 +53,27 @@ class Handler:
             raise ValueError(f"a handler's timeout must be a positive number of seconds, got {timeout!r}")
         self.call = function
         self.timeout = timeout  # None: the default for messages, or the caller's timeout for requests
-        if inspect.isgeneratorfunction(function):
-            raise TypeError(f"{function!r} is a generator: a stream handler has to be async. Write `async def`")
-        try:
-            inspect.signature(function).bind(None)
-        except TypeError:
-            raise TypeError(
-                f"{function!r} cannot be a handler: it has to accept one argument, the message or request"
-            ) from None
         self.is_stream = inspect.isasyncgenfunction(function)
-        self.wanted = BodyType(function)
+        self.wanted = _body_type(function)
+
+
+def _body_type(function: Callable[[Any], Any]) -> BodyType:
+    if not isinstance(function, MethodType) or not isinstance(function.__func__, FunctionType):
+        return _inspect(function)
+    if not str(function.__module__).startswith("mesh."):  # the types of a program may be defined or registered anew
+        return _inspect(function)
+    if function.__func__ not in _METHOD_BODIES:
+        _METHOD_BODIES[function.__func__] = _inspect(function)
+    return _METHOD_BODIES[function.__func__]
+
+
+def _inspect(function: Callable[[Any], Any]) -> BodyType:
+    if inspect.isgeneratorfunction(function):
+        raise TypeError(f"{function!r} is a generator: a stream handler has to be async. Write `async def`")
+    try:
+        inspect.signature(function).bind(None)
+    except TypeError:
+        raise TypeError(
+            f"{function!r} cannot be a handler: it has to accept one argument, the message or request"
+        ) from None
+    return BodyType(function)
