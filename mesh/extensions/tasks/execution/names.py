@@ -53,7 +53,7 @@ class SleepSite(NamedTuple):
             return False
         return status.call_records.has_edit
 
-    def is_past(self, timer: TimerStarted, status: Status, seen: int) -> bool:
+    def is_past(self, timer: TimerStarted, status: Status, seen: int, last_waits: frozenset[str]) -> bool:
         """Return whether an edited function has gone beyond ``timer``, whose sleep the edit may have removed."""
         records = status.call_records
         # A step that a deploy has added raises ``seen`` too early, so an equal line is the better evidence then.
@@ -62,13 +62,14 @@ class SleepSite(NamedTuple):
         name = TIMER + timer.name
         if name in status.outcomes:
             return status.outcomes[name].position <= seen
-        return records.has_deploy and name not in records.last_waits
+        return timer.place != self.place and name not in last_waits
 
 
 class RecordedSleeps:
     """The sleeps without a name that have begun in earlier runs."""
 
     def __init__(self, status: Status) -> None:
+        self.last_waits = status.call_records.last_waits  # the status forgets them when one branch advances
         self._by_step: dict[str, list[TimerStarted]] = defaultdict(list)
         self._by_site: dict[tuple[str, SleepSite], deque[TimerStarted]] = {}
         for timer in status.timers.sleeps.values():
@@ -100,6 +101,7 @@ class OperationNames:
         self.slept = 0  # the number of waits
         self.repeated: set[str] = set()  # sleeps of a failed try, which the next try sleeps again
         self._used_waits: set[str] = set()
+        self._passed_sleeps: set[str] = set()  # recorded ones that only their own line may still take
         self._wait_counts: dict[str, int] = {}  # by prefix
         self._recorded_samples: dict[str, RecordedSamples] = {}  # by prefix; read anew when its count begins
         self._recorded_sleeps: RecordedSleeps | None = None  # built when it is first needed
@@ -199,6 +201,9 @@ class OperationNames:
                 if finished is not None and similar in (None, finished):
                     # It is not used up, since this sleep may have been added before it.
                     return finished
+            if similar is None and is_edited:
+                # This may be that sleep, with a duration up to a deadline. The next one must not inherit its end.
+                self._passed_sleeps.add(timers[0].name)
             operation = similar or operation
         self._open_waits.add(operation)
         self._used_waits.add(operation)
@@ -265,7 +270,8 @@ class OperationNames:
         if self._recorded_sleeps is None:
             self._recorded_sleeps = RecordedSleeps(status)
         timers = self._recorded_sleeps.candidates(step, site, status)
-        while timers and (self._is_taken(TIMER + timers[0].name) or site.is_past(timers[0], status, seen)):
+        waits = self._recorded_sleeps.last_waits
+        while timers and (self._is_taken(TIMER + timers[0].name) or site.is_past(timers[0], status, seen, waits)):
             timers.popleft()
         return timers
 
@@ -275,7 +281,7 @@ class OperationNames:
         """Return the next of ``timers``, if its duration is similar."""
         for timer in timers:
             name = TIMER + timer.name
-            if self._is_taken(name):
+            if self._is_taken(name) or (timer.name in self._passed_sleeps and timer.place != site.place):
                 continue
             if timer.duration_ms / JITTER_MAX <= duration_ms <= timer.duration_ms * JITTER_MAX:
                 return name
@@ -314,6 +320,7 @@ class OperationNames:
         self._wait_counts = {prefix: count for prefix, count in counts if prefix.startswith(LASTING_SAMPLE)}
         self._recorded_sleeps = None
         self._finished_sleeps = None
+        self._passed_sleeps.clear()
 
 
 class SignalNames:

@@ -69,6 +69,7 @@ comment_counts = st.tuples(*3 * [st.integers(0, 2)])  # above one statement, in 
 @given(st.lists(st.tuples(statements, comment_counts), min_size=1, max_size=4), st.integers(1, 25))
 @example([(SLEEP, (0, 1, 1)), (SLEEP, (0, 0, 0))], 15)  # the first moves to the line of the second
 @example([(SHORT, (1, 0, 2)), (SLEEP, (0, 0, 0)), (LOOP, (0, 0, 0))], 13)
+@example([(SLEEP, (0, 1, 2)), (BOTH, (2, 0, 2))], 7)
 def test_comments_and_restarts_do_not_change_when_a_task_ends(program, restart_s: int) -> None:
     versions = [
         [line for statement, counts in program for line in [*counts[version] * [COMMENT], statement]]
@@ -96,6 +97,12 @@ def test_a_deploy_leaves_the_other_sleeps_alone(before, after, seconds: int) -> 
 def test_a_sleep_does_not_inherit_the_time_of_one_that_the_replay_skips() -> None:
     lines = [f"if jitter() < 0.003: {SLEEP}", FIXED]
     assert duration_of(lines, lines, restart_s=5) == pytest.approx(8 + 12, abs=1)
+
+
+@pytest.mark.parametrize("restarts", [1, 2])
+def test_after_a_comment_a_sleep_does_not_inherit_the_end_of_a_wait_for_a_deadline(restarts: int) -> None:
+    lines = ["await ctx.sleep(10 if jitter() < 0.003 else 2)", "await ctx.sleep(20 + jitter())"]
+    assert duration_of(lines, *restarts * [[COMMENT, *lines]], restart_s=7) == pytest.approx(30, abs=1)
 
 
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="only edits of the task's own module are recorded")
