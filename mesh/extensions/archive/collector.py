@@ -54,6 +54,7 @@ class _End(Struct, frozen=True, gc=False):
     at_ms: int = 0
     ended_ms: int | None = None
     owner: str = ""
+    next_undo: str | None = None
 
 
 _decode_end = msgspec.msgpack.Decoder(_End).decode
@@ -316,4 +317,5 @@ def _end_of(row: Row) -> _End | None:
         end = _decode_end(row.header.head)
     except ValueError:
         return None
-    return None if end.ended_ms is None else end
+    # Each undo commits twice, so a row before the last one would read the whole journal again and again.
+    return None if end.ended_ms is None or end.next_undo is not None else end
