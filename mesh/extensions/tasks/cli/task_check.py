@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any
 
 from mesh.base.errors import MeshError
@@ -12,17 +12,28 @@ from mesh.base.escaping import escape
 from mesh.cli.output.printer import Output, complain
 from mesh.client import Client
 from mesh.extensions.agents.agent import Agent
-from mesh.extensions.agents.task_function import TaskFunction
+from mesh.extensions.agents.parameters import ArgumentsRefused
+from mesh.extensions.agents.task_function import TaskFunction, choose
 from mesh.extensions.tasks.api.handle import TaskHandle, source_of
 from mesh.extensions.tasks.client import RemoteTasks
+from mesh.extensions.tasks.execution.arguments import read_arguments
 from mesh.extensions.tasks.execution.dry_run import FITS, Verdict, dry_run
-from mesh.extensions.tasks.journal.entries import Submitted
+from mesh.extensions.tasks.journal.call_records import CallRecords
+from mesh.extensions.tasks.journal.entries import Submitted, UndoRecorded
 from mesh.extensions.tasks.journal.errors import UnknownTask
+from mesh.extensions.tasks.journal.submission import Submission
+from mesh.extensions.tasks.journal.values import ValueUnfit
 from mesh.extensions.tasks.store.listing import TaskSummary
 from mesh.node import Node
 
 AT_ONCE = 32  # tasks that are read and replayed together
-WORDS = {"held": "would be held", "unknown": "may be held", "skips": "would end", "fits": "fits"}
+WORDS = {
+    "held": "would be held",
+    "unknown": "may be held",
+    "skips": "would end",
+    "no undo": "could not be undone",
+    "fits": "fits",
+}
 
 
 async def check_open_tasks(client: Client, agents: Sequence[Agent]) -> dict[str, Any]:
@@ -31,11 +42,16 @@ async def check_open_tasks(client: Client, agents: Sequence[Agent]) -> dict[str,
 
     async def check_remaining() -> None:
         for summary in remaining:
-            if _functions_for(summary, agents) and (verdict := await check_task(client.task(summary.id), agents)):
+            if _functions_for(summary, agents) and (
+                verdict := await check_task(client.task(summary.id), agents, elsewhere)
+            ):
                 verdicts[summary.id] = verdict
 
     async with client:
         tasks = await RemoteTasks(client._connection, "").list(is_open=True)
+        replaced = {(agent.namespace, agent.name) for agent in agents}
+        staying = [agent for agent in client.agents() if (agent.namespace, agent.name) not in replaced]
+        elsewhere = {(agent.namespace, offer.name) for agent in staying for offer in agent.tasks}
         remaining = iter(tasks)
         await asyncio.gather(*(check_remaining() for _ in range(AT_ONCE)))
     rows = [{"id": task.id, "name": task.name, **verdicts[task.id]._asdict()} for task in tasks if task.id in verdicts]
@@ -43,13 +59,21 @@ async def check_open_tasks(client: Client, agents: Sequence[Agent]) -> dict[str,
     return {"tasks": rows, "not_offered": dict(others), "is_complete": tasks.is_complete}
 
 
-async def check_task(task: TaskHandle, agents: Sequence[Agent]) -> Verdict | None:
-    """Judge one task, through a handle that is of no further use. Returns None if none of ``agents`` offers it."""
+async def check_task(
+    task: TaskHandle, agents: Sequence[Agent], elsewhere: Container[tuple[str, str]] = ()
+) -> Verdict | None:
+    """Judge one task, through a handle that is of no further use. Returns None if none of ``agents`` offers it.
+
+    ``elsewhere`` has the namespace and the name of each task that other agents offer.
+    """
     try:
         status = await task.refresh()
         functions = _functions_for(status.task, [agent for agent in agents if status.task.agent in (None, agent.name)])
         if not functions:
             return None
+        for undo in status.undos.pending:
+            if problem := await _problem_of(undo, task, agents, elsewhere):
+                return Verdict("no undo", f"its undo {undo.name!r:.200} {problem}")
         return FITS if status.is_over else await dry_run(functions, status, source_of(task).load, Node)
     except UnknownTask:
         return FITS  # it has ended since it was listed
@@ -57,7 +81,20 @@ async def check_task(task: TaskHandle, agents: Sequence[Agent]) -> Verdict | Non
         return Verdict("unknown", f"it cannot be read: {error}")
 
 
-def _functions_for(task: TaskSummary | Submitted, agents: Sequence[Agent]) -> list[TaskFunction]:
+async def _problem_of(
+    undo: UndoRecorded, task: TaskHandle, agents: Sequence[Agent], elsewhere: Container[tuple[str, str]]
+) -> str:
+    function = choose(_functions_for(Submission(undo.task, undo.namespace), agents), None, has_started=False)
+    if function is None:
+        return "" if (undo.namespace, undo.task) in elsewhere else f"needs the task {undo.task!r}, which no agent has"
+    try:
+        read_arguments(function, await source_of(task).load(undo.stored), None, CallRecords())
+    except (ArgumentsRefused, ValueUnfit) as refusal:
+        return f"has arguments that the code here does not take: {refusal}"
+    return ""
+
+
+def _functions_for(task: TaskSummary | Submitted | Submission, agents: Sequence[Agent]) -> list[TaskFunction]:
     offered = (function for agent in agents if agent.namespace == task.namespace for function in agent.tasks)
     return [function for function in offered if function.name == task.name]
 

@@ -50,7 +50,7 @@ Load: TypeAlias = Callable[[Raw], Awaitable[bytes]]
 class Verdict(NamedTuple):
     """What a deploy would mean for a task. It is "unknown" if only new work or a node could show that."""
 
-    result: Literal["fits", "held", "unknown", "skips"]
+    result: Literal["fits", "held", "unknown", "skips", "no undo"]
     reason: str = ""
 
 
