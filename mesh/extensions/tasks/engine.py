@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from msgspec import Raw
 from msgspec.structs import replace
 
-from mesh.core.extension import Context
+from mesh.core.extension import Context, wait_while
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.directory import Directory
 from mesh.extensions.agents.runner import Runner
@@ -135,6 +135,21 @@ class Engine(Reasons):
     def drain(self) -> None:
         """Let other nodes continue the tasks that run here."""
         self.worker.drain()
+
+    async def finish_undos(self, grace_s: float) -> None:
+        """Before a stop, run the undos that are due if no other member could, as at the end of a script."""
+        me = self._context.id
+
+        def are_left_here() -> bool:
+            others = (peer for peer in self._context.peers.values() if peer.id != me and peer.is_present)
+            return self.assigner.undoing() > 0 and all(peer.status == "stopping" for peer in others)
+
+        if are_left_here() and self.runs_tasks(me):
+            await wait_while(are_left_here, grace_s)
+        if are_left_here():
+            self._context.left_behind.append(
+                f"{self.assigner.undoing()} tasks are not undone yet: their undos need a keeper and an agent"
+            )
 
     async def stop(self, grace_s: float) -> None:
         """Begin nothing new, let running steps finish within ``grace_s``, and release the tasks that run here."""

@@ -116,10 +116,11 @@ class TasksExtension(Extension):
     async def drain(self, grace_s: float) -> None:
         if self._engine is None:
             return
-        # This comes first, so that the other members choose other nodes for new work during the grace period.
-        self.context.members.announce("stopping")
         deadline = self.context.clock() + grace_s
-        await self._engine.stop(grace_s)
+        await self._engine.finish_undos(grace_s)
+        # The other members then choose other nodes for new work during the grace period.
+        self.context.members.announce("stopping")
+        await self._engine.stop(deadline - self.context.clock())
         # Running calls get the rest of that period. If they were cut off, their callers would get ``AnswerLost``.
         calls = AgentsExtension.of(self.context.node).host.calls
         await calls.finish(deadline - self.context.clock())

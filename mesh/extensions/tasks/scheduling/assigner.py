@@ -254,6 +254,11 @@ class Assigner:
         unfinished = (task for task in self._open.values() if task.head.state not in ENDED)
         return sum(task.head.is_held or task.header.is_restored for task in unfinished)
 
+    def undoing(self) -> int:
+        """Return how many of its tasks have failed or were canceled, and have undos left."""
+        heads = (task.head for task in self._open.values() if task.head.next_undo is not None)
+        return sum(head.ended_ms is not None or head.request == "cancel" for head in heads)
+
     async def run(self) -> None:
         """Assign tasks until this is cancelled."""
         while True:
