@@ -223,7 +223,8 @@ class Schedule:
         except (UnknownTask, KeepersUnreachable):
             return False
         if status.is_over:
-            return False
+            # Its undos would reverse the work of the next run.
+            return status.has_undos and status.is_cleaning_up
         is_stalled = status.owner.is_backing_off and (status.submission.key_obstacle or task.missing_keepers())
         return not is_stalled
 
