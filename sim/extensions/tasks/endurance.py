@@ -7,6 +7,7 @@ import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from operator import eq
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias, TypeVar
 
@@ -34,6 +35,7 @@ FAULTS: dict[Fault, str] = {"kill": "killed", "cut": "cut off", "freeze": "froze
 PROBE_MS = 20_000
 SETTLE_S = 1.0  # until all nodes know each other and their agents
 DURING_S = 0.05  # a call that takes longer is also interrupted at this time
+CANCEL_S = 0.5  # far longer than a cancel takes to reach the task
 OUTAGE_S = 180.0  # of a cut or a freeze: the others take over, and a node that is cut off continues too
 UNANSWERED_S = 3600.0  # a question without an answer or a timeout fails the test once it was open for this time
 RESTART_S = 1.0  # the only node that can run the task is started again after this time
@@ -62,6 +64,7 @@ def survives(
     agents: Sequence[Agent] = (),
     caller: str | None = None,
     signals: Sequence[tuple[str, Any]] = (),
+    setup: Callable[[], object] = lambda: None,
 ) -> Survived:
     """Check that ``task``, a function with ``@agent.task``, returns the same result when its node fails.
 
@@ -72,6 +75,7 @@ def survives(
     - ``signals``: pairs of a name and a value, which are sent in this order after the submission.
     - ``agents``: further agents that its nodes run, for children and calls that its own agent does not offer.
     - ``caller``: the name of the writer that submits it, for ``ctx.caller`` and ``callers=``.
+    - ``setup``: is called before each run, to reset a stand-in for a service. All runs share your program's state.
     - ``within``: the time limit of one run, in virtual seconds.
     - ``same``: compares two results. It is not used if a fault has made a ``once`` uncertain.
 
@@ -96,7 +100,9 @@ def survives(
     if unknown := [fault for fault in faults if fault not in FAULTS]:
         raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
     others = tuple(other for other in agents if other is not agent)
-    trial = _Trial(task, agent, definition, arguments, answers or {}, nodes, seed, within, others, caller, signals)
+    trial = _Trial(
+        task, agent, definition, arguments, answers or {}, nodes, seed, within, others, caller, signals, setup
+    )
     state = ModuleState(task)
     baseline = trial.run(watch=state.compare)
     if baseline.state == "rejected":
@@ -112,12 +118,19 @@ def survives(
             stacklevel=2,
         )
     varying: dict[str, None] = {}
+    expected = outcome = baseline
     for fault in faults:
         for number, point in enumerate(baseline.points):
+            if outcome.was_undone:
+                # A service refuses the idempotency keys that were undone. Another seed gives the task another id.
+                trial = replace(trial, seed=trial.seed + 1)
+                expected = baseline if baseline.was_undone else trial.run()
+                if expected.state != baseline.state:
+                    raise Violated(f"after an undo, the next run came to {expected.result!r}: reset state in `setup=`")
             outcome = trial.run(fault, number)
             case = f"{definition.name!r} with its node {FAULTS[fault]} {point}"
-            if not outcome.is_uncertain and not same(baseline.result, outcome.result):
-                raise Violated(f"{case} came to {outcome.result!r}, undisturbed to {baseline.result!r}")
+            if not outcome.is_uncertain and not same(expected.result, outcome.result):
+                raise Violated(f"{case} came to {outcome.result!r}, undisturbed to {expected.result!r}")
             varying |= dict.fromkeys(outcome.varying)
             if outcome.skipped:
                 raise Violated(
@@ -130,7 +143,7 @@ def survives(
                 if fault == "kill" and skipped and not outcome.is_uncertain and error not in dict(baseline.errors):
                     raise Violated(f"{case} took another path on replay: it raised {error} before {skipped[0]!r}")
     for number in range(len(baseline.points)) if baseline.has_undos else ():
-        trial.run("cancel", number)
+        replace(trial, seed=trial.seed + 1 + number).run("cancel", number)
     if varying:
         # This is no error, since an argument such as a time for a log may rightly vary.
         warnings.warn(
@@ -160,6 +173,10 @@ class _TrialOutcome(NamedTuple):
     errors: Sequence[tuple[str, list[str]]] = ()  # as in ``_ContextObserver``
     has_undos: bool = False  # it or a child has recorded one
 
+    @property
+    def was_undone(self) -> bool:
+        return self.has_undos and self.state != "completed"
+
 
 @dataclass(slots=True)
 class _ContextObserver:
@@ -169,6 +186,7 @@ class _ContextObserver:
     points: list[str] = field(default_factory=list)
     is_uncertain: bool = False
     has_undos: bool = False
+    awaits_cancel: bool = False  # the next call is held back, since quick steps would outrun the cancel
     called: dict[tuple[int, str], set[str]] = field(default_factory=dict)  # names, by an owner's epoch and node
     replayed: dict[tuple[int, str], list[str]] = field(default_factory=dict)  # those that no checkpoint has followed
     first_arguments: dict[str, list[tuple[Any, bytes]]] = field(default_factory=dict)  # with their digests, by call
@@ -226,6 +244,7 @@ class _ContextObserver:
     def _wrap(self, context: TaskContext, owner: tuple[int, str]) -> None:
         from mesh.extensions.tasks.execution.attempt import STEP
 
+        pause = partial(context.sleep, CANCEL_S, "the cancel of survives()")
         called = self.called.setdefault(owner, set())
         replayed = self.replayed.setdefault(owner, [])
 
@@ -255,7 +274,7 @@ class _ContextObserver:
                         replayed.append(name)
                 return what
 
-            return self._observed(context._loop, method, describe)
+            return self._observed(context._loop, method, describe, pause)
 
         def wrap(target: T, *kinds: str) -> T:
             for kind in kinds:
@@ -272,7 +291,11 @@ class _ContextObserver:
             self.varying.append(call)
 
     def _observed(
-        self, loop: asyncio.AbstractEventLoop, method: Callable[..., Any], describe: Callable[..., str]
+        self,
+        loop: asyncio.AbstractEventLoop,
+        method: Callable[..., Any],
+        describe: Callable[..., str],
+        pause: Callable[[], Any],
     ) -> Callable[..., Any]:
         """Wrap ``method`` with a point during and after each call. In a plain function it blocks, like the original."""
         from mesh.core.blocking import live_object
@@ -280,10 +303,12 @@ class _ContextObserver:
         def with_points(value: Any, what: str) -> Any:
             if what.startswith("submit("):
                 child = live_object(value)
-                child.result = self._observed(loop, child.result, lambda *_, **__: f"the wait for {what}")
+                child.result = self._observed(loop, child.result, lambda *_, **__: f"the wait for {what}", pause)
             return value
 
         async def call_async(*arguments: Any, **named: Any) -> Any:
+            if self._must_pause():
+                await pause()
             what = describe(*arguments, **named)
             with self._points(loop, what):
                 return with_points(await method(*arguments, **named), what)
@@ -291,11 +316,18 @@ class _ContextObserver:
         def call(*arguments: Any, **named: Any) -> Any:
             if asyncio._get_running_loop() is loop:
                 return call_async(*arguments, **named)
+            if self._must_pause():
+                pause()
             what = describe(*arguments, **named)
             with self._points(loop, what):
                 return with_points(method(*arguments, **named), what)
 
         return call
+
+    def _must_pause(self) -> bool:
+        must_pause = self.awaits_cancel
+        self.awaits_cancel = False
+        return must_pause
 
     @contextmanager
     def _points(self, loop: asyncio.AbstractEventLoop, what: str) -> Iterator[None]:
@@ -334,6 +366,7 @@ class _Trial:
     others: tuple[Agent, ...]
     caller: str | None
     signals: Sequence[tuple[str, Any]]
+    setup: Callable[[], object]
 
     def run(
         self, fault: Fault | Literal["cancel"] | None = None, point: int = -1, watch: Callable[[], None] = lambda: None
@@ -342,6 +375,7 @@ class _Trial:
         from mesh import MeshError, TaskOver
         from mesh.extensions.tasks.journal.errors import UnfitValue
 
+        self.setup()
         victim: list[SimNode] = []
         reached = asyncio.Event()
 
@@ -349,6 +383,7 @@ class _Trial:
             watch()
             if number == point:
                 victim.append(world.named(self.agent.node.name))
+                observer.awaits_cancel = fault == "cancel"
                 reached.set()
 
         async def inject() -> None:
