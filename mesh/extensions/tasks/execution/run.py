@@ -383,6 +383,9 @@ class TaskRun:
             written = self._journal.write(entry, decision=True)
         await self._wait_for_keepers(written)
         if isinstance(entry, Ended):
+            if entry.state == "completed" and self._is_cancel_requested and self.status.has_undos:
+                text = "the task %s has completed in spite of a cancel by %.200r, so its undos are discarded"
+                log.warning(text, self.status.id, self.status.request.by)
             if not was_over:
                 self.metrics.ends[entry.state] += 1
                 audit_end(AuditExtension.of(self._context.node), self.status, entry)
@@ -591,8 +594,7 @@ class TaskRun:
         if status.request.is_resumable:
             return replace(end, clears=bounded_names(attempt.end.cleanups))
         unfinished = end_notes.unfinished_cleanup(attempt)
-        # A member of an earlier release would take the task for final, and never run the retry.
-        if unfinished is None or status.has_undos or self._context.members.older():
+        if unfinished is None or status.has_undos:
             return end
         return replace(end, clears=bounded_names(unfinished), has_open_cleanup=True)
 

@@ -589,6 +589,9 @@ def _on_ended(status: Status, entry: Ended) -> None:
     if not status.is_bare:
         status.question_records.of_children.open.clear()
     status.submission.keep_ms = entry.keep_ms or status.submission.keep_ms
+    if status.task.role == "undo" and entry.state == "failed":
+        # It waits for a person, however short the ``keep`` of its function is.
+        status.submission.keep_ms = max(status.submission.keep_ms, KEEP_MS)
     if not entry.is_cleaning_up:
         _finish(status, entry)
     if shown is None:

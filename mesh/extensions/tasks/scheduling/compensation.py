@@ -39,6 +39,7 @@ class Tasks(Protocol):
     """The members of ``Engine`` that this module uses. They are documented there."""
 
     def task(self, id: str) -> TaskHandle: ...
+    def agents_for(self, namespace: str, name: str) -> set[str]: ...
     def can_run(self, status: Status) -> bool: ...
     async def create(
         self, submission: Submission, *, is_first: bool, is_admitted: bool, caller: Principal | None
@@ -83,6 +84,9 @@ async def _run_next(tasks: Tasks, journal: TaskJournal) -> None:
             preference=undo.preference,
             role="undo",
         )
+        if not tasks.agents_for(undo.namespace, undo.task):
+            text = "the undos of the task %s wait for an agent that offers %r; `gossamer task cancel %s` skips that one"
+            log.warning(text, parent.id, undo.task, undo.id)
         # The limit of pending tasks does not apply, since the undo takes the place of its parent.
         handle = await tasks.create(submission, is_first=is_first, is_admitted=True, caller=parent.task.caller)
         end = await _end_of(handle, undo)

@@ -93,6 +93,9 @@ class Reasons:
                 return self._why_undoing(status)
             case "processing" if status.is_joining and not status.owner.is_busy:
                 return self._why_joining(status)
+            case "processing" if status.owner.is_backing_off and status.operations.failed_tries:
+                last = next(reversed(status.operations.failed_tries.values())).last
+                return f"the step {last.name!r:.80} is tried again {last.pause_ms / 1000:g} s after {last.error:.200}"
             case "waiting_input":
                 names = ", ".join(repr(question.name) for question in status.asking)
                 return f"it waits for an answer to {names}"

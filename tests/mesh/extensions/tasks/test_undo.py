@@ -9,6 +9,7 @@ import pytest
 
 from gossamer import Agent, Fatal, TaskContext, TaskFailed, TaskOver, UnknownTask
 from gossamer.sim import World, survives
+from mesh.extensions.tasks.cli.task_check import check_task
 from tests.mesh import test_older_members
 from tests.test_docs import Reader, blocks
 
@@ -24,10 +25,11 @@ class Trips:
         self.down = set()
         bank = Agent("bank")
 
-        @bank.task("release", retries=0)
+        @bank.task("release", retries=0, keep=60)
         async def release(ctx: TaskContext, item: str, seconds: float = 1) -> None:
             await ctx.step("release", self.book, f"-{item}", seconds)
 
+        self.bank_agent = bank
         self.bank.node.add(bank)
 
     async def book(self, item, seconds=1):
@@ -82,6 +84,7 @@ def test_a_failed_undo_stops_no_other_and_only_it_can_be_retried(trips):
     (undo,) = [line for line in task.status.timeline if (line.kind, line.outcome) == ("undo", "failed")]
     assert f"retry {undo.task}" in task.status.error
     trips.down.clear()
+    trips.world.run_for(3600)
     trips.world.run(trips.desk.node.task(undo.task).retry())
     trips.world.run_until(lambda: trips.ledger[-1] == "-hotel", within=5)
 
@@ -230,13 +233,78 @@ def test_survives_checks_the_undos(fault, text):
     @agent.task("trip")
     async def trip(ctx: TaskContext):
         await ctx.undo("flight", "relaese" if fault == "misspelt" else release)
-        await ctx.step("flight", booked.add, "flight")
-        await ctx.sleep(1)
+        await ctx.step("flight", asyncio.sleep, 0)
 
     with pytest.raises(AssertionError, match=text) if fault else ExitStack():
-        assert survives(trip, faults=[] if fault else ["kill"], nodes=2).kills
+        assert survives(trip, faults=[] if fault else ["kill"], nodes=2, setup=lambda: booked.add("flight")).kills
 
 
+def test_survives_does_not_use_an_undone_id_again():
+    agent = Agent("trips")
+    released = []
+
+    @agent.task("release")
+    async def release(ctx: TaskContext, key: str):
+        released.append(key)
+
+    async def book(key):
+        await asyncio.sleep(0.2)
+        assert key not in released
+        return key
+
+    @agent.task("trip")
+    async def trip(ctx: TaskContext):
+        await ctx.undo("flight", release, {"key": ctx.id})
+        return await ctx.once("flight", book, ctx.id)
+
+    assert survives(trip, faults=["kill"], nodes=2).result in released
+
+
+def test_a_scheduled_run_does_not_overlap_the_undos_of_the_last(trips):
+    @trips.agent.task("publish", cron="* * * * *")
+    async def publish(ctx: TaskContext):
+        await trips.leg(ctx, "page", undo_s=150)
+        raise Fatal("not verified")
+
+    trips.worker.node.add(trips.agent)
+    trips.world.run_for(300)
+    assert trips.ledger[:3] == ["page", "-page", "page"]
+
+
+@pytest.mark.parametrize("undo_s", [1, 99])
+def test_the_last_node_finishes_due_undos_at_its_stop_or_warns(trips, undo_s, caplog):
+    async def trip(ctx: TaskContext):
+        await trips.leg(ctx, "flight", undo_s=undo_s)
+        raise Fatal("no hotel")
+
+    trips.world.run_for(1)
+    trips.worker.stop()
+    trips.desk.stop()
+    trips.worker = trips.desk = trips.bank
+    with pytest.raises(TaskFailed):
+        trips.world.run(trips.start(trip, run_s=0).result())
+    trips.bank.stop()
+    assert ("-flight" in trips.ledger) == (undo_s == 1) == ("not undone yet" not in caplog.text)
+
+
+@pytest.mark.parametrize("deploy", ["unchanged", "in another file", "renamed", "other parameter"])
+def test_a_check_of_new_code_covers_the_recorded_undos(trips, deploy):
+    async def trip(ctx: TaskContext):
+        await trips.leg(ctx, "flight")
+        await ctx.receive("approved")
+
+    async def release(thing: str): ...
+
+    task = trips.start(trip)
+    bank = Agent("bank")
+    bank.task("release" if deploy == "other parameter" else "free")(release)
+    agents = [trips.agent, trips.bank_agent if deploy == "unchanged" else bank]
+    elsewhere = {("default", "release")} if deploy == "in another file" else ()
+    verdict = trips.world.run_in(trips.desk, check_task(task, agents, elsewhere))
+    assert verdict.result == ("fits" if deploy in ("unchanged", "in another file") else "no undo")
+
+
+@pytest.mark.slow
 @pytest.mark.posix
 def test_the_guide_runs_as_typed(tmp_path):
     with ExitStack() as cleanup:
