@@ -7,7 +7,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from mesh import Node, TaskHandle, TaskStatus
+    from mesh import Node, TaskHandle
+    from mesh.extensions.tasks.journal.status import Status
 
 POLL_S = 0.5  # it doubles, since each check interrupts the skipping of idle time
 
@@ -37,7 +38,7 @@ async def undo_problem(node: Node, id: str, within: float) -> str:
     return ""
 
 
-async def _at_rest(task: TaskHandle, within: float) -> TaskStatus:
+async def _at_rest(task: TaskHandle, within: float) -> Status:
     """Return the status when the task and its undos have ended, or after ``within`` seconds."""
     from mesh import KeepersUnreachable
 
