@@ -54,9 +54,12 @@ async def check_open_tasks(client: Client, agents: Sequence[Agent]) -> dict[str,
         elsewhere = {(agent.namespace, offer.name) for agent in staying for offer in agent.tasks}
         remaining = iter(tasks)
         await asyncio.gather(*(check_remaining() for _ in range(AT_ONCE)))
+        # A task that is being undone has ended, but its current undo is open.
+        parents = [client.task(id) for id in sorted({task.parent for task in tasks if task.parent} - verdicts.keys())]
+        undoing = [row for parent in parents if (row := await _check_undoing(parent, agents, elsewhere))]
     rows = [{"id": task.id, "name": task.name, **verdicts[task.id]._asdict()} for task in tasks if task.id in verdicts]
     others = Counter(task.name for task in tasks if task.id not in verdicts)
-    return {"tasks": rows, "not_offered": dict(others), "is_complete": tasks.is_complete}
+    return {"tasks": rows + undoing, "not_offered": dict(others), "is_complete": tasks.is_complete}
 
 
 async def check_task(
@@ -79,6 +82,15 @@ async def check_task(
         return FITS  # it has ended since it was listed
     except MeshError as error:
         return Verdict("unknown", f"it cannot be read: {error}")
+
+
+async def _check_undoing(
+    task: TaskHandle, agents: Sequence[Agent], elsewhere: Container[tuple[str, str]]
+) -> dict[str, Any] | None:
+    verdict = await check_task(task, agents, elsewhere)
+    if verdict is None or not task.known.is_undoing:
+        return None
+    return {"id": task.id, "name": task.known.task.name, **verdict._asdict()}
 
 
 async def _problem_of(
@@ -108,7 +120,9 @@ def print_report(out: Output, report: dict[str, Any]) -> int:
     if report["not_offered"]:
         others = ", ".join(f"{name} ({count})" for name, count in report["not_offered"].items())
         lines.append(f"not checked, since this code does not offer them: {others}")
-    if unfit:
+    if any(row["result"] == "no undo" for row in unfit):
+        lines.append("keep an undo's name and parameters until they have ended, and give a new one another name")
+    if any(row["result"] != "no undo" for row in unfit):
         lines.append("keep the old function until they have ended, and give the new one another `version=`")
     out.value(report, "\n".join(map(escape, lines)))
     if not report["is_complete"]:

@@ -59,3 +59,34 @@ def test_a_deploy_is_checked_accepted_and_retried(nodes: Nodes) -> None:
     nodes.json("task", "retry", id, "--from-step", "pack")
     nodes.show_when(id, lambda task: task["question"])
     assert (nodes.folder / "effects").read_text().split() == ["100", "pack", "pack"]
+
+
+SAGA = """
+from gossamer import Agent, Fatal, TaskContext
+
+agent = Agent("shop")
+
+@agent.task("{undo}")
+def undo(ctx: TaskContext) -> None:
+    ctx.receive("never")
+
+@agent.task("trip")
+def trip(ctx: TaskContext) -> None:
+    ctx.undo("flight", undo)
+    raise Fatal("no hotel")
+"""
+
+
+@pytest.mark.slow
+def test_a_check_includes_a_task_that_is_being_undone(nodes: Nodes) -> None:
+    old = nodes.folder / "old.py"
+    new = nodes.folder / "new.py"
+    old.write_text(SAGA.format(undo="release"))
+    new.write_text(SAGA.format(undo="refund"))
+    nodes.start("ann", program=str(old))
+    id = nodes.json("task", "submit", "trip")["id"]
+    nodes.show_when(id, lambda task: [undo["state"] for undo in task["undos"]] == ["scheduled"])
+    assert nodes.run("task", "check", str(old)).returncode == 0
+    checked = nodes.run("task", "check", str(new))
+    assert checked.returncode == 1
+    assert f"{id} (trip) could not be undone" in checked.stdout and "version=" not in checked.stdout
