@@ -36,7 +36,7 @@ class SleepSite(NamedTuple):
     """Where a sleep without a name is called. A replay finds the sleep by this if its duration varies.
 
     The line distinguishes two sleeps of a function even if a replay skips one, as it does with a wait for a time that
-    has passed. Once the source of the task has changed, lines mean nothing, and only the order is left.
+    has passed. If only the layout of the code has changed, its lines mean nothing, but the order still holds.
     """
 
     place: str = ""  # "FUNCTION:LINE"
@@ -47,17 +47,15 @@ class SleepSite(NamedTuple):
         # The line counts from the start of the function, so that an edit above the function does not change it.
         return cls(f"{code.co_name}:{caller.f_lineno - code.co_firstlineno}")
 
-    def is_edited_since(self, timer: TimerStarted, status: Status) -> bool:
+    def may_have_moved(self, timer: TimerStarted, status: Status) -> bool:
         """Return whether ``timer`` began in this function, and its line may have moved since."""
         if timer.place.partition(":")[0] != self.place.partition(":")[0]:
             return False
-        return status.call_records.has_edit
+        return status.call_records.was_reformatted
 
     def is_past(self, timer: TimerStarted, status: Status, seen: int, last_waits: frozenset[str]) -> bool:
-        """Return whether an edited function has gone beyond ``timer``, whose sleep the edit may have removed."""
-        records = status.call_records
-        # A step that a deploy has added raises ``seen`` too early, so an equal line is the better evidence then.
-        if not self.is_edited_since(timer, status) or (records.has_deploy and timer.place == self.place):
+        """Return whether the function has gone beyond ``timer``, so that its order no longer identifies it."""
+        if not self.may_have_moved(timer, status):
             return False
         name = TIMER + timer.name
         if name in status.outcomes:
@@ -80,7 +78,7 @@ class RecordedSleeps:
         """Return those of ``step`` that may have begun at ``site``, in order. The caller removes the used ones."""
         if (step, site) not in self._by_site:
             timers = self._by_step[step]
-            matching = (timer for timer in timers if timer.place == site.place or site.is_edited_since(timer, status))
+            matching = (timer for timer in timers if timer.place == site.place or site.may_have_moved(timer, status))
             self._by_site[step, site] = deque(matching)
         return self._by_site[step, site]
 
@@ -195,15 +193,15 @@ class OperationNames:
             # A duration with jitter differs in each run, and the sleep would begin anew in each replay.
             timers = self._unused_sleeps(step, site, status, seen)
             similar = self._similar_sleep(timers, site, duration_ms, status)
-            is_edited = bool(timers) and site.is_edited_since(timers[0], status)
-            if similar is None or (is_edited and status.call_records.has_deploy):
-                finished = self._finished_sleep(step, site, seen, status, is_edited=is_edited)
-                if finished is not None and similar in (None, finished):
+            has_moved = bool(timers) and site.may_have_moved(timers[0], status)
+            if similar is None:
+                finished = self._finished_sleep(step, site, seen, status, has_moved=has_moved)
+                if finished is not None:
                     # It is not used up, since this sleep may have been added before it.
                     return finished
-            if similar is None and is_edited:
-                # This may be that sleep, with a duration up to a deadline. The next one must not inherit its end.
-                self._passed_sleeps.add(timers[0].name)
+                if has_moved:
+                    # This may be that sleep, with a duration up to a deadline. The next one must not inherit its end.
+                    self._passed_sleeps.add(timers[0].name)
             operation = similar or operation
         self._open_waits.add(operation)
         self._used_waits.add(operation)
@@ -286,11 +284,11 @@ class OperationNames:
             if timer.duration_ms / JITTER_MAX <= duration_ms <= timer.duration_ms * JITTER_MAX:
                 return name
             # After an edit, an unfinished sleep may be one that an earlier run has abandoned on another line.
-            if name in status.outcomes or not site.is_edited_since(timer, status):
+            if name in status.outcomes or not site.may_have_moved(timer, status):
                 break
         return None
 
-    def _finished_sleep(self, step: str, site: SleepSite, seen: int, status: Status, *, is_edited: bool) -> str | None:
+    def _finished_sleep(self, step: str, site: SleepSite, seen: int, status: Status, *, has_moved: bool) -> str | None:
         """Return the next finished sleep that ran alone, if this one may be it with another duration."""
         if self._finished_sleeps is None:
             sleeps = (
@@ -302,7 +300,7 @@ class OperationNames:
             is_in_step = name.rsplit("/", 2)[0] == TIMER + step
             is_at_place = name in status.timers.sleeps and status.timers.sleeps[name].place == site.place
             is_free = name not in overlapping and name not in self.repeated and not self._is_taken(name)
-            if is_in_step and is_free and (is_at_place or is_edited or status.call_records.has_deploy):
+            if is_in_step and is_free and (is_at_place or has_moved or status.call_records.has_deploy):
                 return name
         return None
 

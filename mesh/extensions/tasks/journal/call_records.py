@@ -52,9 +52,9 @@ class CallRecords:
         return len(set(self._codes.values())) > 1
 
     @property
-    def has_edit(self) -> bool:
-        """Whether the owners of the task have had different source texts, if only by a comment."""
-        return len(self._codes) > 2  # one text and its tree
+    def was_reformatted(self) -> bool:
+        """Whether the owners of the task have had the same code in different texts, as after a new comment."""
+        return len(self._codes) > 2 and not self.has_deploy  # one text and its tree are two
 
     def identify(self, text: bytes, tree: bytes = b"") -> bytes:
         """Return the one name of all fingerprints that share ``text`` or ``tree``, which is called ``code`` here."""
