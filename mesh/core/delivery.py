@@ -92,7 +92,15 @@ class Delivery:
             called=called, dead=DeadLetterQueue(storage, spaces.journal, config, emit=emit, drop=drop),
             drop=drop,
         )  # fmt: skip
-        self.inbox = Inbox(env, storage, self.out, tasks=self._tasks, take=self.handlers.take, commit=spaces.batch.add)
+        self.inbox = Inbox(
+            env,
+            storage,
+            self.out,
+            tasks=self._tasks,
+            take=self.handlers.take,
+            commit=spaces.batch.add,
+            variables_of=self.outbox.variables_of,
+        )
         users = (self.handlers, self.direct, self.streams, self.feeds, self.outbox)
         # These send through ``out``, so they do not exist yet when it is created.
         self.out.link_soon.users += [user.peers for user in users]
@@ -196,9 +204,9 @@ class Delivery:
         while any(peer != self._me and outbox.is_taking(peer) for peer in outbox.counts()):
             if self._env.mono() >= min(began + timeout_s * SECOND, progress_at + patience_s * SECOND):
                 return
-            finished = outbox.finished
+            handled = outbox.handled
             await self._env.sleep(POLL_S)
-            if outbox.finished > finished:
+            if outbox.handled > handled:
                 progress_at = self._env.mono()
 
     def left_behind(self) -> list[str]:

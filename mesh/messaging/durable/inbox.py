@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from typing import Protocol
 
@@ -98,7 +98,15 @@ class Inbox:
     """The durable messages that this node receives. Each sender has its own queue and task."""
 
     def __init__(
-        self, env: Env, storage: Storage, out: Outgoing, *, tasks: HandlerTasks, take: RunHandler, commit: Commit
+        self,
+        env: Env,
+        storage: Storage,
+        out: Outgoing,
+        *,
+        tasks: HandlerTasks,
+        take: RunHandler,
+        commit: Commit,
+        variables_of: Callable[[Post], Context | None],
     ) -> None:
         self._env = env
         self._storage = storage
@@ -106,6 +114,7 @@ class Inbox:
         self._tasks = tasks
         self._run_handler = take
         self._commit = commit  # stores records together with the handler's writes
+        self._variables_of = variables_of  # of the caller of a local letter
         self._senders: dict[NodeId, _Sender] = {}
         self._held = Shares(BYTES_MAX, BYTES_LEAST)  # the bytes of the waiting letters, by sender
         self._rows: dict[tuple[NodeId, bytes], None] = {}  # each remembered sender and life, the oldest first
@@ -167,7 +176,8 @@ class Inbox:
 
     def _start_worker(self, peer: NodeId, sender: _Sender) -> None:
         work = partial(self._work, peer, sender)
-        sender.worker = self._tasks.spawn(work, f"letters of {peer.short}")
+        variables = self._variables_of(sender.queue[0]) if peer == self._out.me else None
+        sender.worker = self._tasks.spawn(work, f"letters of {peer.short}", variables=variables)
 
     def _new_sender(self, peer: NodeId) -> _Sender:
         """Create the state for ``peer``. At the limit, drop that of an idle sender with no handled letter."""
@@ -180,7 +190,7 @@ class Inbox:
         return sender
 
     async def _work(self, peer: NodeId, sender: _Sender) -> None:
-        """Handle the queue. Letters share a task, and so a commit, until a handler sets a context variable."""
+        """Handle the queue. Letters share a task, and so a commit, for as long as they can share a context."""
         variables = copy_context()
         try:
             count = 0
@@ -190,7 +200,7 @@ class Inbox:
                     await self._handle(peer, sender, post)
                 finally:
                     self._held.take(peer, -size_of(post))
-                if has_set_variables(variables):
+                if peer == self._out.me or has_set_variables(variables):
                     break
                 count += 1
                 if count % YIELD_EVERY == 0:

@@ -15,8 +15,9 @@ A *cut* is a range of keys that a commit deletes from a table.
 
 from __future__ import annotations
 
+from contextvars import Context
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -71,6 +72,13 @@ class Letter(msgspec.Struct, array_like=True):
 
     def encode(self) -> bytes:
         return _encode(self)
+
+
+class LocalLetter(Letter, dict=True):
+    """A letter that a node has sent to itself since its start."""
+
+    if TYPE_CHECKING:  # a field would be stored
+        variables: Context | None = None  # of its caller
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from contextvars import Context
 from functools import partial
 from itertools import count
 from math import inf
@@ -35,6 +36,7 @@ from mesh.messaging.durable.message import (
     LIFE_BYTES,
     OUTBOX,
     Letter,
+    LocalLetter,
     PendingLetter,
     decode_body,
     decode_letter,
@@ -46,6 +48,7 @@ from mesh.state.disk.journal import Journal, nothing
 from mesh.transport.backoff import FULL_JITTER, pause_after
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Storage, StorageFault, Timer
 from mesh.transport.identity import NodeId
+from mesh.transport.tasks import unobserved_context
 from mesh.transport.upkeep import UpkeepCall
 
 WINDOW_LETTERS = 256  # in flight to one receiver, whose queue holds four times as many
@@ -110,7 +113,7 @@ class Outbox:
         self._life = env.entropy(LIFE_BYTES)
         self._clock_steps = ClockSteps(env.now() // MILLISECOND, uptime_ms(env), ClockHistory())
         self._number = 0  # of the last letter in this life
-        self.finished = 0  # the letters that their receivers have handled, or have failed on too often
+        self.handled = 0  # the letters that their receivers have acknowledged
         self._position = 0  # the highest one in use
         # One receiver may hold half of the total, which makes ``outbox_bytes_max`` its limit.
         self._shares = Shares(2 * config.outbox_bytes_max, config.outbox_bytes_max // 64)
@@ -161,7 +164,19 @@ class Outbox:
         """
         now = self._now_ms()
         expires = 0 if ttl_s is None else now + max(1, int(ttl_s * 1000))
-        return await self._store(Letter(bytes(to), b"", 0, 0, body, now, expires=expires, about=about, name=name), [])
+        kind = LocalLetter if to == self._out.me else Letter
+        letter = kind(bytes(to), b"", 0, 0, body, now, expires=expires, about=about, name=name)
+        if isinstance(letter, LocalLetter):
+            letter.variables = unobserved_context()
+        return await self._store(letter, [])
+
+    def variables_of(self, post: Post) -> Context | None:
+        """Return the context of the caller of a letter to this node itself, unless it was sent before the start."""
+        box = self._boxes.get(self._out.me)
+        for letter in box.letters if box else ():
+            if letter.number == post.number and letter.life == post.life:
+                return letter.variables if isinstance(letter, LocalLetter) else None
+        return None
 
     async def _store(self, letter: Letter, cuts: list[Cut]) -> str:
         """Append a new letter in one commit with ``cuts``, and wait for that commit."""
@@ -342,6 +357,7 @@ class Outbox:
                 if first.life != receipt.life or first.number > receipt.number:
                     break
                 self._remove_first(box)
+                self.handled += 1
         elif box.letters and box.sent:
             if receipt.run != box.run:
                 return  # it refuses an earlier run
@@ -416,7 +432,6 @@ class Outbox:
     def _remove_first(self, box: Mailbox) -> None:
         """Remove the first letter from memory, and schedule its deletion from disk."""
         letter = box.letters.popleft()
-        self.finished += 1
         self._shares.take(NodeId(letter.to), -letter.size)
         if box.sent:
             box.sent -= 1

@@ -48,13 +48,13 @@ class Outgoing:
         deliver: Handler, on_space: Callable[[NodeId], None], drop: Drops, run: int,
         incarnation_of: Callable[[NodeId], int], on_silent: Callable[[NodeId], None],
     ) -> None:  # fmt: skip
-        self._me = identity.id
+        self.me = identity.id
         self._links = dialer.links
         self.link_soon = LinkOnDemand(env, dialer, dial)
         self.link_soon.on_ready.add(on_space)
         self._cache = self.link_soon.cache
         self._expiry = ExpiryQueue(env, self._links, drop)
-        self.loopback = Loopback(env, deliver=partial(deliver, self._me), writable=partial(on_space, self._me))
+        self.loopback = Loopback(env, deliver=partial(deliver, self.me), writable=partial(on_space, self.me))
         self.relay = Relay(
             env, identity, mesh, links=neighbours, is_member=is_present, deliver=self._on_opened, expiry=self._expiry,
             drop=drop, run=run, incarnation_of=incarnation_of, on_sent=self._on_relayed,
@@ -70,7 +70,7 @@ class Outgoing:
 
     def is_near(self, peer: NodeId) -> bool:
         """Whether ``peer`` needs no relays: it is linked, or this node."""
-        return peer in self._links or peer == self._me
+        return peer in self._links or peer == self.me
 
     def _has_way(self, peer: NodeId) -> bool:
         return self.is_near(peer) or self.relay.has_way(peer)
@@ -101,7 +101,7 @@ class Outgoing:
             if peer in self._cache.links and not self._cache.try_use(peer, is_answer=message.__class__ is Reply):
                 return False
             return link.try_send(lane, self._expiry.frame(encode(message), ttl_ns), urgent)
-        if peer == self._me:
+        if peer == self.me:
             return self.loopback.try_send(message)
         return self.relay.send(peer, message, lane, urgent, ttl_ns)
 

@@ -65,7 +65,7 @@ async def check_all_kinds() -> None:
             for kind in calls:
                 names = TENANTS * 3 if kind == "send" else TENANTS  # some messages wait in the queue
                 await asyncio.gather(*(call(kind, node, name) for name in names))
-                is_of_caller = kind == "upload" or (node is server and kind != "durable")
+                is_of_caller = kind == "upload" or node is server
                 for _ in names:
                     name, value = await seen.get()
                     assert value == (name if is_of_caller else "start"), (node.name, kind)

@@ -129,6 +129,14 @@ def test_an_outbox_in_memory_drains_or_is_reported(world, start, receiver_is: st
     assert bool(warning(caplog)) == (receiver_is != "quick")
 
 
+def test_dead_letters_do_not_prolong_a_stop(world: World, start: Start) -> None:
+    (receiver,) = start(1)
+    (script,) = start(1, data=None)
+    receiver.node.on_message(lambda _: 1 / 0)
+    world.run(send_all(script.node, receiver.name, range(40), durable=True))
+    assert seconds_to_stop(world, script, 3) < 4
+
+
 def test_an_outbox_on_disk_does_not_delay_a_stop(world: World, start: Start, caplog) -> None:
     sender, receiver = start(2)
     receiver.node.on_message(lambda _: asyncio.sleep(1))
