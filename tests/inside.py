@@ -66,7 +66,6 @@ keyed = attrgetter("_keyed")
 life = attrgetter("_life")
 lives = attrgetter("_lives")
 logs = attrgetter("_logs")
-of_peer = attrgetter("for_program._of_peer")
 offers = attrgetter("_offers")
 perform = attrgetter("_perform")
 publisher = attrgetter("_publisher")
@@ -249,3 +248,9 @@ async def unrecorded_claim(lock: Any) -> Any:
 def watches(node):
     """The readers of the changes in the space "main"."""
     return node.space()._replica.watches
+
+
+def of_peer(part: Any) -> list[Any]:
+    """The peers that take places of the program's handlers, or of its streams."""
+    capacities = part.for_program if isinstance(part.for_program, tuple) else [part.for_program]
+    return [peer for capacity in capacities for peer in capacity._of_peer]

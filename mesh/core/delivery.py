@@ -74,14 +74,15 @@ class Delivery:
         self.streams = StreamReaders(env, self.out, on_fault=on_fault, first=first)
         self.answers = AnswerStore(env, storage if durable else None, spaces.journal, spaces.batch.add)
         self.begun = asyncio.Event()  # set once the program can use the node
-        self.held = Shares(BYTES_MAX, BYTES_LEAST)  # one limit for handlers and streams
+        self.held = Shares(BYTES_MAX, BYTES_LEAST)  # one limit for requests and streams
+        self.held_for_messages = Shares(BYTES_MAX, BYTES_LEAST)
         held_for_mesh = Shares(BYTES_MAX, BYTES_LEAST)
         self._tasks = HandlerTasks(env, identity.id)
         self._drain_s = config.drain_s
         self.handlers = Handlers(
             env, registry, self.out, handler_s=config.handler_s, answers=self.answers, tasks=self._tasks,
             items_of=self.streams.items_of, held=self.held, held_for_mesh=held_for_mesh, begun=self.begun, drop=drop,
-            overflow=self._overflow,
+            held_for_messages=self.held_for_messages, overflow=self._overflow,
         )  # fmt: skip
         self.feeds = StreamSenders(
             env, registry, self.out, on_fault=on_fault, tasks=self._tasks, items_of=self.streams.items_of,

@@ -15,9 +15,9 @@ from mesh.transport.base import MILLISECOND, SECOND, Lane
 from mesh.transport.link import EstablishedLink
 
 POLL_S = 0.005  # between checks whether all has arrived
-# A stop waits this many times as long for the program's data on a link that still works. By default that is 10 s, in
-# which 100 kB/s empty the buffers that ``publish`` fills.
-SLOW_LINK_FACTOR = 5
+# A stop waits this many times as long for the program's data on a link that still works, by default 60 s. Its peer is
+# then reading, though its network or its handlers may be slow: a link on which nothing arrives ends within seconds.
+SLOW_LINK_FACTOR = 30
 RELINK_NS = 10 * SECOND  # a node that stops within this time after a stall checks that its neighbours have its data
 CLOSING_NS = 250 * MILLISECOND  # after a stall, a node learns within this time of the links that others have closed
 

@@ -480,7 +480,7 @@ class CoreNode(SharedState, Messenger, Membership):
         assert self._runtime is not None
         delivery = self._runtime.delivery
         # A handler may be a long poll, which would delay every stop by the whole period.
-        admitted = delivery.admitted() if awaits_handlers else []
+        admitted = delivery.admitted() if awaits_handlers else [delivery.handlers.deferred()]
         grace_ends = self._context.clock() + grace_s
         limit_s = grace_s + HAND_OVER_S
         busy = [extension for extension in reversed(self._extensions.values()) if not extension.is_idle]

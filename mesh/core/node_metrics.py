@@ -153,11 +153,17 @@ def declare_queues(metrics: Metrics, runtime: Runtime, config: NodeConfig) -> No
         delivery.out.soon_fill,
     )
     busy = "At the limit requests raise `Busy`, and messages"
-    handlers = delivery.handlers.for_program
-    queue("handlers", "items", f"Running handlers of the program. {busy} wait.", handlers.fill)
-    queue("handlers_of_peer", "items", f"Running handlers for one peer. {busy} wait.", handlers.peer_fill)
-    bodies = "Waiting messages, and bodies and replies of handlers, for one peer."
-    queue("handler_bodies", "bytes", f"{bodies} {busy} are dropped.", delivery.held.fill)
+    kinds = delivery.handlers.for_program
+    running = "Running handlers of messages or of requests, whichever are more"
+    queue("handlers", "items", f"{running}. {busy} wait.", lambda: max(kind.fill() for kind in kinds))
+    queue(
+        "handlers_of_peer",
+        "items",
+        f"{running}, for one peer. {busy} wait.",
+        lambda: max(kind.peer_fill() for kind in kinds),
+    )
+    bodies = "Unfinished messages of one peer, or its requests and their replies, whichever are larger."
+    queue("handler_bodies", "bytes", f"{bodies} {busy} are dropped.", lambda: max(kind.held.fill() for kind in kinds))
     queue(
         "streams",
         "items",

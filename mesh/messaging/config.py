@@ -49,7 +49,7 @@ class MessagingConfig:
     # Dead letters that are kept, with at most `outbox_bytes_max` in all. Beyond that, the oldest is deleted and counted
     # as dropped.
     dead_max: int = 4096
-    # Seconds that a stopping node waits for its peers to receive its last messages, and five times as long on a link
+    # Seconds that a stopping node waits for its peers to receive its last messages, and 30 times as long on a link
     # that is slow but works. It waits this time again for the clean-ups of its handlers.
     drain_s: float = 2.0
 

@@ -1,6 +1,6 @@
 """The messages that wait because too many handlers are running.
 
-They count against the same bytes as the running handlers. A full backlog drops messages instead of slowing their link,
+They count against the same bytes as those being handled. A full backlog drops messages instead of slowing their link,
 which also carries replies: a handler that waits for one could then never end.
 """
 
@@ -11,7 +11,8 @@ from contextvars import Context
 from typing import NamedTuple
 
 from mesh.messaging.calls.capacity import Capacity
-from mesh.messaging.content.metadata import read_about
+from mesh.messaging.calls.turns import Rank
+from mesh.messaging.content.metadata import Envelope, read_about
 from mesh.transport.base import SECOND
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
@@ -37,23 +38,34 @@ class Waiting(NamedTuple):
         # These bytes come straight from msgspec's encoder, which allocates up to half as much again.
         return size * 3 // 2 + LOCAL_MESSAGE_EXTRA
 
-    def has_expired(self, sender: NodeId, now_ns: int) -> bool:
-        """Whether it has waited here for longer than its ``ttl``."""
+    def _envelope(self, sender: NodeId) -> Envelope | None:
         try:
             envelope = read_about(self.about).envelope
         except ValueRefused:
-            return False  # its handling reports that
-        if envelope is None or envelope.ttl_s is None or not sender.startswith(envelope.sender):
+            return None  # its handling reports that
+        return envelope if envelope is not None and sender.startswith(envelope.sender) else None
+
+    def is_urgent(self, sender: NodeId) -> bool:
+        if b"high" not in self.about:  # this spares most messages the decoding
+            return False
+        envelope = self._envelope(sender)
+        return envelope is not None and envelope.priority == "high"
+
+    def has_expired(self, sender: NodeId, now_ns: int) -> bool:
+        """Whether it has waited here for longer than its ``ttl``."""
+        envelope = self._envelope(sender)
+        if envelope is None or envelope.ttl_s is None:
             return False
         return now_ns - self.arrived_ns > envelope.ttl_s * SECOND
 
 
 class Backlog:
-    """One queue for each sender. The senders take turns, so a flood of one delays the others little."""
+    """Each sender has an urgent and a normal queue. Senders take turns, so a flood of one delays the others little."""
 
     def __init__(self, capacity: Capacity) -> None:
         self._capacity = capacity
-        self.queues: dict[NodeId, deque[Waiting]] = {}  # none is empty; the sender whose turn it is comes first
+        # Only of senders with messages. The one whose turn it is comes first.
+        self.queues: dict[NodeId, tuple[deque[Waiting], deque[Waiting]]] = {}
 
     def try_add(self, sender: NodeId, message: Waiting) -> bool:
         """Queue ``message``. Returns False if it does not fit into the bytes of its sender."""
@@ -61,29 +73,35 @@ class Backlog:
             return False
         self._capacity.held.take(sender, message.size)
         if sender not in self.queues:
-            self.queues[sender] = deque()
-        self.queues[sender].append(message)
+            self.queues[sender] = deque(), deque()
+        urgent, normal = self.queues[sender]
+        queue = urgent if message.is_urgent(sender) else normal
+        queue.append(message)
         return True
 
-    def take_next(self) -> tuple[NodeId, Waiting] | None:
-        """Remove and return a message that may start now, with its sender."""
+    def take_next(self) -> tuple[NodeId, Waiting, Rank] | None:
+        """Remove and return a message that may start now, with its sender and its rank."""
         sender = next(filter(self._capacity.may_start, self.queues), None)
         if sender is None:
             return None
-        queue = self.queues.pop(sender)
-        message = queue.popleft()
-        if queue:
-            self.queues[sender] = queue
+        urgent, normal = self.queues.pop(sender)
+        message = (urgent or normal).popleft()
+        position = message.serial
+        if normal:
+            position = min(position, normal[0].serial - 1)
+        if urgent or normal:
+            self.queues[sender] = urgent, normal
         self._capacity.held.take(sender, -message.size)
-        return sender, message
+        return sender, message, (position, message.serial)
 
     def has_any_until(self, serial: int) -> bool:
-        return any(queue[0].serial <= serial for queue in self.queues.values())
+        return any(queue[0].serial <= serial for queues in self.queues.values() for queue in queues if queue)
 
     def clear(self) -> dict[NodeId, int]:
         """Remove all messages, and return their number for each sender."""
         counts = {}
-        for sender, queue in self.queues.items():
+        for sender, (urgent, normal) in self.queues.items():
+            queue = urgent + normal
             self._capacity.held.take(sender, -sum(message.size for message in queue))
             counts[sender] = len(queue)
         self.queues.clear()

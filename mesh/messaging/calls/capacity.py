@@ -1,7 +1,8 @@
 """Limits the handlers or streams that run at once, in number and in bytes.
 
 The program and the mesh's own requests have separate capacities. Otherwise a slow handler of the program would make
-its node look unreachable for tasks, blobs and locks.
+its node look unreachable for tasks, blobs and locks. So do the program's messages and requests, or a backlog would
+lock its sender's requests out.
 """
 
 from __future__ import annotations

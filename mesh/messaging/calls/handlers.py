@@ -4,7 +4,7 @@ The handler of a request is cancelled when the caller's timeout is over, or the 
 idempotency key it runs to its end (``idempotency.py``). The handler of a message may take ``handler_s``, unless it was
 registered with another timeout. An exception ends only the handler that raised it.
 
-When too many handlers run, a request is answered "busy", and a message waits (``backlog.py``).
+When too many handlers of its kind run, a request is answered "busy", and a message waits (``backlog.py``).
 
 In this module, ``about`` is the encoded metadata of a message (``content/metadata.py``), and ``letter`` is the id of a
 durable message. A *slot* is an idempotency key together with its sender and handler. A request without a name is a
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextvars import Context as Variables
 from functools import partial
 from math import inf
 from typing import TypeAlias
@@ -31,6 +32,7 @@ from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.overflow import Overflow
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import ItemsOf
+from mesh.messaging.calls.turns import Rank, Turns
 from mesh.messaging.content.body import BodyRefused, encode_body
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.failures import (
@@ -61,7 +63,7 @@ from mesh.transport.codec import encode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
-HANDLERS_MAX = 1024  # running at once for the program, and as many for the mesh
+HANDLERS_MAX = 1024  # running at once for messages, and as many each for the program's and the mesh's requests
 OF_ONE_PEER_MAX = 512  # so that one peer cannot occupy all handlers
 # The names of the requests of extensions whose handlers wait for an event, and so may stay idle for a long time.
 LONG_POLLS = frozenset(name for manifest in MANIFESTS for name in manifest.long_polls)
@@ -79,8 +81,8 @@ NONE = b"\xc0"  # None as MessagePack
 # not stored, so a repeat runs the handler again. The mark is removed before the reply is sent.
 DECLINED = "declined"
 
-# A task, the capacity and the bytes that it takes, and the serial number of its admission.
-_Run: TypeAlias = tuple[HandlerTask, Capacity, int, int]
+# A task, the capacity and the bytes that it takes, and its rank.
+_Run: TypeAlias = tuple[HandlerTask, Capacity, int, Rank]
 
 
 class Handlers:
@@ -89,7 +91,7 @@ class Handlers:
     def __init__(
         self, env: Env, registry: Registry, out: Outgoing, *, handler_s: float, answers: AnswerStore,
         tasks: HandlerTasks, items_of: ItemsOf, held: Shares, held_for_mesh: Shares, begun: asyncio.Event, drop: Drops,
-        overflow: Overflow,
+        held_for_messages: Shares, overflow: Overflow,
     ) -> None:  # fmt: skip
         self._env = env
         self._out = out
@@ -102,10 +104,13 @@ class Handlers:
         self.handler_s = handler_s  # the default time limit
         self._answers = answers
         self.once = answers.once
-        self.for_program = Capacity(HANDLERS_MAX, OF_ONE_PEER_MAX, held)
+        self._for_messages = Capacity(HANDLERS_MAX, OF_ONE_PEER_MAX, held_for_messages)
+        self._for_requests = Capacity(HANDLERS_MAX, OF_ONE_PEER_MAX, held)
+        self.for_program = (self._for_messages, self._for_requests)
+        self._turns = Turns(env, held_for_messages)
         self._for_mesh = Capacity(HANDLERS_MAX, OF_ONE_PEER_MAX, held_for_mesh)
         self._for_polls = Capacity(POLLS_MAX, POLLS_MAX, held_for_mesh)
-        self._backlog = Backlog(self.for_program)
+        self._backlog = Backlog(self._for_messages)
         self._overflow = overflow
         self.interrupted = 0  # the program's handlers that the stop has ended
         self.unhandled = 0  # the messages that the stop has dropped
@@ -152,10 +157,10 @@ class Handlers:
         elif self._is_stopping:
             self.unhandled += 1
             self._overflow.drop(sender)
-        elif self.for_program.may_start(sender):
+        elif self._for_messages.may_start(sender):
             # This overtakes no message: the backlog gets each place as soon as it is free.
-            if self.for_program.held.has_space(sender, size):
-                self._start(self.for_program, sender, None, partial(self._handle, sender, body, about), size)
+            if self._for_messages.held.has_space(sender, size):
+                self._start(self._for_messages, sender, None, partial(self._handle, sender, body, about), size)
             else:
                 self._overflow.drop(sender)
         else:
@@ -167,14 +172,14 @@ class Handlers:
     def _start_waiting(self) -> None:
         """Start the queued messages for which there is capacity."""
         while (taken := self._backlog.take_next()) is not None:
-            sender, message = taken
+            sender, message, rank = taken
             if self._registry.denial(sender, ""):  # its right may have ended meanwhile
                 self._drop(DropReason.DENIED)
             elif message.has_expired(sender, self._env.mono()):
                 self._drop(DropReason.EXPIRED)
             else:
                 work = partial(self._handle, sender, message.body, message.about)
-                self._start(self.for_program, sender, None, work, message.size, message)
+                self._start(self._for_messages, sender, None, work, message.size, rank, message.variables)
 
     def _on_request(self, peer: NodeId, message: RequestMessage) -> None:
         number = message.number
@@ -199,7 +204,7 @@ class Handlers:
         elif self._registry.is_for_mesh(message.name):
             capacity = self._for_mesh
         else:
-            capacity = self.for_program
+            capacity = self._for_requests
         # This comes first because the table has an answer before it is on disk, and it must not be sent until then.
         if slot is not None and self.once.is_under_way(slot):
             self._wait_for(slot, peer, number)
@@ -243,24 +248,37 @@ class Handlers:
         number: int | None,
         work: Callable[[], Awaitable[None]],
         size: int,
-        waited: Waiting | None = None,
+        rank: Rank | None = None,
+        variables: Variables | None = None,
     ) -> None:
-        """Run ``work`` in a task that counts for ``size`` bytes. With a ``number``, the peer can cancel it."""
-        if waited is None:
+        """Run ``work`` in a task that counts for ``size`` bytes. With a ``number``, the peer can cancel it.
+
+        A message from the backlog brings its ``rank`` and ``variables``.
+        """
+        if rank is None:
             self._serial += 1
-            serial = self._serial
-            variables = None
-        else:
-            serial = waited.serial
-            variables = waited.variables
+            rank = (self._serial, self._serial)
+        _, serial = rank
         task = (peer, -serial if number is None else number)
         capacity.take(peer, size)
-        handle = self._tasks.spawn(partial(self._until_done, task, work), f"handler {task[1]}", peer, variables)
-        self._running[task] = handle, capacity, size, serial
+        in_line = None
+        if capacity in self.for_program:
+            self._turns.add(peer, rank)
+            in_line = rank
+        work = partial(self._until_done, task, work, in_line)
+        handle = self._tasks.spawn(work, f"handler {task[1]}", peer, variables)
+        self._running[task] = handle, capacity, size, rank
 
-    async def _until_done(self, task: tuple[NodeId, int], work: Callable[[], Awaitable[None]]) -> None:
+    async def _until_done(
+        self, task: tuple[NodeId, int], work: Callable[[], Awaitable[None]], rank: Rank | None
+    ) -> None:
+        peer, _ = task
         is_deferred = False
         try:
+            if rank is not None and not self._turns.try_begin(peer, rank):
+                await self._turns.wait(peer, rank)
+                if self._is_stopping:
+                    raise asyncio.CancelledError  # see ``finish``
             await work()
         except asyncio.CancelledError:
             run = self._running.get(task)  # ``_cancel`` would have removed it
@@ -293,8 +311,10 @@ class Handlers:
         """Cancel the task, and return whether it was running."""
         if task not in self._running:
             return False
-        handle, *_ = self._running[task]
+        peer, _ = task
+        handle, _, _, rank = self._running[task]
         # Release it here: a task that is cancelled before its first step never reaches its ``finally``.
+        self._turns.remove(peer, rank)
         self._ended(task)
         handle.cancel()
         return True
@@ -512,13 +532,17 @@ class Handlers:
         """Return a function that checks whether any of the program's present messages and requests is unfinished."""
         return partial(self._has_any_until, self._serial)
 
+    def deferred(self) -> Callable[[], bool]:
+        """Like ``admitted``, for those that only wait for a turn of the loop to begin."""
+        return partial(self._turns.has_any_until, self._serial)
+
     def _has_any_until(self, last: int) -> bool:
         return self._backlog.has_any_until(last) or any(self._is_awaited(run, last) for run in self._running.values())
 
     def _is_awaited(self, run: _Run, last: int) -> bool:
         """Whether a stop has to wait for ``run`` or report it, if it covers the serial numbers up to ``last``."""
-        handle, capacity, _, serial = run
-        return capacity is self.for_program and serial <= last and not handle.is_stopping_node
+        handle, capacity, _, (_, serial) = run
+        return capacity in self.for_program and serial <= last and not handle.is_stopping_node
 
     def finish(self) -> None:
         """Start no further handlers. The node is stopping, so their calls to it would fail."""

@@ -21,7 +21,7 @@ from typing import Protocol
 from mesh.base.dispatch import Handled
 from mesh.base.messages import Post, Receipt
 from mesh.messaging.content.failures import BUSY, DISK, HandlerFault
-from mesh.messaging.content.handler_tasks import HandlerTask, HandlerTasks, has_set_variables
+from mesh.messaging.content.handler_tasks import SLICE_NS, HandlerTask, HandlerTasks, has_set_variables
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.durable.message import (
     INBOX,
@@ -194,6 +194,7 @@ class Inbox:
         variables = copy_context()
         try:
             count = 0
+            slice_ends = self._env.mono() + SLICE_NS
             while sender.queue:
                 post = sender.queue.popleft()
                 try:
@@ -203,8 +204,9 @@ class Inbox:
                 if peer == self._out.me or has_set_variables(variables):
                     break
                 count += 1
-                if count % YIELD_EVERY == 0:
+                if count % YIELD_EVERY == 0 or self._env.mono() >= slice_ends:
                     await self._env.sleep(0)
+                    slice_ends = self._env.mono() + SLICE_NS
         finally:
             sender.worker = None
         if sender.queue:

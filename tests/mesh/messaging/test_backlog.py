@@ -14,7 +14,8 @@ import pytest
 
 from gossamer import Busy, Extension, MeshError, Node, NodeConfig
 from mesh.core import delivery
-from mesh.messaging.calls import handlers, stream_sender
+from mesh.messaging.calls import handlers, stream_sender, turns
+from mesh.messaging.durable import inbox
 from sim.world import World
 from tests import inside
 from tests.mesh.messaging.conftest import Start
@@ -71,7 +72,7 @@ def test_each_message_starts_in_order_or_is_reported_on_both_ends(seed: int, cap
         assert bool(missing) == bool(padding)
         assert receiver.node.dropped.get("handlers_busy", 0) == missing
         assert sum(map(int, re.findall(r"has dropped (\d+)", caplog.text))) == missing
-        assert inside.delivery(receiver.node).held.size == 0
+        assert inside.delivery(receiver.node).held_for_messages.size == 0
 
 
 @pytest.mark.parametrize("is_local", [False, True])
@@ -122,6 +123,75 @@ def test_a_message_expires_in_the_queue(world: World, start: Start) -> None:
     assert receiver.node.dropped == {"expired": 3}
 
 
+def test_a_full_backlog_leaves_requests_their_places_and_bytes(world: World, start: Start) -> None:
+    sender, receiver = start(2)
+    body = bytes(50_000)
+    receiver.node.on_message(lambda message: asyncio.sleep(60 if message.body else 0))
+    receiver.node.on("ask")(lambda request: request.body)
+    world.run(send_all(sender.node, receiver.name, [body] * 20))
+    assert world.run(sender.node.request(receiver.name, "ask", body)) == body
+    world.run(sender.node.send(receiver.name, None, ack=True))
+    assert receiver.node.dropped["handlers_busy"]
+
+
+def test_high_priority_overtakes_the_backlog_in_order(world: World, start: Start) -> None:
+    sender, receiver = start(2)
+    begun = []
+    receiver.node.on_message(lambda message: begun.append(message.body) or asyncio.sleep(1))
+    world.run(send_all(sender.node, receiver.name, range(20)))
+    world.run_for(0.5)
+    world.run(send_all(sender.node, receiver.name, "abcdef", priority="high"))
+    world.run_for(10)
+    assert begun == [*range(OF_ONE_SENDER), *"abcdef", *range(OF_ONE_SENDER, 20)]
+
+
+@pytest.mark.parametrize("is_durable", [False, True])
+async def test_the_loop_turns_between_handlers_that_block(is_durable: bool, monkeypatch) -> None:
+    for module in (turns, inbox):
+        monkeypatch.setattr(module, "SLICE_NS", 0)
+    events = asyncio.Queue()
+
+    def handle(message: Any) -> None:
+        events.put_nowait(message.body)
+        asyncio.get_running_loop().call_soon(events.put_nowait, "turn")
+
+    async with Node("receiver", **OPTIONS) as receiver, Node(bootstrap=receiver.addresses, **OPTIONS) as sender:
+        await sender.wait_for_members(2, timeout=60)
+        receiver.on_message(handle)
+        await asyncio.gather(*(sender.send("receiver", number, durable=is_durable) for number in range(20)))
+        for number in range(20):
+            assert [await events.get(), await events.get()] == [number, "turn"]
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_no_request_passes_messages_whose_handlers_do_not_wait(seed: int, monkeypatch) -> None:
+    if seed % 2:
+        monkeypatch.setattr(turns, "SLICE_NS", 0)
+    handled = []
+
+    async def count(node: Any) -> int:
+        await send_all(node, receiver.name, range(50))
+        return await node.request(receiver.name, "count")
+
+    with World(seed) as world:
+        sender, receiver = world.spawn(2)
+        receiver.node.on_message(lambda message: handled.append(message.body))
+        receiver.node.on("count")(lambda _: len(handled))
+        world.run_for(3)
+        assert [world.run_in(host, count(host.node)) for host in (sender, receiver)] == [50, 100]
+    assert handled == [*range(50)] * 2
+
+
+async def test_a_stop_lets_the_handlers_begin_that_only_wait_for_a_turn(monkeypatch) -> None:
+    monkeypatch.setattr(turns, "SLICE_NS", 0)
+    handled = asyncio.Queue()
+    async with Node("alone", extensions=[Echo], **OPTIONS) as node:
+        node.on_message(lambda message: handled.put_nowait(message.body))
+        await send_all(node, "alone", range(50))
+        await node.request("alone", "mesh/echo")  # all have arrived
+    assert handled.qsize() == 50
+
+
 class Echo(Extension):
     def open(self, context: Any) -> None:
         super().open(context)
@@ -139,7 +209,7 @@ def test_a_program_at_all_its_limits_leaves_the_mesh_its_own(world: World, start
     sender, receiver = start(2, extensions=[Echo])
     body = bytes(50_000)
     receiver.node.on_message(lambda _: asyncio.sleep(60))
-    receiver.node.on("ask")(lambda _: None)
+    receiver.node.on("ask")(lambda _: asyncio.sleep(60))
 
     @receiver.node.on("endless")
     async def endless(request: Any) -> Any:
@@ -152,6 +222,7 @@ def test_a_program_at_all_its_limits_leaves_the_mesh_its_own(world: World, start
 
     for _ in range(OF_ONE_SENDER):
         world.start_in(sender, read("endless"))
+        world.start_in(sender, sender.node.request(receiver.name, "ask", body))
     world.run_for(1)
     world.run(send_all(sender.node, receiver.name, [body] * 20))
     with pytest.raises(Busy):

@@ -42,7 +42,8 @@ def test_bodies_at_work_are_bounded_in_bytes(
     world: World, start: Start, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     a, b = start(2)
-    shares = inside.delivery(b.node).held
+    delivery = inside.delivery(b.node)
+    shares = delivery.held_for_messages if kind == "message" else delivery.held
     inside.put(shares, max=40 * LARGE)
     begun, end = stuck(b)
     for number in range(50):
@@ -52,7 +53,8 @@ def test_bodies_at_work_are_bounded_in_bytes(
     assert len(begun) == 20 and shares.size == shares.of(a.node.id) == 20 * LARGE
     assert kind == "question" or b.node.dropped == {"handlers busy": 30}
     for number in range(3):  # another one finds room
-        inside.receive(inside.delivery(b.node), b.node.id, Question(number + 1, "ask", 60_000, BODY))
+        message = Send(BODY) if kind == "message" else Question(number + 1, "ask", 60_000, BODY)
+        inside.receive(delivery, b.node.id, message)
     world.run_for(0.1)
     assert len(begun) == 23
     end.set()

@@ -171,7 +171,7 @@ def timed_stop(world: World, *nodes: SimNode) -> float:
     ends: list[float] = []
     for node in nodes:
         node.begin_stop().add_done_callback(lambda _: ends.append(world.now))
-    world.run_until(lambda: len(ends) == len(nodes), within=60.0)
+    world.run_until(lambda: len(ends) == len(nodes), within=70.0)
     return max(ends) - began
 
 
@@ -179,7 +179,7 @@ any_way = pytest.mark.parametrize("way", ["normal", "high", "low", "broadcast", 
 
 
 @any_way
-@pytest.mark.parametrize(("count", "drain_s"), [(1, 2.0), (15, 0.4), (23, 0.4), (60, 0.4), (60, 2.0), (120, 30.0)])
+@pytest.mark.parametrize(("count", "drain_s"), [(1, 2.0), (15, 0.07), (23, 0.07), (60, 0.07), (60, 0.4), (120, 2.0)])
 def test_a_stop_warns_exactly_if_something_has_not_arrived(world, start, caplog, way, count, drain_s) -> None:
     (receiver,) = start(1)
     (sender,) = start(1, data=None, config=NodeConfig(messaging=MessagingConfig(drain_s=drain_s)))
@@ -187,10 +187,10 @@ def test_a_stop_warns_exactly_if_something_has_not_arrived(world, start, caplog,
     world.run_for(3.0)
     world.bandwidth(100_000)
     world.run_in(sender, send(sender.node, receiver.name, way, count))
-    assert timed_stop(world, sender) < 5 * drain_s + 0.5
+    assert timed_stop(world, sender) < 30 * drain_s + 0.5
     # Count at once, since a real network may discard what is in its buffers when the process ends.
     arrived = len(receiver.node.space().live_keys()) if way == "write" else len(received)
-    if count * 10_000 < 5 * drain_s * 100_000:
+    if count * 10_000 < 30 * drain_s * 100_000:
         assert (arrived, warnings(caplog)) == (count, [])
     else:
         (warning,) = warnings(caplog)
@@ -198,21 +198,21 @@ def test_a_stop_warns_exactly_if_something_has_not_arrived(world, start, caplog,
         assert repr(receiver.name) in warning and "messaging.drain_s" in warning
 
 
-@pytest.mark.parametrize(("count", "warned"), [(60, 0), (120, 1)])
+@pytest.mark.parametrize(("count", "warned"), [(60, 0), (150, 1)])
 def test_a_stop_waits_for_a_link_on_demand(world, caplog, count, warned) -> None:
     sender, receiver = link_on_demand(world)
     received = listen(receiver)
-    world.bandwidth(100_000, between=(sender, receiver))
+    world.bandwidth(20_000, between=(sender, receiver))
     world.run_in(sender, send(sender.node, receiver.name, "normal", count))
     timed_stop(world, sender)
     assert len(warnings(caplog)) == warned == (len(received) < count)
 
 
-@pytest.mark.parametrize(("count", "warned"), [(10, 0), (23, 0), (120, 1)])
+@pytest.mark.parametrize(("count", "warned"), [(10, 0), (23, 0), (150, 1)])
 def test_a_stop_waits_for_messages_that_were_published_before_the_first_link(world, start, caplog, count, warned):
     (receiver,) = start(1)
     received = listen(receiver)
-    world.bandwidth(100_000)
+    world.bandwidth(20_000)
     (script,) = world.spawn(1, data=None)
     world.run_in(script, send(script.node, receiver.name, "broadcast", count))
     timed_stop(world, script)

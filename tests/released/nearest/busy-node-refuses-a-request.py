@@ -1,4 +1,4 @@
-"""Passes on 0.5. Handlers of messages run concurrently, and a request beyond their limit gets `Busy` at once."""
+"""Passes on 0.5. Handlers of requests run concurrently, and a request beyond their limit gets `Busy`."""
 
 import asyncio
 
@@ -9,23 +9,18 @@ begun = []
 
 
 async def is_refused(node, to) -> bool:
-    for number in range(512):
-        await node.send(to, number)
-    try:
-        await node.request(to, "price", timeout=1)
-    except Busy:
-        return True
-    return False
+    calls = [node.request(to, "work", number) for number in range(513)]
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    return sum(isinstance(result, Busy) for result in results) == 1
 
 
 with World(seed=1) as world:
     web, backend = world.spawn(2)
-    backend.node.on("price")(lambda request: 7)
 
-    @backend.node.on_message
-    async def work(message) -> None:
-        begun.append(message.body)
-        await asyncio.sleep(60)
+    @backend.node.on("work")
+    async def work(request) -> None:
+        begun.append(request.body)
+        await asyncio.sleep(5)
 
     world.run_for(3)
     assert world.run(is_refused(web.node, backend.node.id))

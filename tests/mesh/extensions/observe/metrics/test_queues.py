@@ -96,7 +96,7 @@ def test_the_ratio_is_1_where_a_queue_overflows(world: World) -> None:
     world.run_for(1)
     events = other.node.events()
     other.node.on_message(lambda _: asyncio.sleep(60))
-    held = inside.delivery(other.node).held
+    held = inside.delivery(other.node).held_for_messages
 
     async def flood() -> None:
         for number in range(520):

@@ -1,0 +1,107 @@
+"""Begins the handlers of each sender in order, and gives the event loop turns between them.
+
+asyncio runs all tasks that are ready before it reads a socket again. Hundreds of handlers that each block briefly would
+thus keep the node silent until its links time out. So handlers begin only for a slice of time, and the others wait.
+
+A request must not pass the messages that wait only for this reason, since its caller may ask for their effects. It does
+pass those that wait in the backlog while all their places are taken by handlers that have begun.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left
+from typing import TypeAlias
+
+from mesh.messaging.content.handler_tasks import SLICE_NS
+from mesh.messaging.content.shares import Shares
+from mesh.transport.base import Env
+from mesh.transport.identity import NodeId
+
+# A position, and the serial number of the admission. They differ only for a message that has overtaken others.
+Rank: TypeAlias = tuple[int, int]
+
+
+class Turns:
+    """The handlers that have a task, and have not begun. ``held`` has the bytes of each sender's messages."""
+
+    def __init__(self, env: Env, held: Shares) -> None:
+        self._env = env
+        self._held = held
+        self._lines: dict[NodeId, list[Rank]] = {}  # sorted and not empty; the sender that was served last comes last
+        self._waiting: dict[Rank, asyncio.Future[None]] = {}
+        self._slice_ends: int | None = None  # set by the first handler of a slice
+        self._is_wake_scheduled = False
+
+    def add(self, sender: NodeId, rank: Rank) -> None:
+        """Line up a handler that has a task, unless it is in its line already."""
+        line = self._lines.get(sender)
+        if line is None:
+            self._lines[sender] = [rank]
+        elif line[-1] < rank:
+            line.append(rank)
+        elif line[at := bisect_left(line, rank)] != rank:
+            line.insert(at, rank)
+
+    def remove(self, sender: NodeId, rank: Rank) -> None:
+        """Take a handler out of its line, if it is there."""
+        line = self._lines.pop(sender, [])
+        if rank in line:
+            line.remove(rank)
+        if line:
+            self._lines[sender] = line
+        elif not self._lines:
+            self._slice_ends = None
+
+    def try_begin(self, sender: NodeId, rank: Rank) -> bool:
+        """Return whether the handler may begin now. If not, it has to ``wait``."""
+        line = self._lines.get(sender)
+        if line and line[0] < rank:
+            return False
+        if self._slice_ends is None:
+            self._slice_ends = self._env.mono() + SLICE_NS
+        elif self._env.mono() >= self._slice_ends and self._may_read_more(sender):
+            return False
+        self.remove(sender, rank)
+        return True
+
+    def _may_read_more(self, sender: NodeId) -> bool:
+        """A loop without turns slows the sender down, which is better than to fill its backlog and drop messages."""
+        return self._held.of(sender) < self._held.share(sender) // 2
+
+    async def wait(self, sender: NodeId, rank: Rank) -> None:
+        """Return when ``try_begin`` has succeeded."""
+        loop = asyncio.get_running_loop()
+        self.add(sender, rank)
+        try:
+            while True:
+                if not self._is_wake_scheduled:
+                    self._is_wake_scheduled = True
+                    self._env.call_at(self._env.mono(), self._wake)
+                self._waiting[rank] = loop.create_future()
+                await self._waiting[rank]
+                if self.try_begin(sender, rank):
+                    return
+        except asyncio.CancelledError:
+            self.remove(sender, rank)
+            raise
+        finally:
+            del self._waiting[rank]
+
+    def _wake(self) -> None:
+        """Begin a new slice."""
+        self._is_wake_scheduled = False
+        self._slice_ends = None
+        lines = self._lines
+        self._lines = {}
+        for sender, line in lines.items():
+            # A task that was cancelled from outside before its first step must not hold up its line. The other tasks
+            # that are left out here take that step before those that are woken, and line up again.
+            for rank in filter(self._waiting.__contains__, line):
+                self.add(sender, rank)
+                if not self._waiting[rank].done():
+                    self._waiting[rank].set_result(None)
+
+    def has_any_until(self, last: int) -> bool:
+        """Whether a handler with a serial number up to ``last`` waits for its turn."""
+        return any(serial <= last for _, serial in self._waiting)
