@@ -196,6 +196,10 @@ class EstablishedLink:
         """Record that the peer has answered that probe."""
         self.confirmed = self._probes.pop(number, self.confirmed)
 
+    def awaits_answer(self, number: int) -> bool:
+        """Whether the link is open, and that probe is unanswered."""
+        return self._is_open and number in self._probes
+
     @property
     def unread(self) -> int:
         """Bytes that came in and are not consumed, in the lane that has most."""

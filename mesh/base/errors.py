@@ -435,7 +435,7 @@ class AnswerLost(MayHaveHappened):
 
 
 class Busy(TryAgain):
-    """``node`` is running its maximum number of handlers. The handler of ``request`` did not run. Retrying is safe."""
+    """``node`` runs too many handlers, or is stopping. The handler of ``request`` did not run. Retrying is safe."""
 
     def __init__(self, node: NodeId, request: str) -> None:
         super().__init__(f"{node.short} is busy: the handler of {request!r} did not run. Retry later; that is safe")

@@ -430,7 +430,8 @@ class Request(ApplicationMessage, frozen=True, tag=41):
 class Reply(ApplicationMessage, frozen=True, tag=42):
     """Answer to ``Request``: ``error`` is empty, or the error's kind; then ``body`` is its text as MessagePack.
 
-    With the number 0 it answers no request, and ``body`` is a count of the receiver's messages that were dropped.
+    With the number 0 it answers no request, and ``body`` counts messages of its receiver: with the error "busy" those
+    that were dropped, and with "lost" all that have arrived on this link, whose sender is stopping.
     """
 
     number: NUMBER

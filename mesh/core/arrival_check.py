@@ -16,8 +16,14 @@ from mesh.transport.link import EstablishedLink
 
 DATA_LANES = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)
 FIRST_NUMBER = 1 << 62  # of its probes; no other probe has so high a number
-# The peer has left, and wants nothing more. Or both ends have agreed to close the link, when it had nothing under way.
+# The peer has left, and ``LinkLosses`` reports what it has missed. Or both ends have agreed to close the link, when it
+# had nothing under way.
 SETTLED = ("left", "evicted")
+
+
+def probe(link: EstablishedLink, number: int) -> None:
+    link.note_probe(number)
+    link.try_send(Lane.CONTROL, encode(Probe(number)))
 
 
 class ArrivalCheck:
@@ -39,9 +45,7 @@ class ArrivalCheck:
                 if not link.queued(lane):
                     goals.setdefault(lane, sent[lane])
             if any(goal > link.probed[lane] for lane, goal in goals.items()):
-                number = next(self._numbers)
-                link.note_probe(number)
-                link.try_send(Lane.CONTROL, encode(Probe(number)))
+                probe(link, next(self._numbers))
 
     def include_more(self, lane: Lane) -> None:
         """Let the next ``ask`` set new goals for ``lane``."""

@@ -16,6 +16,7 @@ from mesh.base.dispatch import Handler, join
 from mesh.base.messages import Note
 from mesh.messaging.calls.answers import AnswerStore
 from mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
+from mesh.messaging.calls.intake import Intake
 from mesh.messaging.calls.overflow import Overflow
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.requests import Direct
@@ -64,7 +65,7 @@ class Delivery:
         self.out = Outgoing(
             env, identity, mesh, dialer=dialer, neighbours=neighbours, is_present=is_present,
             dial=dial, deliver=deliver, on_space=self._has_space, drop=drop, run=run, incarnation_of=incarnation_of,
-            on_silent=on_silent,
+            on_silent=on_silent, name_of=spaces.quorum.name_of,
         )  # fmt: skip
         self.relay = self.out.relay
         self._overflow = Overflow(env, self.out, drop, spaces.quorum.name_of)
@@ -79,14 +80,16 @@ class Delivery:
         held_for_mesh = Shares(BYTES_MAX, BYTES_LEAST)
         self._tasks = HandlerTasks(env, identity.id)
         self._drain_s = config.drain_s
+        self._intake = Intake(identity.id, registry)
+        self._advice = "give them time with stop(grace=SECONDS) or --grace"  # for the handlers that a stop abandons
         self.handlers = Handlers(
             env, registry, self.out, handler_s=config.handler_s, answers=self.answers, tasks=self._tasks,
             items_of=self.streams.items_of, held=self.held, held_for_mesh=held_for_mesh, begun=self.begun, drop=drop,
-            held_for_messages=self.held_for_messages, overflow=self._overflow,
+            held_for_messages=self.held_for_messages, overflow=self._overflow, intake=self._intake,
         )  # fmt: skip
         self.feeds = StreamSenders(
             env, registry, self.out, on_fault=on_fault, tasks=self._tasks, items_of=self.streams.items_of,
-            held=self.held, held_for_mesh=held_for_mesh, begun=self.begun, first=first, drop=drop,
+            held=self.held, held_for_mesh=held_for_mesh, begun=self.begun, first=first, drop=drop, intake=self._intake,
         )  # fmt: skip
         self.outbox = Outbox(
             env, storage, spaces.journal, config, out=self.out, is_present=is_present, why_gone=spaces.quorum.why_gone,
@@ -151,6 +154,7 @@ class Delivery:
         self.out.link_soon.remove(peer)
         for lane in LANES:
             self.out.take_over(peer, lane, link.unsent(lane), is_well=is_well)
+        self.out.losses.on_lost(link)
         if not is_well:
             self.direct.lost(peer)
             self.handlers.lost(peer)
@@ -183,14 +187,32 @@ class Delivery:
         """If a handler has called ``stop``, neither wait for it nor report it."""
         self._tasks.on_stop_called()
 
-    def admitted(self) -> list[Callable[[], bool]]:
-        """Return the checks with which ``wait_for_handlers`` waits for the messages and requests that are here now."""
-        return [self.handlers.admitted(), self.inbox.admitted()]
+    async def begin_deferred_handlers(self, timeout_s: float) -> None:
+        """Wait for the handlers that would have begun by now, had the node not given its event loop turns."""
+        await self._wait_while([self.handlers.deferred()], timeout_s)
 
-    async def wait_for_handlers(self, admitted: list[Callable[[], bool]], timeout_s: float) -> None:
+    async def drain_handlers(self, timeout_s: float, *, is_last: bool) -> None:
+        """Wait for the messages and requests that are here now, and refuse new requests, which can be retried.
+
+        A message that is refused is lost. So only the last wait refuses messages, since none would wait for those.
+        """
+        self._intake.refuses_requests = True
+        self._intake.refuses_messages = is_last
+        if await self._wait_while([self.handlers.admitted(), self.inbox.admitted()], timeout_s):
+            self._advice = "they arrived too late for its grace period"
+        else:
+            self._advice = "they need a longer grace period"
+        self._intake.refuses_requests = is_last
+        self._intake.refuses_messages = False  # a hand-over may follow, in which most handlers can finish
+
+    async def _wait_while(self, checks: list[Callable[[], bool]], timeout_s: float) -> bool:
+        """Return True once no check finds unfinished work, or False after ``timeout_s``."""
         deadline = self._env.mono() + timeout_s * SECOND
-        while any(is_unfinished() for is_unfinished in admitted) and self._env.mono() < deadline:
+        while any(is_unfinished() for is_unfinished in checks):
+            if self._env.mono() >= deadline:
+                return False
             await self._env.sleep(POLL_S)
+        return True
 
     async def drain_outbox(self, patience_s: float, timeout_s: float) -> None:
         """On a node without a disk, wait until the online members have handled its durable messages.
@@ -219,7 +241,7 @@ class Delivery:
         }
         clauses = []
         if abandoned := [f"{what} ({count})" for what, count in counts.items() if count]:
-            clauses.append(f"it abandons {' and '.join(abandoned)}: give them time with stop(grace=SECONDS) or --grace")
+            clauses.append(f"it abandons {' and '.join(abandoned)}: {self._advice}")
         if self.feeds.interrupted:
             clauses.append(f"it ends open streams ({self.feeds.interrupted})")
         if not self._has_disk and (unsent := self.outbox.counts()):
@@ -237,12 +259,17 @@ class Delivery:
         self.outbox.close()
         self.answers.close()
 
+    def send_last_notices(self) -> None:
+        """Report to the senders what has become of their messages, before they learn that this node has left."""
+        self._resequencer.close()
+        self._overflow.flush()
+        self.out.losses.close()
+
     def close(self) -> None:
         """Cancel all handlers, and fail the calls that still wait."""
         self._overflow.close()
         self.out.stop()
         self.direct.close()
-        self._resequencer.close()
         self.handlers.close()
         self.streams.close()
         self.feeds.close()

@@ -5,7 +5,7 @@ Sending only queues a message. Without this wait, a script that publishes and ex
 
 from __future__ import annotations
 
-from mesh.core.arrival_check import DATA_LANES, ArrivalCheck
+from mesh.core.arrival_check import DATA_LANES, FIRST_NUMBER, ArrivalCheck, probe
 from mesh.core.node_parts import NodeParts
 from mesh.core.timers import STALL_NS, Timers
 from mesh.protocol.effects import Slot
@@ -23,7 +23,7 @@ CLOSING_NS = 250 * MILLISECOND  # after a stall, a node learns within this time 
 
 
 class Drain:
-    """Tracks what may not have reached a neighbour. Each of its two waits lasts ``limit_s``, unless a link is slow."""
+    """Tracks what may not have reached a neighbour. Each of its waits lasts ``limit_s``, unless a link is slow."""
 
     def __init__(self, runtime: NodeParts, timers: Timers, limit_s: float) -> None:
         self._runtime = runtime
@@ -63,6 +63,19 @@ class Drain:
             self._published_at = self._env.mono()
         elif may_be_partial(slot.stream):
             self._written_at = self._env.mono()
+
+    async def arrivals(self, timeout_s: float) -> None:
+        """Wait for a round trip on each link. The answer arrives behind all that the peer has written before."""
+        table = self._runtime.stack.swim.table
+        number = FIRST_NUMBER - 1
+        links = list(self._runtime.dialer.links.values())
+        for link in links:
+            probe(link, number)
+        until = self._env.mono() + min(self._limit_ns, timeout_s * SECOND)
+        while self._env.mono() < until:
+            await self._env.sleep(POLL_S)  # at least once, for the node's messages to itself
+            if not any(link.awaits_answer(number) and table.is_alive(link.peer) for link in links):
+                return
 
     async def after_stall(self) -> None:
         """After a recent stall of the event loop, wait until a neighbour has this node's messages and writes.

@@ -30,6 +30,7 @@ from mesh.base.messages import (
     Probe,
     ProbeAck,
     Relayed,
+    Send,
     SnapshotPart,
     SnapshotPull,
     Statements,
@@ -429,6 +430,10 @@ class Runtime:
         """Announce that the node listens at ``addresses``. Call this again when they change."""
         self.feed(do.Started(for_others(addresses)))
 
+    async def wait_for_arrivals(self, timeout_s: float) -> None:
+        """Wait for the messages and requests that are already in the network on their way here."""
+        await self._drain.arrivals(timeout_s)
+
     async def close(self, *, leave: bool = True) -> None:
         """Write everything to disk, notify the members, and close the links.
 
@@ -444,6 +449,7 @@ class Runtime:
             await self.spaces.close()
             await self._drain.lanes()
         finally:
+            self.delivery.send_last_notices()
             if leave:
                 self.feed(do.Leave())
         self.topics.close()
@@ -459,7 +465,7 @@ class Runtime:
         self.tunnel.close()
         self.dialer.close()
         self.links.second_processes.close()
-        self._drop.close()
+        self.env.call_at(self.env.mono(), self._drop.close)  # the links end in the next turn, and may drop messages
         if self.guard is not None:
             self.guard.flush()
         await self.delivery.wait_for_clean_ups()
@@ -653,6 +659,10 @@ class Runtime:
             self._send(peer, UnknownKind(unknown.kind))
             link.consumed(lane, len(raw))
             return
+        if isinstance(message, Send):
+            if self._is_closed:
+                return  # it is not in the final count, so its sender reports it
+            self.delivery.out.losses.received[peer] += 1
         if link.is_on_demand and message.relayed:
             self.links.on_demand.heard(peer, is_use=True)
         if message.__class__ is Relayed:

@@ -41,7 +41,7 @@ class DropReason(StrEnum):
 
     # on their way from or to this node
     EXPIRED = "expired", "the message was not sent within its ttl"
-    LINK_ENDED = "link_ended", "the link ended while the message waited for it", "queued when its link ended"
+    LINK_ENDED = "link_ended", "the link ended before the message had arrived", "queued when its link ended"
     OVERTAKEN = "overtaken", "a relayed message arrived after later ones of its sender were handled"
     UNCONFIRMED = "unconfirmed", "a relayed message was given up; it may have arrived"
     ANSWER_LOST = "answer_lost", "a handler's answer could not be sent: the caller is unreachable", "answer lost"

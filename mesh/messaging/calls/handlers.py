@@ -29,6 +29,7 @@ from mesh.messaging.calls.answers import AnswerStore
 from mesh.messaging.calls.backlog import Backlog, Waiting
 from mesh.messaging.calls.capacity import Capacity
 from mesh.messaging.calls.idempotency import Slot
+from mesh.messaging.calls.intake import Intake
 from mesh.messaging.calls.overflow import Overflow
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import ItemsOf
@@ -91,7 +92,7 @@ class Handlers:
     def __init__(
         self, env: Env, registry: Registry, out: Outgoing, *, handler_s: float, answers: AnswerStore,
         tasks: HandlerTasks, items_of: ItemsOf, held: Shares, held_for_mesh: Shares, begun: asyncio.Event, drop: Drops,
-        held_for_messages: Shares, overflow: Overflow,
+        held_for_messages: Shares, overflow: Overflow, intake: Intake,
     ) -> None:  # fmt: skip
         self._env = env
         self._out = out
@@ -112,6 +113,7 @@ class Handlers:
         self._for_polls = Capacity(POLLS_MAX, POLLS_MAX, held_for_mesh)
         self._backlog = Backlog(self._for_messages)
         self._overflow = overflow
+        self._intake = intake
         self.interrupted = 0  # the program's handlers that the stop has ended
         self.unhandled = 0  # the messages that the stop has dropped
         # By peer and request number. A task that its peer cannot cancel has a negative number.
@@ -154,7 +156,7 @@ class Handlers:
             self._drop(DropReason.DENIED)
         elif not self._registry.on_message:
             self._drop(DropReason.NO_HANDLER)
-        elif self._is_stopping:
+        elif self._is_stopping or (self._intake.refuses_messages and not self._intake.is_needed(sender, "", about)):
             self.unhandled += 1
             self._overflow.drop(sender)
         elif self._for_messages.may_start(sender):
@@ -218,7 +220,11 @@ class Handlers:
             self._refuse(peer, Reply(number, NO_HANDLER, NONE))
         elif handler is not None and handler.is_stream:
             self._refuse(peer, Reply(number, MANY, NONE))
-        elif self._is_full(capacity, peer, size) or (slot is not None and self._answers.fault is not None):
+        elif (
+            self._is_full(capacity, peer, size)
+            or (slot is not None and self._answers.fault is not None)
+            or (self._intake.refuses_requests and not self._intake.is_needed(peer, message.name, message.about))
+        ):
             self._refuse(peer, Reply(number, BUSY, NONE))
         elif slot is None:
             self._start(capacity, peer, number, partial(self._answer, peer, message, handler, context, capacity), size)

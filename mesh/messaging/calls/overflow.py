@@ -9,14 +9,13 @@ from mesh.base.loggers import escaping_logger
 from mesh.base.messages import Reply
 from mesh.messaging.content.drops import Drops, Tally
 from mesh.messaging.content.failures import BUSY
+from mesh.messaging.routing.link_losses import NOTICE
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import Env
 from mesh.transport.codec import decode_value, encode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
-
-NOTICE = 0  # the number of the ``Reply`` that reports drops. No request has it, so members of protocol 4 ignore it
 
 log = escaping_logger("gossamer.node")
 

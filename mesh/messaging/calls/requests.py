@@ -15,8 +15,9 @@ from mesh.base.errors import ON_MESSAGE, AnswerLost, Expired, HandlerFailed, Not
 from mesh.base.messages import Abandon, Reply, Send
 from mesh.base.messages import Request as RequestMessage
 from mesh.base.state_config import TURN_NS_MAX
-from mesh.messaging.calls.overflow import NOTICE, Overflow
-from mesh.messaging.content.failures import failure
+from mesh.messaging.calls.overflow import Overflow
+from mesh.messaging.content.failures import LOST, failure
+from mesh.messaging.routing.link_losses import NOTICE
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.transport.base import SECOND, Env, Lane
 from mesh.transport.codec import decode_value
@@ -188,7 +189,10 @@ class Direct:
 
     def _on_reply(self, peer: NodeId, reply: Reply) -> None:
         if reply.number == NOTICE:
-            self._overflow.on_notice(peer, reply.body)
+            if reply.error == LOST:
+                self._out.losses.on_final_count(peer, reply.body)
+            else:
+                self._overflow.on_notice(peer, reply.body)
             return
         waiting = self._waiting.get(reply.number)
         if waiting is None:

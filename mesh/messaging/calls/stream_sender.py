@@ -21,6 +21,7 @@ from mesh.base.errors import AnswerLost, Closed, MeshError, NotReached
 from mesh.base.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
 from mesh.messaging.calls.capacity import Capacity
 from mesh.messaging.calls.handlers import STREAMED, cancel_if_stopping, size_of
+from mesh.messaging.calls.intake import Intake
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import BEAT_S, ITEM_EXTRA, SILENCE_S, ItemsOf
 from mesh.messaging.content.body import encode_body
@@ -132,6 +133,7 @@ class StreamSenders:
         self, env: Env, registry: Registry, out: Outgoing, *, on_fault: Callable[[NodeId, str], None],
         tasks: HandlerTasks, items_of: ItemsOf, held: Shares, held_for_mesh: Shares, begun: asyncio.Event, first: int,
         drop: Drops,
+        intake: Intake,
     ) -> None:  # fmt: skip
         self._env = env
         self._registry = registry
@@ -140,6 +142,7 @@ class StreamSenders:
         self._tasks = tasks
         self._items_of = items_of
         self._drop = drop
+        self._intake = intake
         self.for_program = Capacity(FEEDS_MAX, OF_ONE_PEER_MAX, held)
         self._for_mesh = Capacity(FEEDS_MAX, OF_ONE_PEER_MAX, held_for_mesh)
         self.interrupted = 0  # the program's streams that the stop has ended
@@ -188,7 +191,7 @@ class StreamSenders:
             self._on_fault(peer, "a stream has a number of its own")
         elif message.name and (denial := self._registry.denial(peer, message.name)):
             self._out.send_soon(peer, StreamEnd(message.number, DENIED, denial_body(denial)))
-        elif self._is_stopping or not capacity.may_start(peer) or not capacity.held.has_space(peer, size):
+        elif self._refuses(peer, message) or not capacity.may_start(peer) or not capacity.held.has_space(peer, size):
             self._out.send_soon(peer, StreamEnd(message.number, BUSY, b"\xc0"))
         elif handler is None:
             self._out.send_soon(peer, StreamEnd(message.number, NO_HANDLER if message.name else LOST, b"\xc0"))
@@ -205,6 +208,14 @@ class StreamSenders:
                 variables = handler.variables
             work = partial(self._feed, peer, message, handler, feed)
             feed.task = self._tasks.spawn(work, f"stream {message.number} to {peer.short}", peer, variables)
+
+    def _refuses(self, peer: NodeId, message: StreamOpen) -> bool:
+        """Whether the node's stop rules out this stream. One without a name is the body of its own request."""
+        if self._is_stopping:
+            return True
+        if not message.name or not self._intake.refuses_requests:
+            return False
+        return not self._intake.is_needed(peer, message.name, message.about)
 
     def _take_handler(self, peer: NodeId, message: StreamOpen) -> Handler | None:
         """Return the named handler. Without a name, remove and return the body that was offered to ``peer``."""

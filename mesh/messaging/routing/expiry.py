@@ -6,7 +6,7 @@ queues while any such frame may be in them. Messages without a ``ttl`` cost noth
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from mesh.messaging.content.drops import Drops
 from mesh.protocol.reasons import DropReason
@@ -26,10 +26,13 @@ class ExpiringFrame(bytes):
 class ExpiryQueue:
     """Creates expiring frames, and withdraws them from the lanes of ``links`` when they have expired."""
 
-    def __init__(self, env: Env, links: Mapping[NodeId, Link], drop: Drops) -> None:
+    def __init__(
+        self, env: Env, links: Mapping[NodeId, Link], drop: Drops, on_withdrawn: Callable[[NodeId, Lane, bytes], None]
+    ) -> None:
         self._env = env
         self._links = links
         self._drop = drop
+        self._on_withdrawn = on_withdrawn
         self._timer: Timer | None = None
 
     def frame(self, raw: bytes, ttl_ns: int) -> bytes:
@@ -61,6 +64,7 @@ class ExpiryQueue:
                         self._sweep_later()
                     elif link.withdraw(lane, frame):
                         self._drop(DropReason.EXPIRED)
+                        self._on_withdrawn(link.peer, lane, frame)
 
     def close(self) -> None:
         if self._timer is not None:

@@ -17,6 +17,7 @@ from mesh.base.messages import Abandon, Arrivals, ArrivalsAsk, LinkMessage, Repl
 from mesh.base.wire import decode, encode
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
+from mesh.messaging.routing.link_losses import LinkLosses
 from mesh.messaging.routing.link_on_demand import LinkOnDemand
 from mesh.messaging.routing.loopback import Loopback
 from mesh.messaging.routing.ordering import Numbering
@@ -46,14 +47,15 @@ class Outgoing:
         self, env: Env, identity: Identity, mesh: Mesh, *, dialer: Dialer, neighbours: Mapping[NodeId, EstablishedLink],
         is_present: Callable[[NodeId], bool], dial: Callable[[NodeId], bool],
         deliver: Handler, on_space: Callable[[NodeId], None], drop: Drops, run: int,
-        incarnation_of: Callable[[NodeId], int], on_silent: Callable[[NodeId], None],
+        incarnation_of: Callable[[NodeId], int], on_silent: Callable[[NodeId], None], name_of: Callable[[NodeId], str],
     ) -> None:  # fmt: skip
         self.me = identity.id
         self._links = dialer.links
         self.link_soon = LinkOnDemand(env, dialer, dial)
         self.link_soon.on_ready.add(on_space)
         self._cache = self.link_soon.cache
-        self._expiry = ExpiryQueue(env, self._links, drop)
+        self.losses = LinkLosses(self._links, drop, name_of)
+        self._expiry = ExpiryQueue(env, self._links, drop, self.losses.on_withdrawn)
         self.loopback = Loopback(env, deliver=partial(deliver, self.me), writable=partial(on_space, self.me))
         self.relay = Relay(
             env, identity, mesh, links=neighbours, is_member=is_present, deliver=self._on_opened, expiry=self._expiry,
@@ -100,7 +102,10 @@ class Outgoing:
         if (link := self._links.get(peer)) is not None:
             if peer in self._cache.links and not self._cache.try_use(peer, is_answer=message.__class__ is Reply):
                 return False
-            return link.try_send(lane, self._expiry.frame(encode(message), ttl_ns), urgent)
+            is_queued = link.try_send(lane, self._expiry.frame(encode(message), ttl_ns), urgent)
+            if is_queued and isinstance(message, Send):
+                self.losses.sent[peer, lane] += 1
+            return is_queued
         if peer == self.me:
             return self.loopback.try_send(message)
         return self.relay.send(peer, message, lane, urgent, ttl_ns)
@@ -228,6 +233,8 @@ class Outgoing:
             if is_signed_frame(raw):
                 continue  # a member that lacks it fetches it
             message = decode(peer, raw)
+            if isinstance(message, Send):
+                self.losses.sent[peer, lane] -= 1
             may_relay = is_well and at < TAKEN_OVER_MAX and isinstance(message, (Send, Request, Reply, Abandon))
             is_sent = may_relay and self.try_send(peer, message, lane, ttl_ns=self._expiry.left_ns(raw))
             if not is_sent and isinstance(message, Send):

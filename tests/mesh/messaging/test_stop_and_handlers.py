@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from gossamer import MeshError
+from gossamer import Busy, MeshError, NotReached
 from mesh.core.node import HAND_OVER_S
 from mesh.messaging.calls import handlers
 from sim.world import SimNode, World
@@ -67,9 +67,10 @@ def test_each_handler_finishes_or_is_counted(seed: int, grace: float | None, mon
         assert seconds_to_stop(world, receiver, grace) < min(grace or 0, 3) + 0.5
     assert len(finished) + abandoned(caplog) == 20
     assert bool(warning(caplog)) == (grace != 100)
+    assert ("stop(grace=" in warning(caplog)) == (grace is None)
 
 
-def test_a_grace_waits_neither_for_streams_nor_for_later_messages(world: World, start: Start, caplog) -> None:
+def test_a_grace_does_not_wait_for_streams(world: World, start: Start, caplog) -> None:
     sender, receiver = start(2)
     receiver.node.on_message(lambda message: asyncio.sleep(message.body))
 
@@ -77,17 +78,95 @@ def test_a_grace_waits_neither_for_streams_nor_for_later_messages(world: World, 
     async def endless(request: Any) -> Any:
         yield await asyncio.Event().wait()
 
-    async def send() -> None:
-        await sender.node.send(receiver.name, 2)
-        await asyncio.sleep(1)
-        await sender.node.send(receiver.name, 50)
-        await sender.node.send(receiver.name, 50, durable=True)
-
     world.start_in(sender, quietly(anext(sender.node.stream(receiver.name, "endless"))))
-    world.start_in(sender, send())
+    world.run(sender.node.send(receiver.name, 2))
     world.run_for(0.1)
     assert 1.5 < seconds_to_stop(world, receiver, 100) < 3
-    assert abandoned(caplog) == 3
+    assert abandoned(caplog) == 1
+
+
+@pytest.mark.parametrize(("grace", "handler_s"), [(None, 0), (10, 0), (10, 0.2)])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_stop_under_load_handles_or_reports_each_message(seed: int, grace, handler_s: float, caplog) -> None:
+    sent = []
+    handled = []
+
+    async def handle(message: Any) -> None:
+        if handler_s:
+            await asyncio.sleep(handler_s)
+        handled.append(message)
+
+    async def produce() -> None:
+        while True:
+            sent.append(await sender.node.send(receiver.name, None, priority=("normal", "low", "high")[seed]))
+            await asyncio.sleep(0.003)
+
+    with World(seed) as world:
+        sender, receiver = world.spawn(2)
+        node = receiver.node
+        node.on_message(handle)
+        world.run_for(3)
+        world.latency(0.001, least=0.01)
+        world.start_in(sender, quietly(produce()))
+        world.run_for(0.3)
+        assert seconds_to_stop(world, receiver, grace) < 1
+        world.run_for(3)
+        refused = node.dropped.get("handlers_busy", 0)
+        lost = refused + sender.node.dropped["link_ended"]
+    interrupted = abandoned(caplog) - refused
+    assert 0 <= interrupted <= 2  # those that began during the hand-over
+    assert len(handled) + lost + interrupted == len(sent)
+    assert sum(map(int, re.findall(r"count=(\d+)", caplog.text))) == lost
+    assert sum(map(int, re.findall(r"has dropped (\d+)", caplog.text))) == refused
+
+
+@pytest.mark.parametrize("is_in_flight", [False, True])
+def test_a_sender_warns_if_a_link_breaks_with_a_message_in_it(world, start, is_in_flight: bool, caplog) -> None:
+    sender, receiver = start(2)
+    world.run(sender.node.send(receiver.name, "early"))
+    world.run_for(5)
+    world.partition([sender], [receiver])
+    if is_in_flight:
+        world.run(sender.node.send(receiver.name, "late"))
+    world.run_for(10)
+    assert ("may not have arrived" in caplog.text) == is_in_flight
+
+
+def test_a_grace_refuses_new_requests_but_not_nested_ones(world: World, start: Start, caplog) -> None:
+    caller, server = start(2)
+    node = server.node
+    node.on("inner")(lambda _: 1)
+    caller.node.on("back")(lambda _: caller.node.request(node.id, "inner"))
+
+    @node.on("outer")
+    async def outer(request: Any) -> int:
+        await asyncio.sleep(1)
+        return await node.request(node.id, "inner") + await node.request(caller.name, "back")
+
+    async def call(delay_s: float) -> Any:
+        await asyncio.sleep(delay_s)
+        try:
+            return await caller.node.request(node.id, "outer")
+        except MeshError as error:
+            return type(error)
+
+    calls = [world.start_in(caller, call(number * 0.15)) for number in range(20)]
+    world.run_for(0.5)
+    assert seconds_to_stop(world, server, 100) < 1.5
+    world.run_for(5)
+    assert {call.result() for call in calls} == {2, Busy, NotReached}
+    assert not warning(caplog)
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+def test_a_grace_covers_messages_that_are_on_their_way(world: World, start: Start, is_local: bool) -> None:
+    sender, receiver = start(2)
+    handled = []
+    receiver.node.on_message(lambda message: handled.append(message.body))
+    world.latency(0.001, least=0.05)
+    world.run(send_all((receiver if is_local else sender).node, receiver.name, range(20)))
+    seconds_to_stop(world, receiver, 10)
+    assert handled == [*range(20)]
 
 
 @pytest.mark.parametrize("is_durable", [False, True])

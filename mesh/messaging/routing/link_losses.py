@@ -1,0 +1,75 @@
+"""Reports the plain messages that were in flight when their link ended.
+
+Both ends count the messages of a link. A node that stops sends its count last, so the sender knows how many are lost.
+After any other end, the sender knows only that some may be.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+
+from mesh.base.loggers import escaping_logger
+from mesh.base.messages import Reply, Send
+from mesh.base.wire import decode, encode
+from mesh.messaging.content.drops import Drops
+from mesh.messaging.content.failures import LOST
+from mesh.protocol.reasons import DropReason
+from mesh.transport.base import Lane
+from mesh.transport.codec import decode_value, encode_value
+from mesh.transport.errors import ValueRefused
+from mesh.transport.identity import NodeId
+from mesh.transport.link import EstablishedLink
+
+NOTICE = 0  # the number of a ``Reply`` that counts messages. No request has it, so members of protocol 4 ignore it
+
+log = escaping_logger("gossamer.node")
+
+
+class LinkLosses:
+    """The counts of each peer's present link."""
+
+    def __init__(self, links: Mapping[NodeId, EstablishedLink], drop: Drops, name_of: Callable[[NodeId], str]) -> None:
+        self._links = links
+        self._drop = drop
+        self._name_of = name_of
+        self.sent: defaultdict[tuple[NodeId, Lane], int] = defaultdict(int)  # including those that are still queued
+        self.received: defaultdict[NodeId, int] = defaultdict(int)
+        self._arrived: dict[NodeId, int] = {}  # the final counts of peers that stop
+
+    def on_withdrawn(self, peer: NodeId, lane: Lane, frame: bytes) -> None:
+        """Discount a frame that has expired in its lane."""
+        if isinstance(decode(peer, frame), Send):
+            self.sent[peer, lane] -= 1
+
+    def on_final_count(self, peer: NodeId, body: bytes) -> None:
+        with suppress(ValueRefused):  # no correct member sends that
+            count = decode_value(body)
+            if type(count) is int and count >= 0 and peer in self._links:
+                self._arrived[peer] = count
+
+    def on_lost(self, link: EstablishedLink) -> None:
+        """Report the losses of a closed link. The messages that never left its lanes have been discounted."""
+        peer = link.peer
+        self.received.pop(peer, None)
+        sent = {lane: self.sent.pop((peer, lane), 0) for lane in Lane}
+        arrived = self._arrived.pop(peer, None)
+        if arrived is not None:
+            lost = sum(sent.values()) - arrived
+            if lost > 0:
+                self._drop(DropReason.LINK_ENDED, lost)
+            return
+        is_unconfirmed = any(count > 0 and link.confirmed[lane] < link.sent[lane] for lane, count in sent.items())
+        if is_unconfirmed and link.end_cause != "evicted":  # both ends agree on that, when nothing is under way
+            log.warning(
+                "the link to %r has ended, and this node's last messages on it may not have arrived. "
+                "Send with ack=True or durable=True",
+                self._name_of(peer),
+            )
+
+    def close(self) -> None:
+        """Send the final counts. The node must accept no later message."""
+        for peer, link in self._links.items():
+            link.try_send(Lane.CONTROL, encode(Reply(NOTICE, LOST, encode_value(self.received[peer]))))
+        self.sent.clear()  # the warning of the stop covers these
