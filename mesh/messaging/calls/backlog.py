@@ -12,9 +12,8 @@ from typing import NamedTuple
 
 from mesh.messaging.calls.capacity import Capacity
 from mesh.messaging.calls.turns import Rank
-from mesh.messaging.content.metadata import Envelope, read_about
+from mesh.messaging.content.metadata import read_envelope
 from mesh.transport.base import SECOND
-from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
 MESSAGE_EXTRA = 256  # bytes of memory that a waiting message takes beside its body and metadata
@@ -38,22 +37,13 @@ class Waiting(NamedTuple):
         # These bytes come straight from msgspec's encoder, which allocates up to half as much again.
         return size * 3 // 2 + LOCAL_MESSAGE_EXTRA
 
-    def _envelope(self, sender: NodeId) -> Envelope | None:
-        try:
-            envelope = read_about(self.about).envelope
-        except ValueRefused:
-            return None  # its handling reports that
-        return envelope if envelope is not None and sender.startswith(envelope.sender) else None
-
     def is_urgent(self, sender: NodeId) -> bool:
-        if b"high" not in self.about:  # this spares most messages the decoding
-            return False
-        envelope = self._envelope(sender)
+        envelope = read_envelope(self.about, sender)
         return envelope is not None and envelope.priority == "high"
 
     def has_expired(self, sender: NodeId, now_ns: int) -> bool:
         """Whether it has waited here for longer than its ``ttl``."""
-        envelope = self._envelope(sender)
+        envelope = read_envelope(self.about, sender)
         if envelope is None or envelope.ttl_s is None:
             return False
         return now_ns - self.arrived_ns > envelope.ttl_s * SECOND

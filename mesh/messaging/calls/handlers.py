@@ -331,7 +331,9 @@ class Handlers:
             self._drop(DropReason.ANSWER_LOST)
 
     async def _reply(self, peer: NodeId, reply: Reply, capacity: Capacity) -> None:
-        # The reply counts against the peer's share, so a peer that does not read cannot fill this node's memory.
+        if not self._is_stopping and self._out.is_near(peer) and self._out.try_send(peer, reply):
+            return
+        # A waiting reply counts against the peer's share, so a peer that does not read cannot fill this node's memory.
         size = len(reply.body)
         capacity.held.take(peer, size)
         try:

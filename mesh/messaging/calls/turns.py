@@ -59,6 +59,9 @@ class Turns:
         if line and line[0] < rank:
             return False
         if self._slice_ends is None:
+            if line == [rank] and len(self._lines) == 1:  # the usual case: no other handler shares this turn
+                del self._lines[sender]
+                return True
             self._slice_ends = self._env.mono() + SLICE_NS
         elif self._env.mono() >= self._slice_ends and self._may_read_more(sender):
             return False

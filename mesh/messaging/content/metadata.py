@@ -212,6 +212,22 @@ def read_about(about: bytes) -> Context:
     return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded, via, envelope)
 
 
+class _OnlyEnvelope(msgspec.Struct):
+    sent: Envelope | None = None
+
+
+_only_envelope = msgspec.msgpack.Decoder(_OnlyEnvelope)
+
+
+def read_envelope(about: bytes, sender: NodeId) -> Envelope | None:
+    """Return the envelope of ``sender``, if ``about`` has a valid one. This is much faster than ``read_about``."""
+    try:
+        envelope = _only_envelope.decode(about).sent
+    except (msgspec.MsgspecError, RecursionError, ValueError):
+        return None
+    return envelope if envelope is not None and sender.startswith(envelope.sender) else None
+
+
 def _state_of(text: str) -> str:
     """Return a ``tracestate``, shortened as ``Trace.parse`` describes, or "" if it is not valid in a header."""
     text = text.replace("\t", " ")
