@@ -183,8 +183,7 @@ class Messenger:
                 "ack=True cannot be combined with durable=True: a durable message is acknowledged after this call"
             )
         raw = encode_body(body)
-        context = runtime.delivery.causes.of(cause, key)
-        context = self._stamped(runtime, context, ttl, priority)
+        context = runtime.delivery.causes.of(cause, key, self._envelope(runtime, ttl, priority))
         with self._registry.hooks.calling("send", "", peer, context, cause) as about:
             if ack:
                 await runtime.delivery.direct.deliver(peer, raw, about, ACK_S if ttl is None else ttl, priority)
@@ -196,11 +195,10 @@ class Messenger:
             await runtime.delivery.direct.send(peer, raw, about, ttl, priority)
             return ""
 
-    def _stamped(self, runtime: Runtime, context: Context, ttl: float | None, priority: Priority) -> Context:
-        """Return ``context`` with the sender, the time of sending, the time to live and the priority added."""
+    def _envelope(self, runtime: Runtime, ttl: float | None, priority: Priority) -> Envelope:
         ttl_s = None if ttl is None or ttl == inf else float(ttl)
         now_ms = runtime.env.now() // MILLISECOND
-        return context._with_envelope(Envelope(self.id[:SENDER_BYTES], now_ms, ttl_s, priority))
+        return Envelope(self.id[:SENDER_BYTES], now_ms, ttl_s, priority)
 
     def dead_letters(self) -> builtins.list[DeadLetter]:
         """Durable messages of this node that could not be delivered, the oldest first."""
@@ -407,7 +405,7 @@ class Messenger:
         if runtime.guard is not None:
             runtime.guard.require(MESSAGE)
         context = runtime.delivery.causes.of_topic(cause)
-        context = self._stamped(runtime, context, None, "normal")
+        context = context._with_envelope(self._envelope(runtime, None, "normal"))
         with self._registry.hooks.calling("broadcast", "", None, context, cause) as about:
             await runtime.topics.broadcast(body, about)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Protocol, TypeAlias
 
-from mesh.messaging.content.metadata import NOTHING, Context, Trace, check_key
+from mesh.messaging.content.metadata import NOTHING, Context, Envelope, Trace, check_key
 from mesh.messaging.content.received import Forwarded, handling
 from mesh.messaging.content.spans import ACTIVE, Parent, Sending, Span, Spans
 from mesh.transport.identity import NodeId
@@ -30,14 +30,14 @@ class TraceContexts:
     def __init__(self, rng: Random) -> None:
         self._rng = rng
 
-    def of(self, cause: Cause, key: str = "") -> Context:
+    def of(self, cause: Cause, key: str = "", envelope: Envelope | None = None) -> Context:
         """Return metadata that continues the trace of ``cause``, or of the running handler, or else begins a new trace.
         Raises ``ChainTooLong``, and ``ValueError`` for an invalid key."""
         if cause is None and handling.get() is None and key == "":
-            return Context(Trace.begin(self._rng))
+            return Context(Trace.begin(self._rng), envelope=envelope)
         context = self._context(cause)
         trace = context.trace or Trace.begin(self._rng)
-        return Context(trace, context.on_behalf_of, check_key(key), context.more)
+        return Context(trace, context.on_behalf_of, check_key(key), context.more, envelope=envelope)
 
     def of_topic(self, cause: Cause) -> Context:
         """Like ``of``, but begin no new trace: its 25 bytes would be a large part of a small published message."""
