@@ -1,8 +1,7 @@
 """Limits the handlers or streams that run at once, in number and in bytes.
 
 The program and the mesh's own requests have separate capacities. Otherwise a slow handler of the program would make
-its node look unreachable for tasks, blobs and locks. So do the program's messages and requests, or a backlog would
-lock its sender's requests out.
+its node look unreachable for tasks, blobs and locks.
 """
 
 from __future__ import annotations
@@ -34,6 +33,9 @@ class Capacity:
     def may_start(self, peer: NodeId) -> bool:
         """Whether the numbers allow one more run for ``peer``."""
         return self.count < self._count_max and self._of_peer.get(peer, 0) < self._of_peer_max
+
+    def is_exceeded(self, peer: NodeId) -> bool:
+        return self.count > self._count_max or self._of_peer.get(peer, 0) > self._of_peer_max
 
     def take(self, peer: NodeId, size: int) -> None:
         """Count a run with ``size`` bytes."""

@@ -162,7 +162,7 @@ class Handlers:
         elif self._for_messages.may_start(sender):
             # This overtakes no message: the backlog gets each place as soon as it is free.
             if self._for_messages.held.has_space(sender, size):
-                self._start(self._for_messages, sender, None, partial(self._handle, sender, body, about), size)
+                self._start(self._for_messages, sender, None, partial(self._handle_at_once, sender, body, about), size)
             else:
                 self._overflow.drop(sender)
         else:
@@ -170,6 +170,17 @@ class Handlers:
             message = Waiting(self._serial, self._env.mono(), body, about, self._tasks.variables_of(sender))
             if not self._backlog.try_add(sender, message):
                 self._overflow.drop(sender)
+
+    async def _handle_at_once(self, sender: NodeId, body: bytes, about: bytes) -> None:
+        """Handle a message that has not waited. It also takes the place of a request, whose callers rely on ``Busy``.
+
+        Those from the backlog do not, or they would lock their sender's requests out for as long as it lasts.
+        """
+        self._for_requests.take(sender, 0)
+        try:
+            await self._handle(sender, body, about)
+        finally:
+            self._for_requests.release(sender, 0)
 
     def _start_waiting(self) -> None:
         """Start the queued messages for which there is capacity."""
@@ -434,7 +445,7 @@ class Handlers:
         self, peer: NodeId, message: RequestMessage, handler: Handler | None, context: Context, capacity: Capacity
     ) -> None:
         """Answer a request without an idempotency key. Its caller can cancel this."""
-        reply = await self._run_request(peer, message, handler, context)
+        reply = await self._run_request(peer, message, handler, context, capacity)
         if reply is None:
             self._drop(DropReason.HANDLER_TIMEOUT)  # the caller has timed out too, and needs no reply
         else:
@@ -452,7 +463,7 @@ class Handlers:
         """Run a request with an idempotency key to its end, and answer all repeats that wait for it by then."""
         reply: Reply | None = None
         try:
-            reply = await self._run_request(peer, message, handler, context)
+            reply = await self._run_request(peer, message, handler, context, capacity)
             if reply is not None and not reply.error:
                 reply = await self._store_reply(slot, reply)
             elif reply is not None and reply.error == DECLINED:
@@ -474,13 +485,15 @@ class Handlers:
         return Reply(reply.number, DISK, encode_value(shortened(words)))
 
     async def _run_request(
-        self, peer: NodeId, message: RequestMessage, handler: Handler | None, context: Context
-    ) -> Reply | None:  # fmt: skip
+        self, peer: NodeId, message: RequestMessage, handler: Handler | None, context: Context, capacity: Capacity
+    ) -> Reply | None:
         """Run ``handler`` and return its reply. Without a handler, this is a message that wants an acknowledgement.
 
         Returns None if the caller's timeout has passed. That timeout does not apply with an idempotency key.
         """
         number = message.number
+        if capacity.is_exceeded(peer):  # messages that arrived just before it have begun meanwhile
+            return Reply(number, BUSY, NONE)
         budget = message.budget_ms / 1000
         loop = asyncio.get_running_loop()
         deadline = loop.time() + budget

@@ -129,6 +129,10 @@ def test_a_full_backlog_leaves_requests_their_places_and_bytes(world: World, sta
     receiver.node.on_message(lambda message: asyncio.sleep(60 if message.body else 0))
     receiver.node.on("ask")(lambda request: request.body)
     world.run(send_all(sender.node, receiver.name, [body] * 20))
+    with pytest.raises(Busy):
+        world.run(sender.node.request(receiver.name, "ask", body))
+    world.run_for(61)  # all running handlers now come from the backlog
+    world.run(send_all(sender.node, receiver.name, [body] * 20))
     assert world.run(sender.node.request(receiver.name, "ask", body)) == body
     world.run(sender.node.send(receiver.name, None, ack=True))
     assert receiver.node.dropped["handlers_busy"]
