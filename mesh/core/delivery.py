@@ -191,19 +191,14 @@ class Delivery:
         """Wait for the handlers that would have begun by now, had the node not given its event loop turns."""
         await self._wait_while([self.handlers.deferred()], timeout_s)
 
-    async def drain_handlers(self, timeout_s: float, *, is_last: bool) -> None:
-        """Wait for the messages and requests that are here now, and refuse new requests, which can be retried.
-
-        A message that is refused is lost. So only the last wait refuses messages, since none would wait for those.
-        """
-        self._intake.refuses_requests = True
-        self._intake.refuses_messages = is_last
-        if await self._wait_while([self.handlers.admitted(), self.inbox.admitted()], timeout_s):
+    async def drain_handlers(self, admitted: list[Callable[[], bool]], timeout_s: float) -> None:
+        """Wait for the ``admitted`` messages and requests, and refuse new requests meanwhile."""
+        self._intake.is_closed = True
+        if await self._wait_while(admitted, timeout_s):
             self._advice = "they arrived too late for its grace period"
         else:
             self._advice = "they need a longer grace period"
-        self._intake.refuses_requests = is_last
-        self._intake.refuses_messages = False  # a hand-over may follow, in which most handlers can finish
+        self._intake.is_closed = False  # the block of a lock may still wait for a request
 
     async def _wait_while(self, checks: list[Callable[[], bool]], timeout_s: float) -> bool:
         """Return True once no check finds unfinished work, or False after ``timeout_s``."""

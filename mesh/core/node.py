@@ -427,9 +427,9 @@ class CoreNode(SharedState, Messenger, Membership):
         Running steps of tasks and blocks of locks first get ``grace`` seconds to finish (default: ``config.grace_s``,
         10). Then tasks, blobs and quota rights are handed over to the members that stay.
 
-        Only if you pass ``grace`` does it also apply to the handlers of messages and requests. New requests then get
-        ``Busy`` once the steps have finished. Remaining handlers and all streams are cancelled, and a warning counts
-        them. A node without a data directory waits for online members to handle its durable messages.
+        Only if you pass ``grace`` does it also apply to the messages and requests that were sent before this call.
+        While it waits for those, new requests get ``Busy``. Other handlers and all streams are cancelled, and a warning
+        counts them. A node without a data directory waits for online members to handle its durable messages.
 
         Everyone who calls this waits until that is done; repeated calls are safe. A handler of the node may call it,
         and continues afterwards: its caller gets ``AnswerLost``, and a durable message counts as handled. A start that
@@ -482,17 +482,16 @@ class CoreNode(SharedState, Messenger, Membership):
         grace_ends = self._context.clock() + grace_s
         limit_s = grace_s + HAND_OVER_S
         busy = [extension for extension in reversed(self._extensions.values()) if not extension.is_idle]
-        await asyncio.gather(*(_run_phase(extension, extension.drain, grace_s, limit_s) for extension in busy))
+        drained = asyncio.gather(*(_run_phase(extension, extension.drain, grace_s, limit_s) for extension in busy))
         if awaits_handlers:
-            await self._runtime.wait_for_arrivals(grace_ends - self._context.clock())
-            await delivery.drain_handlers(grace_ends - self._context.clock(), is_last=False)
+            admitted, _ = await asyncio.gather(self._runtime.admitted(grace_s), drained)
+            await delivery.drain_handlers(admitted, grace_ends - self._context.clock())
         else:
+            await drained
             # A handler may be a long poll, which would delay every stop by the whole period.
             await delivery.begin_deferred_handlers(grace_ends - self._context.clock())
         for extension in [*self._extensions.values()]:
             await extension._after_drain(grace_ends - self._context.clock())
-        if awaits_handlers:
-            await delivery.drain_handlers(grace_ends - self._context.clock(), is_last=True)
         await delivery.drain_outbox(patience_s=grace_s, timeout_s=max(grace_s, HAND_OVER_S))
         deadline = self._context.clock() + HAND_OVER_S
         if self._context.joining.awaits("writes") and any(map(_has_data, self._extensions.values())):

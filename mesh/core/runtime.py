@@ -430,9 +430,10 @@ class Runtime:
         """Announce that the node listens at ``addresses``. Call this again when they change."""
         self.feed(do.Started(for_others(addresses)))
 
-    async def wait_for_arrivals(self, timeout_s: float) -> None:
-        """Wait for the messages and requests that are already in the network on their way here."""
+    async def admitted(self, timeout_s: float) -> list[Callable[[], bool]]:
+        """Return checks for whether the messages and requests that are here, or on their way, are unfinished."""
         await self._drain.arrivals(timeout_s)
+        return [self.delivery.handlers.admitted(), self.delivery.inbox.admitted()]
 
     async def close(self, *, leave: bool = True) -> None:
         """Write everything to disk, notify the members, and close the links.

@@ -156,7 +156,7 @@ class Handlers:
             self._drop(DropReason.DENIED)
         elif not self._registry.on_message:
             self._drop(DropReason.NO_HANDLER)
-        elif self._is_stopping or (self._intake.refuses_messages and not self._intake.is_needed(sender, "", about)):
+        elif self._is_stopping:
             self.unhandled += 1
             self._overflow.drop(sender)
         elif self._for_messages.may_start(sender):
@@ -234,7 +234,7 @@ class Handlers:
         elif (
             self._is_full(capacity, peer, size)
             or (slot is not None and self._answers.fault is not None)
-            or (self._intake.refuses_requests and not self._intake.is_needed(peer, message.name, message.about))
+            or self._intake.refuses(peer, message.name, message.about)
         ):
             self._refuse(peer, Reply(number, BUSY, NONE))
         elif slot is None:

@@ -9,19 +9,18 @@ from mesh.transport.identity import NodeId
 
 
 class Intake:
-    """The stop sets the two flags. They do not apply to what ``is_needed``."""
+    """Shared by requests and streams, whose callers can try another node. A refused message would be lost."""
 
     def __init__(self, me: NodeId, registry: Registry) -> None:
         self._me = me
         self._registry = registry
-        self.refuses_requests = False  # and streams
-        self.refuses_messages = False
+        self.is_closed = False
 
-    def is_needed(self, sender: NodeId, name: str, about: bytes) -> bool:
-        """Whether running work may wait for this call: it is the mesh's own, or this node has caused it."""
-        if sender == self._me or name in self._registry.hooks.own:
-            return True
-        try:
-            return self._me in read_about(about).on_behalf_of
-        except ValueRefused:
+    def refuses(self, sender: NodeId, name: str, about: bytes) -> bool:
+        """Running work may wait for the mesh's own calls, and for those that this node has caused, so they pass."""
+        if not self.is_closed or sender == self._me or name in self._registry.hooks.own:
             return False
+        try:
+            return self._me not in read_about(about).on_behalf_of
+        except ValueRefused:
+            return True

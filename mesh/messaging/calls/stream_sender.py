@@ -213,9 +213,7 @@ class StreamSenders:
         """Whether the node's stop rules out this stream. One without a name is the body of its own request."""
         if self._is_stopping:
             return True
-        if not message.name or not self._intake.refuses_requests:
-            return False
-        return not self._intake.is_needed(peer, message.name, message.about)
+        return bool(message.name) and self._intake.refuses(peer, message.name, message.about)
 
     def _take_handler(self, peer: NodeId, message: StreamOpen) -> Handler | None:
         """Return the named handler. Without a name, remove and return the body that was offered to ``peer``."""

@@ -70,7 +70,7 @@ def test_each_handler_finishes_or_is_counted(seed: int, grace: float | None, mon
     assert ("stop(grace=" in warning(caplog)) == (grace is None)
 
 
-def test_a_grace_does_not_wait_for_streams(world: World, start: Start, caplog) -> None:
+def test_a_grace_waits_neither_for_streams_nor_for_later_messages(world: World, start: Start, caplog) -> None:
     sender, receiver = start(2)
     receiver.node.on_message(lambda message: asyncio.sleep(message.body))
 
@@ -78,11 +78,17 @@ def test_a_grace_does_not_wait_for_streams(world: World, start: Start, caplog) -
     async def endless(request: Any) -> Any:
         yield await asyncio.Event().wait()
 
+    async def send() -> None:
+        await sender.node.send(receiver.name, 2)
+        await asyncio.sleep(1)
+        await sender.node.send(receiver.name, 50)
+        await sender.node.send(receiver.name, 50, durable=True)
+
     world.start_in(sender, quietly(anext(sender.node.stream(receiver.name, "endless"))))
-    world.run(sender.node.send(receiver.name, 2))
+    world.start_in(sender, send())
     world.run_for(0.1)
     assert 1.5 < seconds_to_stop(world, receiver, 100) < 3
-    assert abandoned(caplog) == 1
+    assert abandoned(caplog) == 3
 
 
 @pytest.mark.parametrize(("grace", "handler_s"), [(None, 0), (10, 0), (10, 0.2)])
@@ -109,12 +115,13 @@ def test_a_stop_under_load_handles_or_reports_each_message(seed: int, grace, han
         world.latency(0.001, least=0.01)
         world.start_in(sender, quietly(produce()))
         world.run_for(0.3)
+        sent_before_stop = len(sent)
         assert seconds_to_stop(world, receiver, grace) < 1
         world.run_for(3)
         refused = node.dropped.get("handlers_busy", 0)
         lost = refused + sender.node.dropped["link_ended"]
     interrupted = abandoned(caplog) - refused
-    assert 0 <= interrupted <= 2  # those that began during the hand-over
+    assert grace is None or len(handled) >= sent_before_stop
     assert len(handled) + lost + interrupted == len(sent)
     assert sum(map(int, re.findall(r"count=(\d+)", caplog.text))) == lost
     assert sum(map(int, re.findall(r"has dropped (\d+)", caplog.text))) == refused
