@@ -15,6 +15,9 @@ class DerivedIndex(Protocol):
     def invalidate(self, id: str | None) -> None:
         """The record ``id`` may have changed. None stands for all."""
 
+    def invalidate_all(self, ids: Sequence[str]) -> None:
+        """These records may have changed."""
+
 
 class Stale:
     """The state that is derived from a document, and that its changes make out of date."""

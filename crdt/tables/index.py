@@ -91,6 +91,15 @@ class Index:
         if self.on_behind is not None and (id is None or len(self._stale) == STEP_RECORDS):
             self.on_behind()
 
+    def invalidate_all(self, ids: Sequence[str]) -> None:
+        """Note that these records may have changed."""
+        if self._database is None:
+            return
+        before = len(self._stale)
+        self._stale.update(dict.fromkeys(ids))
+        if self.on_behind is not None and before < STEP_RECORDS <= len(self._stale):
+            self.on_behind()
+
     def follow(self, doc: DocumentWriter, former: DocumentWriter) -> None:
         """Note what differs in ``doc``, which has replaced the document ``former``."""
         with self._lock:
@@ -121,10 +130,11 @@ class Index:
         return self._database is None or not self._fields.keys() <= set(self._database.totals.fields)
 
     def keep_up(self, doc: DocumentWriter) -> None:
-        """Take a step after a local write, if too many ids are waiting."""
+        """Take steps after a local write, while too many ids are waiting."""
         if len(self._stale) > STALE_MAX and doc._transaction is None and self._lock.acquire(blocking=False):
             try:
-                self.step(doc)
+                while len(self._stale) > STALE_MAX:
+                    self.step(doc)
             finally:
                 self._lock.release()
 

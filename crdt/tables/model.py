@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Hashable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -54,6 +55,9 @@ class PlainModel(Hashable, Protocol):
     def record(self, plain: Value) -> Any:
         """An object with the fields as attributes. Raises ``InvalidValue`` if ``plain`` does not fit."""
 
+    def records(self, plains: list[Value]) -> list[Any] | None:
+        """Like ``record`` for each, but quicker. None means that the caller must convert them one by one."""
+
     def normalised(self, plain: Value) -> Value:
         """A stored record as this model would write it: with its defaults, and without the fields of other versions."""
 
@@ -82,9 +86,9 @@ class Model:
         is_nested = any(part.fields for form in self.forms.values() for part in form.below())
         self._needs_fitting = shapes.has_items or is_particular
         self._needs_walk = shapes.has_items or is_nested
-        # ``record`` passes a flat record directly to msgspec. It needs no copy, since scalars are immutable. And the
-        # second attempt after an error is harmless, since the class has no code of its own.
-        has_only_scalars = all(without_none(form).cls in FLAT_CLASSES for form in self.forms.values())
+        # A flat record goes directly to msgspec. It needs no copy, since scalars are immutable and lists are built
+        # anew. And the second attempt after an error is harmless, since the class has no code of its own.
+        has_only_scalars = all(map(_has_only_scalars, self.forms.values()))
         is_plain = root.kind == "structure" and not hasattr(self.cls, "__post_init__") and not is_particular
         self._is_flat = has_only_scalars and is_plain and root.is_native
 
@@ -116,6 +120,17 @@ class Model:
         # Fields that are unchanged keep their sources.
         return {key: plain[key] if repr(plain.get(key, ...)) == repr(new) else new for key, new in normalised.items()}
 
+    def checked_all(self, records: list[Any]) -> list[Value] | None:
+        """Like ``checked`` for each, but quicker. None means that the caller must check them one by one."""
+        if not self._is_flat or set(map(type, records)) != {self.cls}:
+            return None
+        try:
+            plains: list[Value] = unchecked_plain(records)
+        except Exception:  # noqa: BLE001 - ``checked`` has the better error
+            return None
+        has_all_fields = set(map(len, plains)) == {len(self.shape.fields)}
+        return plains if has_all_fields and _is_equal(self.records(plains), records) else None
+
     def checked_as(self, id: str, record: Any, sources: Sources | None = None) -> Value:
         """Like ``checked``, for the record with this id."""
         check_key(id)
@@ -139,6 +154,12 @@ class Model:
             return self._converter.convert(plain)
         except Exception as error:
             raise _invalid_value(error) from error
+
+    def records(self, plains: list[Value]) -> list[Any] | None:
+        if self._is_flat and set(map(type, plains)) == {dict}:
+            with suppress(msgspec.ValidationError):
+                return msgspec.convert(plains, list[self.root.annotation])  # type: ignore[name-defined]
+        return None
 
     def normalised(self, plain: Value) -> Value:
         try:
@@ -216,6 +237,14 @@ class Model:
         if type(value) is form.cls or any(part.kind in ("any", "unknown") for part in form.below()):
             return value
         return _built(form, name, value)
+
+
+def _has_only_scalars(form: Form) -> bool:
+    """Whether it is a scalar, or a list of scalars. Each may be optional."""
+    form = without_none(form)
+    if form.kind == "list" and form.cls is list:
+        form = without_none(form.parts[0])
+    return form.cls in FLAT_CLASSES
 
 
 def _built(form: Form, name: str, value: Any) -> Any:

@@ -38,6 +38,9 @@ class OutlinedModel:
         except KeyError as lacking:
             raise InvalidValue(f"only the model knows the default of {lacking}") from None
 
+    def records(self, plains: list[Value]) -> list[Any] | None:
+        return None
+
     def normalised(self, plain: Value) -> Value:
         return self._defaults | known_fields(self.shape, plain) if type(plain) is dict else plain
 

@@ -14,7 +14,7 @@ from crdt.core.value import Value, canonical, check_key
 from crdt.engine.writer import DocumentWriter
 from crdt.tables.authors import FieldAuthor, authors_of
 from crdt.tables.edits import EditOrigin
-from crdt.tables.flat import create_flat, packed_fields, plain_record
+from crdt.tables.flat import are_rows, create_rows, delete_rows, plain_record
 from crdt.tables.index import Index, index_of
 from crdt.tables.model import PlainModel
 from crdt.tables.reading import ABSENT, StoredRecord
@@ -59,12 +59,22 @@ class Rows:
 
     def put(self, id: str, plain: Value) -> None:
         """Make the record equal to ``plain``."""
-        check_key(id)
-        if not (self._model.shape.is_flat and create_flat(self.doc, self.key, id, plain)):
-            self._put(id, plain)
-        index: Any
-        for index in self.doc.stale.indexes.get(self.key, {}).values():
-            index.keep_up(self.doc)
+        self._store([check_key(id)], [plain])
+
+    def _store(self, ids: list[str], plains: list[Value]) -> None:
+        """Write the records in their order. New ones that follow each other may share a change."""
+        done = 0
+        step = len(ids)
+        while done < len(ids):
+            part = slice(done, done + step)
+            created = create_rows(self.doc, self.key, self._model.shape, ids[part], plains[part])
+            if not created:
+                self._put(ids[done], plains[done])
+            done += created or 1
+            step = 2 * created or 1  # so that records which exist are not examined again for each earlier one
+            index: Any
+            for index in self.doc.stale.indexes.get(self.key, {}).values():
+                index.keep_up(self.doc)
 
     def _put(self, id: str, plain: Value) -> None:
         stored = StoredRecord(self.doc, self.key, id)
@@ -78,28 +88,38 @@ class Rows:
             write_lacking(StoredRecord(self.doc, self.key, id), self._model.shape, plain)
 
     def add(self, plain: Value) -> str:
-        """Store a record under a new id, and return the id. It is a timestamp, and a hash of the write's dot.
+        """Store a record under a new id, and return the id."""
+        id = self.new_id()
+        self.put(id, plain)
+        return id
+
+    def new_id(self) -> str:
+        """Return a timestamp, and a hash of the dot of the next write.
 
         The timestamp only sorts the ids. It can repeat after a restart with a wrong clock, whereas a dot never does.
         """
         dot = f"{self.doc.actor}:{self.doc.upcoming}"
         suffix = hashlib.blake2b(dot.encode(), digest_size=4).digest()
-        id = base64.b32hexencode(self.doc.hlc.tick().to_bytes(8) + suffix).decode().rstrip("=").lower()
-        self.put(id, plain)
-        return id
+        return base64.b32hexencode(self.doc.hlc.tick().to_bytes(8) + suffix).decode().rstrip("=").lower()
 
     def update(self, plains: Mapping[str, Value]) -> None:
-        """Store each as one change, after all have passed ``try_out``."""
+        """Store each atomically, after all have passed ``try_out``."""
+        ids = [*map(check_key, plains)]
+        values = [*plains.values()]
         with self.doc.bulk():
-            for id, plain in plains.items():
-                self.try_out(id, plain)
-            for id, plain in plains.items():
-                self.put(id, plain)
+            if not self.are_rows(values):
+                for id, plain in plains.items():
+                    self.try_out(id, plain)
+            self._store(ids, values)
+
+    def are_rows(self, plains: list[Value]) -> bool:
+        """Whether all can be written as rows. They would then pass ``try_out``."""
+        return are_rows(self._model.shape, plains)
 
     def try_out(self, id: str, plain: Value) -> None:
         """Raise the error that storing this record would raise for its size. It writes only to a temporary document."""
         check_key(id)
-        if self._model.shape.is_flat and packed_fields(plain) is not None:
+        if self.are_rows([plain]):
             return
         try:
             if len(canonical(plain)) > SMALL_RECORD_BYTES:
@@ -139,8 +159,9 @@ class Rows:
 
     def delete(self, id: str) -> None:
         """Delete a record. Raises ``KeyError`` if it is absent."""
-        self.existing(id)
-        delete_record(self.doc, self.key, id)
+        if not delete_rows(self.doc, self.key, [id]):
+            self.existing(id)
+            delete_record(self.doc, self.key, id)
 
     def _keep_fit(self, id: str, before: Value, after: Value) -> None:
         """Reject a write that is invalid only together with what others wrote, since queries would skip the record."""

@@ -14,6 +14,7 @@ from crdt.engine.writer import DocumentWriter
 from crdt.tables.change import FieldChange, PlainChange, RecordChange, field_changes, record_change
 from crdt.tables.change import Record as Record
 from crdt.tables.edits import EditOrigin
+from crdt.tables.flat import READ_TOGETHER, plain_records
 from crdt.tables.index import Index
 from crdt.tables.model import Sources, model_of
 from crdt.tables.query import ALL, total
@@ -111,7 +112,13 @@ class Table(Mapping[str, Record], Generic[Record]):
         Raises ``InvalidValue`` for values that cannot be compared, such as datetimes with and without a time zone.
         """
         query = self._model.query(where, order, limit, offset)
-        return {id: self[id] for id in self._index().select(self._doc, query)}
+        ids = self._index().select(self._doc, query)
+        result: dict[str, Record] = {}
+        for at in range(0, len(ids), READ_TOGETHER):
+            part = ids[at : at + READ_TOGETHER]
+            plains = plain_records(self._doc, self._key, part)
+            result.update(zip(part, self._model.records(plains) or map(self._record, part, plains), strict=True))
+        return result
 
     def count(self, where: Mapping[str, Any] | None = None) -> int:
         """Return the number of records that ``select(where)`` would return."""
@@ -185,11 +192,13 @@ class Table(Mapping[str, Record], Generic[Record]):
         return Edit(self, id)
 
     def update(self, records: Mapping[str, Record] | Iterable[tuple[str, Record]]) -> None:
-        """Store any number of records, each as one change. All are checked before the first is written.
+        """Store any number of records. All are checked before the first is written, and each is written atomically.
 
         A node does nothing else until this returns. On a server, store a few thousand records in each call.
         """
-        self._rows.update({id: self._model.checked_as(id, record) for id, record in dict(records).items()})
+        given = dict(records)
+        plains = self._model.checked_all([*given.values()]) or map(self._model.checked_as, given, given.values())
+        self._rows.update(dict(zip(given, plains, strict=True)))
 
     def defaults(self, records: Mapping[str, Record]) -> None:
         """Declare initial records. Each is there once, loses to every write, and stays deleted once it is deleted."""
