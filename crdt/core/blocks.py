@@ -1,13 +1,14 @@
 """Stores the entries of a large map in sorted, compressed blocks that are named by their hashes.
 
-    block    [keys, flags, zlib(bodies)], with one byte of flags and one body for each key
-    body     [actors, [[type, content], …]]: the objects under one key as in a snapshot, with ranks into these actors
+    block    [keys, flags, zlib(bodies), format], with one byte of flags and one body (``rows``) for each key
 
 A body names its own actors, so its bytes depend on nothing around it, and a block is rewritten without decoding them.
 The keys are not compressed, since most look-ups of a new key only need to learn that it is absent.
 
 The hash of a key decides whether a block begins there. So replicas with the same entries have the same blocks, in
 whatever steps they got there, and need to exchange only those that differ. Other boundaries are valid too.
+
+Blocks of format 5 lack their number, rows and the flag ``NULL``. Their entries are converted as they are read.
 
 Source  content-defined chunking, Muthitacharoen et al. 2001 (LBFS), applied to sorted keys as in Noms' prolly trees.
 """
@@ -17,20 +18,20 @@ from __future__ import annotations
 import hashlib
 import zlib
 from array import array
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from heapq import merge
-from itertools import accumulate, groupby
-from operator import attrgetter
+from itertools import accumulate, chain, compress, islice, pairwise
+from operator import attrgetter, itemgetter, lt
 from sys import getsizeof
-from typing import Annotated, NamedTuple, TypeAlias
+from typing import Annotated, Literal, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Meta
 
 from crdt.core.errors import InvalidBytes
+from crdt.core.rows import as_general, as_row, is_null
 
 # The average number of entries in a block. An edit rewrites its whole block, which costs about 4 KB on disk and on a
 # link, and 0.5 ms during log compaction.
@@ -40,15 +41,21 @@ BLOCK_BYTES = 128 << 10  # of bodies; a block ends when it reaches this size
 # from a decompression bomb.
 COMPRESSED_BYTES_MAX = 4 << 20
 DIGEST_BYTES = 16
+CHANGES_TOGETHER = 1024  # that ``rewrite`` sorts in one call, which blocks all other threads
 CACHED_MIN = 2  # blocks that a cache keeps even above its limit, enough for a record and its mark
 ITEM_BYTES = 200  # what a block in a cache takes in memory besides its parts
 SEPARATOR = "\ud800"  # between the keys in a cache. No key has it, since UTF-8 cannot encode a lone surrogate
 
 LIVE = 1  # the flag of an entry that has a visible value
 NOTABLE = 2  # it has garbage, a conflict or a bounded counter. Searches for those skip all other entries
+NULL = 4  # it is a register whose one write is None. So a table skips the tombstones of its records
+
+Format: TypeAlias = Literal[5, 6]
+FORMAT: Format = 6
 
 Read: TypeAlias = Callable[[bytes], bytes]  # returns the block with this digest
 Write: TypeAlias = Callable[[bytes, bytes], None]  # receives the digest and the bytes of a new block
+_Entry: TypeAlias = tuple[bytes, str, int, bytes]  # the fields of a ``BlockEntry``, which takes longer to make
 _Count: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 32)]
 
 position_of: Callable[[str], bytes] = msgspec.msgpack.Encoder().encode
@@ -60,6 +67,7 @@ class Block(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     ``first`` and ``last`` are the positions (``position_of``) of its first and last key. It has ``count`` entries, of
     which ``live`` have the flag ``LIVE``. ``is_notable`` is true if any has ``NOTABLE``. ``size`` is in bytes.
+    Release 0.5 ignores ``format``, and leaves it out.
     """
 
     first: bytes
@@ -69,6 +77,7 @@ class Block(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_notable: bool
     size: _Count
     digest: Annotated[bytes, Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
+    format: Format = 5
 
 
 class BlockEntry(NamedTuple):
@@ -86,9 +95,16 @@ class Contents(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=
     keys: list[str]
     flags: bytes
     compressed: bytes
+    format: Format = 5
 
-    def entries(self) -> Iterator[BlockEntry]:
-        return map(BlockEntry, map(position_of, self.keys), self.keys, self.flags, _bodies_in(self.compressed))
+    def entries(self) -> list[_Entry]:
+        """Return the entries in the present format."""
+        flags: Iterable[int] = self.flags
+        bodies = _bodies_in(self.compressed)
+        if self.format != FORMAT:
+            flags = [flag & ~NULL | NULL * is_null(body) for flag, body in zip(flags, bodies, strict=True)]
+            bodies = [*map(as_row, bodies)]
+        return [*zip(map(position_of, self.keys), self.keys, flags, bodies, strict=True)]
 
 
 def _bodies_in(compressed: bytes) -> list[bytes]:
@@ -104,35 +120,46 @@ def index_at(blocks: Sequence[Block], position: bytes) -> int:
 
 def entries_in(blocks: Iterable[Block], read: Read) -> Iterator[BlockEntry]:
     for block in blocks:
-        yield from _decode_contents(read(block.digest)).entries()
+        yield from decode_entries(read(block.digest))
 
 
 def decode_entries(raw: bytes) -> list[BlockEntry]:
-    return list(_decode_contents(raw).entries())
+    return [*map(BlockEntry._make, _decode_contents(raw).entries())]
 
 
-def encode_entries(entries: Sequence[BlockEntry]) -> bytes:
+def encode_entries(entries: Sequence[_Entry], format: Format = FORMAT) -> bytes:
     """Return the block with these sorted entries."""
     _, keys, flags, bodies = zip(*entries, strict=True) if entries else ((), (), (), ())
+    if format != FORMAT:
+        flags = tuple(flag & ~NULL for flag in flags)
+        bodies = tuple(map(as_general, bodies))
     packed = _encode(bodies)
     compressed = zlib.compress(packed, 1 if len(packed) <= COMPRESSED_BYTES_MAX else 0)
-    return _encode((keys, bytes(flags), compressed))
+    return _encode((keys, bytes(flags), compressed, format) if format == FORMAT else (keys, bytes(flags), compressed))
 
 
-def checked_entries(block: Block, raw: bytes) -> list[BlockEntry]:
-    """Return the entries of a peer's block. Raises ``InvalidBytes`` unless ``raw`` is valid and matches ``block``."""
+def converted(raw: bytes, format: Format) -> tuple[Block, bytes]:
+    """Return a checked block in this format, with its description."""
+    entries = _decode_contents(raw).entries()
+    return _encoded(entries, format)
+
+
+def checked_contents(block: Block, raw: bytes) -> tuple[list[str], bytes, list[bytes]]:
+    """Return the keys, flags and bodies of a peer's block as they are stored.
+
+    Raises ``InvalidBytes`` unless ``raw`` is a block, and matches ``block``.
+    """
     try:
         contents = _decode_contents(raw)
         bodies = _bodies_in(contents.compressed)
     except (msgspec.MsgspecError, zlib.error, ValueError) as error:
         raise InvalidBytes(f"bytes that are no block: {error}") from None
     positions = [*map(position_of, contents.keys)]
-    if not len(positions) == len(contents.flags) == len(bodies) > 0 or positions != sorted(set(positions)):
+    if not len(positions) == len(contents.flags) == len(bodies) > 0 or not all(map(lt, positions, positions[1:])):
         raise InvalidBytes("a block whose keys are in disorder")
-    entries = [*map(BlockEntry, positions, contents.keys, contents.flags, bodies)]
-    if _describe(entries, contents.flags, raw) != block:
+    if _describe(positions[0], positions[-1], contents.flags, raw, contents.format) != block:
         raise InvalidBytes("a block that is not the one that was announced")
-    return entries
+    return contents.keys, contents.flags, bodies
 
 
 def unshared(blocks: Iterable[Block], others: Iterable[Block]) -> list[Block]:
@@ -160,26 +187,43 @@ def side_by_side(ours: Iterator[BlockEntry], theirs: Iterator[BlockEntry]) -> It
 
 
 def rewrite(
-    blocks: Sequence[Block], changes: Iterable[BlockEntry], read: Read, write: Write, scale: int = 1
+    blocks: Sequence[Block], changes: Iterable[_Entry], read: Read, write: Write, scale: int = 1
 ) -> list[Block]:
     """Return ``blocks`` with the sorted ``changes`` in place of their entries. Other blocks are not read.
 
     A map with small entries has ``scale`` times as many in a block.
     """
     cutter = _Cutter(read, write, BLOCK_ENTRIES * scale)
-    done = 0
-    for index, group in groupby(changes, lambda change: index_at(blocks, change.position)):
-        cutter.keep(blocks[done:index])
-        done = index + 1
-        # The merge is stable, so a change comes before the entry that it replaces.
-        previous = b""
-        for entry in merge(group, entries_in(blocks[index:done], read), key=attrgetter("position")):
-            if entry.body and entry.position != previous:
-                cutter.add(entry)
-            previous = entry.position
+    done = 0  # the number of blocks that were kept or opened
+    rest: list[_Entry] = []  # the entries of the open block that lie behind the changes so far
+    for index, group in _grouped(blocks, iter(changes)):
+        if index >= done:
+            cutter.extend(rest)
+            cutter.keep(blocks[done:index])
+            done = index + 1
+            rest = _decode_contents(read(blocks[index].digest)).entries() if blocks else []
+        passed = bisect_right(rest, _position(group[-1]), key=_position)
+        merged = group
+        if passed:
+            merged = sorted({_position(entry): entry for entry in chain(rest[:passed], group)}.values())
+            del rest[:passed]
+        cutter.extend([*filter(_body, merged)])
+    cutter.extend(rest)
     cutter.keep(blocks[done:])
     cutter.cut()
     return cutter.blocks
+
+
+def _grouped(blocks: Sequence[Block], changes: Iterator[_Entry]) -> Iterator[tuple[int, list[_Entry]]]:
+    """Yield the changes in groups, each with the index of its block. A block may have several groups."""
+    while some := list(islice(changes, CHANGES_TOGETHER)):
+        start = 0
+        while start < len(some):
+            index = index_at(blocks, _position(some[start]))
+            is_last = index + 1 >= len(blocks)
+            end = len(some) if is_last else bisect_left(some, blocks[index + 1].first, start, key=_position)
+            yield index, some[start:end]
+            start = end
 
 
 class _Cutter:
@@ -190,7 +234,7 @@ class _Cutter:
         self.blocks: list[Block] = []
         self._read = read
         self._write = write
-        self._entries: list[BlockEntry] = []  # of the current block
+        self._entries: list[_Entry] = []  # of the current block
         self._size = 0  # of their bodies
 
     def keep(self, unchanged: Sequence[Block]) -> None:
@@ -198,34 +242,56 @@ class _Cutter:
             self.cut()
             self.blocks += unchanged
 
-    def add(self, entry: BlockEntry) -> None:
-        is_boundary = zlib.crc32(entry.position) % self._average_count == 0
-        if not is_boundary and not self._entries and self.blocks:
+    def extend(self, entries: list[_Entry]) -> None:
+        hashes = map(zlib.crc32, map(_position, entries))
+        starts = [at for at, hashed in enumerate(hashes) if not hashed % self._average_count]
+        if entries and starts[:1] != [0] and not self._entries and self.blocks:
             # The key that began this block was deleted, so the block before it continues.
-            self._entries = list(entries_in([self.blocks.pop()], self._read))
-            self._size = sum(len(earlier.body) for earlier in self._entries)
-        if is_boundary or self._size >= BLOCK_BYTES:
+            self._entries = _decode_contents(self._read(self.blocks.pop().digest)).entries()
+            self._size = _size_of_bodies(self._entries)
+        self._continue(entries[: starts[0]] if starts else entries)
+        for start, end in pairwise([*starts, len(entries)]):
             self.cut()
-        self._entries.append(entry)
-        self._size += len(entry.body)
+            self._continue(entries[start:end])
+
+    def _continue(self, entries: list[_Entry]) -> None:
+        """Add entries among which no key begins a block."""
+        size = _size_of_bodies(entries)
+        if self._size + size <= BLOCK_BYTES:
+            self._entries += entries
+            self._size += size
+            return
+        for entry in entries:
+            if self._size >= BLOCK_BYTES:
+                self.cut()
+            self._entries.append(entry)
+            self._size += len(_body(entry))
 
     def cut(self) -> None:
         """End the current block, if it has entries."""
         if not self._entries:
             return
-        raw = encode_entries(self._entries)
-        block = _describe(self._entries, bytes([entry.flags for entry in self._entries]), raw)
+        block, raw = _encoded(self._entries, FORMAT)
         self._write(block.digest, raw)
         self.blocks.append(block)
         self._entries = []
         self._size = 0
 
 
-def _describe(entries: list[BlockEntry], flags: bytes, raw: bytes) -> Block:
-    live = sum([flag & LIVE for flag in flags])
+def _size_of_bodies(entries: list[_Entry]) -> int:
+    return sum(map(len, map(_body, entries)))
+
+
+def _encoded(entries: list[_Entry], format: Format) -> tuple[Block, bytes]:
+    raw = encode_entries(entries, format)
+    return _describe(_position(entries[0]), _position(entries[-1]), bytes(map(_flags, entries)), raw, format), raw
+
+
+def _describe(first: bytes, last: bytes, flags: bytes, raw: bytes, format: Format) -> Block:
+    live = sum([flags.count(flag) for flag in set(flags) if flag & LIVE])
     is_notable = any(flag & NOTABLE for flag in set(flags))
     digest = hashlib.sha256(raw).digest()[:DIGEST_BYTES]
-    return Block(entries[0].position, entries[-1].position, len(entries), live, is_notable, len(raw), digest)
+    return Block(first, last, len(flags), live, is_notable, len(raw), digest, format)
 
 
 class _Cached(NamedTuple):
@@ -250,11 +316,19 @@ class BlockCache:
         self._bytes_max = bytes_max
         self._items: OrderedDict[bytes, _Cached] = OrderedDict()  # by digest
 
-    def keys(self, block: Block, read: Read, flag: int = 0) -> list[str]:
-        """Return the keys of a block. With ``flag``, those that have it."""
+    def keys(self, block: Block, read: Read, flag: int = 0, without: int = 0) -> list[str]:
+        """Return the keys of a block that have ``flag``, and lack the flag ``without``."""
         cached = self._get(block.digest, read)
         keys = cached.keys.split(SEPARATOR)[1:-1]
-        return [key for key, flags in zip(keys, cached.flags, strict=True) if flags & flag] if flag else keys
+        if block.format != FORMAT:
+            without &= ~NULL  # it had no meaning, so nobody has checked it
+        wanted = {flags for flags in set(cached.flags) if flags & (flag | without) == flag}
+        return keys if wanted.issuperset(cached.flags) else [*compress(keys, map(wanted.__contains__, cached.flags))]
+
+    def present(self, block: Block, read: Read, keys: Iterable[str]) -> list[str]:
+        """Return those of ``keys`` that the block has. It is not inflated."""
+        stored = self._get(block.digest, read).keys
+        return [key for key in keys if SEPARATOR + key + SEPARATOR in stored]
 
     def body(self, block: Block, read: Read, key: str) -> bytes | None:
         """Return the body of ``key``, or None if the block lacks it."""
@@ -268,7 +342,14 @@ class BlockCache:
             starts = array("I", accumulate(map(len, inflated), initial=0))
             self._put(block.digest, _Cached(keys, flags, bodies, starts))
         at = keys.count(SEPARATOR, 0, found)
-        return bodies[starts[at] : starts[at + 1]]
+        body = bodies[starts[at] : starts[at + 1]]
+        return body if block.format == FORMAT else as_row(body)
+
+    def bodies(self, block: Block, read: Read) -> Iterator[tuple[str, bytes]]:
+        """Return each key of a block with its body. It stays compressed, so a scan takes little of the cache."""
+        keys, _, bodies, starts = self._get(block.digest, read)
+        each = [bodies[start:end] for start, end in pairwise(starts)] if starts else _bodies_in(bodies)
+        return zip(keys.split(SEPARATOR)[1:-1], each if block.format == FORMAT else map(as_row, each), strict=True)
 
     def _get(self, digest: bytes, read: Read) -> _Cached:
         try:
@@ -298,6 +379,9 @@ def _size_of(cached: _Cached) -> int:
 
 
 _first = attrgetter("first")
+_position: Callable[[_Entry], bytes] = itemgetter(0)
+_flags: Callable[[_Entry], int] = itemgetter(2)
+_body: Callable[[_Entry], bytes] = itemgetter(3)
 _encode = msgspec.msgpack.Encoder().encode
 _decode_contents = msgspec.msgpack.Decoder(Contents).decode
 _decode_bodies = msgspec.msgpack.Decoder(list[bytes]).decode

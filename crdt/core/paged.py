@@ -2,7 +2,8 @@
 
 An entry is looked up in three layers, as in a log-structured merge tree:
 
-    written  objects that operations change in place. ``pin`` puts an entry here before an operation touches it
+    written  objects that operations change in place. ``pin`` puts an entry here before an operation touches it.
+             A record that was only created or deleted stays encoded, as it would be in a block
     frozen   what was written before the last checkpoint. A thread encodes it meanwhile, so it is only ever copied
     blocks   the last stored checkpoint
 
@@ -14,17 +15,17 @@ few that were read last, which is long enough for a handle to find it, write to 
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from heapq import merge
-from itertools import chain, groupby
+from itertools import chain, groupby, pairwise
 from typing import Any, TypeAlias
-
-import msgspec
 
 from crdt.core.actors import ActorTable
 from crdt.core.blocks import (
     LIVE,
     NOTABLE,
+    NULL,
     Block,
     BlockCache,
     Read,
@@ -34,20 +35,22 @@ from crdt.core.blocks import (
     side_by_side,
     unshared,
 )
-from crdt.core.causal import Thaw
+from crdt.core.causal import STORES, Thaw
 from crdt.core.clock import SEQ_MAX
+from crdt.core.errors import InvalidBytes
+from crdt.core.rows import PACKED_NONE, decode_general, decode_row, is_null, is_row
 from crdt.core.slots import Slot, Slots, copy_slot, stores_in
 from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX
 
 OWN_CACHE_BYTES = 4 << 20  # the cache of a temporary document, as for one log compaction or export
 RECENT_MAX = 16  # the most temporary copies that one map keeps
+FEW_KEYS = 8  # of one block are looked up one by one
 SORTED_KEYS = 4096  # the most keys that one call sorts, since it blocks all other threads
 END = b"\xff"  # a position after all keys
 
-Layer: TypeAlias = "dict[str, Slot | None]"  # None: the key was deleted
+Layer: TypeAlias = "dict[str, Slot | bytes | None]"  # bytes: the body of a row or a register. None: the key was deleted
 
 _UNKNOWN: Any = object()  # a layer has no entry for the key, so the next layer decides
-decode_body = msgspec.msgpack.Decoder(tuple[list[str], list[tuple[str, msgspec.Raw]]]).decode
 
 
 def no_blocks(digest: bytes) -> bytes:
@@ -70,15 +73,24 @@ class Pager:
         To check an entry from a peer, pass the ``depth`` to which it may nest, and ``counts``, which returns the count
         of an actor in the clock of the peer's snapshot.
         """
-        actors, objects = decode_body(body)
+        holder = Slots(self.names)
+        if is_row(body):
+            row = decode_row(body)
+            holder.open("", STORES["map"]).thaw_row(row, self._thaw(row.actors, counts), depth - 1)
+        else:
+            actors, objects = decode_general(body)
+            if not objects:
+                raise InvalidBytes("an entry that has no object")
+            thaw = self._thaw(actors, counts)
+            for kind, content in objects:
+                holder.enter("", kind, content, thaw, depth)
+        return holder.children[""]
+
+    def _thaw(self, actors: Sequence[str], counts: Callable[[str], int] | None) -> Thaw:
         indices = [*map(self.names.intern, actors)]
         if len(self._clock) < len(self.names):  # a bounded counter can name an actor that has not written
             self._clock += [0] * (len(self.names) - len(self._clock))
-        thaw = Thaw(indices, [SEQ_MAX] * len(actors) if counts is None else [*map(counts, actors)])
-        holder = Slots(self.names)
-        for kind, content in objects:
-            holder.enter("", kind, content, thaw, depth)
-        return holder.children[""]
+        return Thaw(indices, [SEQ_MAX] * len(actors) if counts is None else [*map(counts, actors)])
 
 
 class Paged(MutableMapping[str, Slot]):
@@ -96,7 +108,7 @@ class Paged(MutableMapping[str, Slot]):
         self.blocks = blocks
         self.frozen: Layer = {}
         self.written = written
-        self._recent: Layer = {}  # the temporary copies, with the most recently read one last
+        self._recent: dict[str, Slot | None] = {}  # the temporary copies, with the most recently read one last
         self._count = len(written) + sum([block.count for block in blocks])
         self._live = sum([block.live for block in blocks])  # visible entries, in the blocks alone
 
@@ -104,7 +116,7 @@ class Paged(MutableMapping[str, Slot]):
 
     def get(self, key: Any, default: Any = None) -> Any:
         slot = self.written.get(key, _UNKNOWN)
-        if slot is _UNKNOWN:
+        if slot is _UNKNOWN or slot.__class__ is bytes:
             slot = self._recent.pop(key, _UNKNOWN)
             if slot is _UNKNOWN:
                 slot = self._load(key)
@@ -114,16 +126,13 @@ class Paged(MutableMapping[str, Slot]):
         return default if slot is None else slot
 
     def _load(self, key: str) -> Slot | None:
-        frozen = self.frozen
-        if key in frozen:
-            slot = frozen[key]
-            return None if slot is None else copy_slot(slot)
-        body = self._body(key)
-        return None if body is None else self.pager.decode(body)
-
-    def encoded(self, key: str) -> bytes | None:
-        """Return the stored body of an entry, or None if it is absent or has changed. Then use ``get``."""
-        return None if key in self.written or key in self.frozen else self._body(key)
+        """Return new objects for an entry that is not pinned."""
+        slot = self.written.get(key, self.frozen.get(key, _UNKNOWN))
+        if slot is _UNKNOWN:
+            slot = self._body(key)
+        if slot is None:
+            return None
+        return self.pager.decode(slot) if isinstance(slot, bytes) else copy_slot(slot)
 
     def _body(self, key: str) -> bytes | None:
         blocks = self.blocks
@@ -140,7 +149,7 @@ class Paged(MutableMapping[str, Slot]):
 
     def pin(self, key: str) -> None:
         """Keep the objects under ``key`` in memory, since an operation is about to change them."""
-        if key not in self.written:
+        if self.written.get(key, b"").__class__ is bytes:
             slot = self._recent.pop(key, _UNKNOWN)
             self.written[key] = self._load(key) if slot is _UNKNOWN else slot
 
@@ -169,18 +178,83 @@ class Paged(MutableMapping[str, Slot]):
     def __len__(self) -> int:
         return self._count
 
+    # -- encoded entries -----------------------------------------------------------------------------------------------
+
+    def encoded(self, key: str) -> bytes | None:
+        """Return the body of an entry, or None if it is absent or has become objects. Then use ``get``."""
+        slot = self.written.get(key, self.frozen.get(key, _UNKNOWN))
+        if slot is _UNKNOWN:
+            return self._body(key)
+        return slot if isinstance(slot, bytes) else None
+
+    def all_encoded(self, keys: Sequence[str]) -> list[bytes | None]:
+        """Like ``encoded`` for each of these valid keys, but it opens each block once."""
+        changed = self._changed_among(keys)
+        cache = self.pager.cache
+        found: dict[str, bytes | None] = {}
+        for block, inside in self._by_block([key for key in keys if key not in changed] if changed else keys):
+            if len(inside) > FEW_KEYS:
+                found.update(cache.bodies(block, self.pager.read))
+            else:
+                found.update({key: cache.body(block, self.pager.read, key) for key in inside})
+        found.update({key: slot if isinstance(slot, bytes) else None for key, slot in changed.items()})
+        return [*map(found.get, keys)]
+
+    def present(self, keys: Sequence[str]) -> set[str]:
+        """Return those of these valid keys that have an entry. No block is inflated."""
+        changed = self._changed_among(keys)
+        found = {key for key, slot in changed.items() if slot is not None}
+        for block, inside in self._by_block([key for key in keys if key not in changed] if changed else keys):
+            found.update(self.pager.cache.present(block, self.pager.read, inside))
+        return found
+
+    def add_encoded(self, keys: Sequence[str], bodies: Sequence[bytes]) -> None:
+        """Add entries under keys that have none."""
+        self.written.update(zip(keys, bodies, strict=True))
+        self._count += len(keys)
+        self._recent = {}
+
+    def replace_encoded(self, key: str, body: bytes | None) -> None:
+        """Replace or delete an entry that exists, without reading it."""
+        self.written[key] = body
+        self._count -= body is None
+        self._recent.pop(key, None)
+
+    def _changed_among(self, keys: Sequence[str]) -> Layer:
+        return {key: layer[key] for layer in (self.frozen, self.written) if layer for key in keys if key in layer}
+
+    def _by_block(self, keys: Sequence[str]) -> Iterator[tuple[Block, list[str]]]:
+        """Yield each block with those of ``keys`` that it may have."""
+        blocks = self.blocks
+        ordered = sorted(keys, key=position_of) if blocks else []
+        start = 0
+        while start < len(ordered) and (position := position_of(ordered[start])) <= blocks[-1].last:
+            block = blocks[index_at(blocks, position)]
+            end = start + 1
+            if block.first <= position <= block.last:
+                if end < len(ordered) and position_of(ordered[end]) <= block.last:  # scattered keys need no search
+                    end = bisect_right(ordered, block.last, end, key=position_of)
+                yield block, ordered[start:end]
+            start = end
+
     # -- keys ----------------------------------------------------------------------------------------------------------
 
     def __iter__(self) -> Iterator[str]:
         """Yield the keys in the order of their positions."""
         return self._merged(self.stored_keys(), in_steps(self.changed_keys(), position_of), position_of)
 
-    def keys_in_order(self) -> Iterator[str]:
-        """Yield the keys sorted as strings. Blocks sort by length first, so this merges one run for each length."""
+    def keys_in_order(self, skips_null: bool = False) -> Iterator[str]:
+        """Yield the keys sorted as strings. Blocks sort by length first, so this merges one run for each length.
+
+        ``skips_null`` leaves out the registers whose one write is None.
+        """
         longest = min(len(self.blocks[-1].last), KEY_BYTES_MAX) if self.blocks else -1
         starts = [position_of("\0" * length) for length in range(longest + 2)]
-        runs = map(self.stored_keys, starts, starts[1:])
-        return self._merged(merge(*runs), in_steps(self.changed_keys()))
+        runs = [self.stored_keys(start, end, without=NULL * skips_null) for start, end in pairwise(starts)]
+        keys = self._merged(merge(*runs), in_steps(self.changed_keys()))
+        if not skips_null:
+            return keys
+        return (key for key in keys if not is_null_slot(self.written.get(key, self.frozen.get(key))))
 
     def live_keys(self) -> Iterator[str]:
         """Yield the keys with a visible value, in the order of their positions."""
@@ -203,13 +277,13 @@ class Paged(MutableMapping[str, Slot]):
         """The keys for which the blocks are out of date. Some may appear twice."""
         return [*self.written, *self.frozen]
 
-    def stored_keys(self, start: bytes = b"", end: bytes = END, flag: int = 0) -> Iterator[str]:
-        """Yield the stored keys from the position ``start`` to before ``end``. With ``flag``, those that have it."""
+    def stored_keys(self, start: bytes = b"", end: bytes = END, flag: int = 0, without: int = 0) -> Iterator[str]:
+        """Yield the stored keys with ``flag`` and ``without`` another, from position ``start`` to before ``end``."""
         while True:
             block = self._block_from(start, flag)  # by position, since the blocks may be replaced between two keys
             if block is None or block.first >= end:
                 return
-            keys = self.pager.cache.keys(block, self.pager.read, flag)
+            keys = self.pager.cache.keys(block, self.pager.read, flag, without)
             if block.first < start or block.last >= end:
                 keys = [key for key in keys if start <= position_of(key) < end]
             yield from keys
@@ -256,7 +330,10 @@ class Paged(MutableMapping[str, Slot]):
         copy = Paged(self.pager, (), {})
         copy.blocks = self.blocks
         copy.frozen = self.frozen
-        copy.written = {key: None if slot is None else copy_slot(slot) for key, slot in self.written.items()}
+        copy.written = {
+            key: slot if slot is None or isinstance(slot, bytes) else copy_slot(slot)
+            for key, slot in self.written.items()
+        }
         copy._count = self._count
         copy._live = self._live
         return copy
@@ -265,7 +342,16 @@ class Paged(MutableMapping[str, Slot]):
 def in_steps(keys: list[str], order: Any = None) -> Iterator[str]:
     """Sort ``keys`` in many short calls, so that other threads can run in between."""
     runs = [sorted(keys[at : at + SORTED_KEYS], key=order) for at in range(0, len(keys), SORTED_KEYS)]
-    return iter(runs[0]) if len(runs) == 1 else merge(*runs, key=order)
+    ends = [key for run in runs for key in (run[0], run[-1])]
+    return chain(*runs) if ends == sorted(ends, key=order) else merge(*runs, key=order)
+
+
+def is_null_slot(slot: Any) -> bool:
+    """Whether an entry in memory would have the flag ``NULL`` in a block."""
+    if isinstance(slot, bytes):
+        return is_null(slot)
+    is_register = type(slot) is STORES["register"]
+    return is_register and [raw for _, _, raw in slot.writes] == [PACKED_NONE]
 
 
 def blocks_of(children: object) -> Sequence[Block]:

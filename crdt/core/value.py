@@ -26,6 +26,7 @@ PART = 256  # values that are checked at once
 INT_MIN = -(1 << 63)  # the range of MessagePack's integers
 INT_MAX = (1 << 64) - 1
 
+_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 _decode = msgspec.msgpack.Decoder().decode
 _scalars_decode = msgspec.msgpack.Decoder(list[bool | int | float | str | None]).decode
@@ -91,6 +92,22 @@ def check_every_packed(raws: list[bytes]) -> None:
                 pass
         for raw in part:
             check_packed(raw)
+
+
+def are_plain(values: list[Any]) -> bool:
+    """Whether all are plain values. It leaves to the encoder the range of integers, and surrogates in texts."""
+    kinds = set(map(type, values))
+    if float in kinds and not all(map(eq, values, values)):  # NaN is not equal to itself
+        return False
+    if kinds <= _SCALARS:
+        return True
+    try:
+        for value in values:
+            if type(value) not in _SCALARS:
+                _check(value, DEPTH_MAX)
+    except InvalidValue:
+        return False
+    return True
 
 
 def check_key(key: object) -> str:

@@ -28,6 +28,7 @@ from crdt.core.causal import OPERATIONS, Needs, Op
 from crdt.core.clock import SEQ_MAX
 from crdt.core.errors import CrdtError, InvalidBytes, UnknownOperation
 from crdt.core.hlc import HLC_MAX
+from crdt.engine.creations import Creations, PackedCreations
 from crdt.engine.packing import Additions, packed, unpacked
 
 FRAME_BYTES_MAX = 1 << 20  # must equal the limit of the transport
@@ -40,6 +41,7 @@ NO_NAMES: Sequence[str] = ()
 # Checks the operations of a change that names no other actor. It rejects every reference, so it never collects a
 # dependency, and all such changes can share it.
 _NAMELESS = Needs("", NO_NAMES)
+_PACKED = (Additions, PackedCreations)  # these stand for several operations
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -64,7 +66,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
     ``seq`` and ``deps`` determine which changes must be applied first. The encoding of a change is fixed when it is
     created.
 
-    Internal: ``what``, ``needs``, ``source``, ``at``, ``raw``.
+    Internal: ``what``, ``needs``, ``source``, ``at``, ``raw``, ``is_packed``.
     """
 
     actor: Annotated[str, Meta(min_length=1, max_length=ACTOR_BYTES_MAX)]
@@ -104,6 +106,11 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         return self.seq + len(self.what.ops) - 1
 
     @property
+    def is_packed(self) -> bool:
+        """Whether it creates records in the packed form, which release 0.5 cannot read."""
+        return type(self.what.ops) is Creations
+
+    @property
     def size(self) -> int:
         """The size in bytes of ``item()``, or of the standalone form if the change was decoded from that."""
         source = self.source
@@ -126,7 +133,9 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
     def _wire(self) -> tuple[Any, ...]:
         """Return the fields of a local change's item."""
         what = self.what
-        ops = what.ops if len(what.ops) == 1 else packed(what.ops)
+        ops: Any = what.ops
+        if len(ops) > 1:
+            ops = (ops.packed,) if type(ops) is Creations else packed(ops)
         if what.is_absolute:
             return (what.deps, what.step, ops, what.names, True)
         return (what.deps, what.step, ops, what.names) if what.names else (0, what.step, ops)
@@ -193,7 +202,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         for at, item in enumerate(decoded):
             hlc = item.step if item.is_absolute is True else hlc + item.step
             ops = item.ops
-            if len(ops) == 1 and not item.names and not item.deps and type(ops[0]) is not Additions:
+            if len(ops) == 1 and not item.names and not item.deps and type(ops[0]) not in _PACKED:
                 try:
                     ops[0].check(_NAMELESS)
                 except (CrdtError, ValueError, OverflowError):
@@ -266,7 +275,10 @@ def _checked(change: Change) -> Change:
         if type(op) is Additions:  # type: ignore[comparison-overlap]
             ops = what.ops = unpacked(ops)
             break
-    if not ops or not 0 < change.seq <= SEQ_MAX + 1 - len(ops) or not 0 <= change.hlc <= HLC_MAX:
+    if len(ops) == 1 and isinstance(ops[0], PackedCreations):
+        what.ops = ops[0].checked()
+        ops = ()  # they are all checked, and refer to no actor
+    if not what.ops or not 0 < change.seq <= SEQ_MAX + 1 - len(what.ops) or not 0 <= change.hlc <= HLC_MAX:
         raise InvalidBytes("a change with no operations, or out of bounds")
     names = what.names
     deps = what.deps
@@ -312,7 +324,7 @@ def _explain(raw: Any, actor: str, seq: int, error: Exception) -> CrdtError:
         for op in _shape_decode(raw).ops:
             if len(op) and type(op) is list:
                 tag = msgspec.msgpack.decode(op[0], type=int)
-                if tag >= 0 and tag not in OPERATIONS and tag != Additions.__struct_config__.tag:
+                if tag >= 0 and tag not in OPERATIONS and all(tag != each.__struct_config__.tag for each in _PACKED):
                     return UnknownOperation(actor, seq, tag)
     except (msgspec.MsgspecError, RecursionError, ValueError):
         pass  # not even its shape is valid, so report the original error
@@ -347,7 +359,7 @@ class _Decoders:
         if self._known == len(OPERATIONS):
             return
         self._known = len(OPERATIONS)
-        operations: Any = functools.reduce(operator.or_, (OPERATIONS[tag] for tag in sorted(OPERATIONS)), Additions)
+        operations: Any = functools.reduce(operator.or_, (*_PACKED, *map(OPERATIONS.get, sorted(OPERATIONS))))
         item = msgspec.defstruct("Item", [("ops", tuple[operations, ...])], bases=(Item,), array_like=True, gc=False)
         body: Any = Annotated[list[item], Meta(max_length=ITEMS_MAX)]  # type: ignore[valid-type]
         fields: Any = [("what", item), ("needs", _Unreadable, NO_NEEDS)]

@@ -2,24 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import compress
 
 import msgspec
 
 from crdt.core.actors import ActorTable, check_actor
-from crdt.core.blocks import LIVE, NOTABLE, BlockEntry, position_of
+from crdt.core.blocks import FORMAT, LIVE, NOTABLE, NULL, Block, BlockEntry, checked_contents, position_of
 from crdt.core.causal import Ranks, Store
 from crdt.core.clock import INDEX_BITS, INDEX_MASK
 from crdt.core.errors import InvalidBytes, InvalidValue
-from crdt.core.paged import Pager, decode_body
+from crdt.core.paged import Layer, Pager
+from crdt.core.path import SHORT_KEY
+from crdt.core.rows import (
+    RowField,
+    actors_in,
+    are_usual,
+    as_row,
+    check_canonical,
+    is_null,
+    is_row,
+    register_body,
+    row_of,
+)
 from crdt.core.slots import Slot, Slots, copy_slot, stores_in
-from crdt.core.value import check_key, sorted_keys
+from crdt.core.value import check_key
 from crdt.sequence.nested import ListStore
 from crdt.types.bounded import BoundedStore
 from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore
-
-SHAPES_MAX = 256  # sets of field names whose order is cached; at the limit the cache is cleared
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -29,56 +40,46 @@ class EntryEncoder:
 
     def __init__(self, names: ActorTable) -> None:
         self._names = names
-        self._sorted_fields: dict[tuple[str, ...], list[str]] = {}
+
+    def encode_all(self, layer: Layer, keys: Iterable[str]) -> Iterator[tuple[bytes, str, int, bytes]]:
+        """Like ``encode`` for these keys of ``layer``."""
+        for key in keys:
+            slot = layer[key]
+            yield (position_of(key), key, _flags_of(slot), slot) if isinstance(slot, bytes) else self.encode(key, slot)
 
     def encode(self, key: str, slot: Slot | None) -> BlockEntry:
         if slot is None:
             return BlockEntry(position_of(key), key)
-        body = self._flat_body(slot)
+        body = self._of_registers(slot)
         if body is not None:
-            return BlockEntry(position_of(key), key, LIVE, body)
+            return BlockEntry(position_of(key), key, _flags_of(body), body)
         stores = list(stores_in(copy_slot(slot)))  # a sequence renumbers its elements when it is frozen
         names = Ranks(self._names, self._actors_in(stores))
         objects = [(store.kind, store.freeze(names, live=False)) for store in stores]
         flags = LIVE if any(store.is_live() for store in stores) else 0
         if self._is_notable(stores):
             flags |= NOTABLE
-        return BlockEntry(position_of(key), key, flags, _encode((names.names, objects)))
+        return BlockEntry(position_of(key), key, flags, as_row(_encode((names.names, objects))))
 
-    def _flat_body(self, slot: Slot) -> bytes | None:
-        """Encode a register, or a map of registers that one actor has written. Returns None for all else.
+    def _of_registers(self, slot: Slot) -> bytes | None:
+        """Encode a register with one write, or a row of such registers. Returns None for all else.
 
-        The bytes are those of the general way, which takes three times as long.
+        The bytes are those of the general way, which takes four times as long.
         """
-        if type(slot) is RegisterStore:
-            if slot.last is None or slot.more:
-                return None
+        if type(slot) is RegisterStore and slot.last is not None and not slot.more:
             dot, stamp, raw = slot.last
-            actor = self._names.names[dot & INDEX_MASK]
-            return _encode(((actor,), (("register", ((0, dot >> INDEX_BITS, stamp, raw),)),)))
+            return register_body(self._names.names[dot & INDEX_MASK], dot >> INDEX_BITS, stamp, raw)
         if type(slot) is not MapStore:
             return None
-        index = -1
-        fields: list[object] = []
-        for field in self._sorted(tuple(slot.children)):
-            register = slot.children[field]
+        fields = []
+        for name, register in slot.children.items():
             if type(register) is not RegisterStore or register.last is None or register.more:
                 return None
-            dot, stamp, raw = register.last
-            if dot & INDEX_MASK != index:
-                if fields:
-                    return None
-                index = dot & INDEX_MASK
-            fields.append((field, "register", ((0, dot >> INDEX_BITS, stamp, raw),)))
-        return _encode(((self._names.names[index],), (("map", fields),))) if fields else None
-
-    def _sorted(self, fields: tuple[str, ...]) -> list[str]:
-        ordered = self._sorted_fields.get(fields)
-        if ordered is None:
-            if len(self._sorted_fields) >= SHAPES_MAX:
-                self._sorted_fields.clear()
-            ordered = self._sorted_fields[fields] = sorted_keys(fields)
-        return ordered
+            fields.append((name, *register.last))
+        names = Ranks(self._names, [*{dot & INDEX_MASK for _, dot, _, _ in fields}])
+        ranks = names.ranks
+        ranked = [RowField(name, ranks[dot & INDEX_MASK], dot >> INDEX_BITS, at, raw) for name, dot, at, raw in fields]
+        return row_of(names.names, ranked)
 
     def _actors_in(self, stores: Iterable[Store]) -> list[int]:
         """Return the actors that the objects name. A trial run of ``freeze`` finds them even in a custom type."""
@@ -102,6 +103,11 @@ class EntryEncoder:
         return has_garbage or isinstance(store, BoundedStore) or bool(store.others(self._names) or [*store.mentions()])
 
 
+def _flags_of(body: bytes) -> int:
+    """The flags of a row, or of a register with one write."""
+    return LIVE | NULL if is_null(body) else LIVE
+
+
 class _AskedRanks(dict[int, int]):
     """Records which actors are looked up."""
 
@@ -117,15 +123,27 @@ class EntryChecker:
         self._clock = clock
         self._pager = Pager(ActorTable(), [])
 
-    def check(self, entry: BlockEntry, depth: int) -> None:
-        """Raise ``InvalidBytes`` or ``UnknownOperation`` unless a map with ``depth`` levels left may have ``entry``."""
+    def check_block(self, block: Block, raw: bytes, depth: int) -> None:
+        """Raise ``InvalidBytes`` or ``UnknownOperation`` unless a map with ``depth`` levels left may have it."""
+        keys, flags, bodies = checked_contents(block, raw)
+        if block.format != FORMAT and any(map(is_row, bodies)):
+            raise InvalidBytes("a row in a block of format 5")
+        if block.format == FORMAT and not all(map(is_null, compress(bodies, [flag & NULL for flag in flags]))):
+            raise InvalidBytes("an entry whose flags are wrong")
+        if block.live == block.count and max(map(len, keys)) <= SHORT_KEY and are_usual(bodies, self._clock):
+            return
+        for entry in map(BlockEntry, map(position_of, keys), keys, flags, bodies):
+            self._check(entry, depth)
+
+    def _check(self, entry: BlockEntry, depth: int) -> None:
         try:
             check_key(entry.key)
-            actors, objects = decode_body(entry.body)
-            if not objects or (len(actors) > 1 and actors != sorted(set(actors))):
-                raise InvalidBytes("an entry whose actors are in disorder, or that has no object")
+            actors = list(actors_in(entry.body))
+            if len(actors) > 1 and actors != sorted(set(actors)):
+                raise InvalidBytes("an entry whose actors are in disorder")
             strangers = [check_actor(actor) for actor in actors if actor not in self._clock]
             stores = list(stores_in(self._pager.decode(entry.body, depth, self._count)))
+            check_canonical(entry.body)
         except (msgspec.MsgspecError, InvalidValue, RecursionError, ValueError, OverflowError) as error:
             raise InvalidBytes(f"bytes that are no entry: {error}") from None
         # An entry may name an actor that has never written, such as the receiver of a transfer. Writing a snapshot

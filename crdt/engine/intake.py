@@ -18,7 +18,9 @@ from crdt.core.marks import DEFAULT_MARKS
 from crdt.core.path import Path, as_keys, is_deep
 from crdt.engine.buffer import CausalBuffer
 from crdt.engine.change import NO_NEEDS, Change
+from crdt.engine.creations import Creations
 from crdt.engine.events import Event, Events, events_at, touched
+from crdt.engine.paging import page_if_large
 from crdt.engine.writer import DocumentWriter
 from crdt.types.map import MapStore
 
@@ -69,7 +71,9 @@ class Intake(DocumentWriter):
             return self._apply_each(batch, events, admitted)
         if self.has_paged_maps or self.before_write is not None:
             for change in batch:
-                self._prepare(change.what.ops)
+                ops = change.what.ops
+                if type(ops) is not Creations or not ops.are_new(self._root):
+                    self._prepare(ops)
         change = batch[0]
         try:
             index = self.actors.indices[change.actor]
@@ -140,7 +144,7 @@ class Intake(DocumentWriter):
         upcoming = first
         causes: list[Mapping[str, int]] = []
         for change in batch:
-            if change.seq != upcoming or change.actor != author:
+            if change.seq != upcoming or change.actor != author or type(change.what.ops) is Creations:
                 return self._apply_each(batch, events, admitted)
             if change.needs is not NO_NEEDS:
                 if self._missing(change) is not None:
@@ -310,15 +314,20 @@ class Intake(DocumentWriter):
 
     def _admit(self, change: Change, index: int, out: list[Change] | None) -> None:
         """Perform a ready change of actor number ``index``, and append it to ``out``, from which events are made."""
-        if self.has_paged_maps or self.before_write is not None:
-            self._prepare(change.ops)
-        names = change.names
-        refs = self._refs_of(names) if names else []
+        ops = change.ops
         stamp = change.hlc
         dot = change.seq << INDEX_BITS | index
-        for op in change.ops:
-            self._perform(op, dot, refs, stamp)
-            dot += ONE
+        refs = self._refs_of(change.names) if change.names else []
+        if type(ops) is Creations and ops.are_new(self._root):
+            page_if_large(self, ops.packed.table, len(ops.packed.ids))
+            self._announce(ops.packed.table, ops.packed.ids)
+            ops.perform(self._root, dot, stamp)
+        else:
+            if self.has_paged_maps or self.before_write is not None:
+                self._prepare(ops)
+            for op in ops:
+                self._perform(op, dot, refs, stamp)
+                dot += ONE
         self._clock[index] += change.count
         self._note_stale((change,))
         if self._digest is not None:

@@ -23,7 +23,6 @@ from crdt.core.blocks import (
     BlockEntry,
     Read,
     Write,
-    checked_entries,
     entries_in,
     position_of,
     rewrite,
@@ -31,8 +30,9 @@ from crdt.core.blocks import (
     unshared,
 )
 from crdt.core.errors import InvalidBytes, InvalidValue
-from crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS
-from crdt.core.paged import Layer, Paged, Pager, blocks_of, decode_body, in_steps
+from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS
+from crdt.core.paged import Layer, Paged, Pager, blocks_of, in_steps
+from crdt.core.rows import actors_in
 from crdt.core.slots import Slots
 from crdt.core.value import DEPTH_MAX, check_key
 from crdt.engine import snapshot as snapshots
@@ -141,17 +141,30 @@ def attach(doc: DocumentWriter, maps: Maps) -> None:
         doc.has_paged_maps = True
 
 
+def page_if_large(doc: DocumentWriter, key: str, added: int) -> None:
+    """Page a table that ``added`` records will make large, so that they and the next ones become rows at once."""
+    for path in ((key,), (TABLE_MARKS + key, RECORDS)):
+        store = find(doc._root, path, MapStore)
+        if store is not None and len(store.children) + added >= PAGED_MIN:
+            _page(doc, store)
+
+
+def _page(doc: DocumentWriter, store: MapStore) -> Paged:
+    paged = store.paged
+    if paged is None:
+        paged = Paged(doc.pager, [], store.children)  # type: ignore[arg-type]
+        store.children = paged  # type: ignore[assignment]
+        doc.has_paged_maps = True
+    return paged
+
+
 def _freeze(doc: DocumentWriter) -> dict[MapPath, Paged]:
     """Page the large maps, and freeze what was written to them."""
     doc._require_committed()
     doc._fill_events()
     found = {}
     for path, store in maps_to_page(doc._root).items():
-        paged = store.paged
-        if paged is None:
-            paged = Paged(doc.pager, [], store.children)  # type: ignore[arg-type]
-            store.children = paged  # type: ignore[assignment]
-            doc.has_paged_maps = True
+        paged = _page(doc, store)
         paged.freeze()
         found[path] = paged
     return found
@@ -218,7 +231,7 @@ class Checkpoint:
         encoder = EntryEncoder(self._names)
         maps: dict[MapPath, Sequence[Block]] = {}
         for path, (blocks, entries) in sorted(self._maps.items()):
-            changes = (encoder.encode(key, entries[key]) for key in in_steps(list(entries), position_of))
+            changes = encoder.encode_all(entries, in_steps(list(entries), position_of))
             rewritten = rewrite(blocks, changes, read, write, scale_of(path))
             if rewritten:
                 maps[path] = rewritten
@@ -301,8 +314,7 @@ def check_blocks(maps: Maps, clock: Mapping[str, int], read: Read) -> None:
     checker = EntryChecker(clock)
     for path, blocks in maps.items():
         for block in blocks:
-            for entry in checked_entries(block, read(block.digest)):
-                checker.check(entry, DEPTH_MAX - len(path))
+            checker.check_block(block, read(block.digest), DEPTH_MAX - len(path))
 
 
 class PagedState(NamedTuple):
@@ -371,8 +383,7 @@ class _EntryJoin:
 
     def _is_unseen(self, entry: BlockEntry) -> bool:
         """Whether the other side has seen nothing of its actors, and so cannot have removed any of it."""
-        actors, _ = decode_body(entry.body)
-        return not any(map(self._added.get, actors))
+        return not any(map(self._added.get, actors_in(entry.body)))
 
     def _join(self, kept: BlockEntry, added: BlockEntry) -> BlockEntry:
         joined = self._decode(kept)

@@ -63,8 +63,10 @@ def _cost_of_changes(paged: Paged) -> RewriteCost:
     return RewriteCost(touched_bytes - freed, freed)
 
 
-def _shrinkage(slot: Slot | None, average_bytes: int) -> int:
+def _shrinkage(slot: Slot | bytes | None, average_bytes: int) -> int:
     """Return how much smaller ``slot`` is than the average entry of its block, if it is less than half as large."""
+    if isinstance(slot, bytes):
+        return 0  # a new record, or a mark
     limit = min(average_bytes // 2 // ELEMENT_BYTES, WEIGHT_MAX)
     weight = sum(weight_of(store, limit) for store in stores_in(slot))
     return average_bytes - weight * ELEMENT_BYTES if weight <= limit else 0

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 from crdt.core.causal import Op
 from crdt.core.marks import DEFAULT_MARKS, subject_of
 from crdt.core.path import as_keys
+from crdt.engine.creations import Creations
 from crdt.types.map import MapStore
 
 
@@ -46,6 +47,10 @@ class Stale:
     def note(self, ops: Iterable[Op], root: MapStore) -> None:
         """Invalidate what these committed or applied operations have touched."""
         marks = root.child(DEFAULT_MARKS, MapStore)
+        if type(ops) is Creations and (marks is None or ops.packed.table not in marks.children):
+            for index in self.indexes.get(ops.packed.table, {}).values():
+                index.invalidate_all(ops.packed.ids)
+            return
         previous: Any = None
         for op in ops:
             if op.path[:2] == previous or not op.shows:  # the fields of a record follow each other

@@ -44,7 +44,7 @@ class DocumentWriter(Tree):
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
     ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
     ``write_weakly``, ``has_emptied``, ``conflicts_below``, ``pager``, ``has_paged_maps``, ``before_write``,
-    ``deleting``, ``is_deleting``.
+    ``deleting``, ``is_deleting``, ``may_pack``, ``begin_change``, ``commit_change``.
     """
 
     def __init__(
@@ -60,6 +60,7 @@ class DocumentWriter(Tree):
         self.guard: Callable[[], None] | None = None  # rejects a local change by raising
         self.is_deleting = False  # for the guard: the change that begins only deletes
         self.check_op: Callable[[Op], None] | None = None  # rejects a local operation by raising
+        self.may_pack: Callable[[], bool] | None = None  # whether all replicas can read ``PackedCreations``
         self.actor_of: Callable[[str], str] = check_actor
         self._clock: list[int] = []  # the count of applied operations, by actor number
         self._history: History | None = History() if keep_history else None
@@ -167,6 +168,29 @@ class DocumentWriter(Tree):
         elif op.perform(found, seq * ONE + self.index, self._refs, stamp):
             self.settle(as_keys(op.path), True)
         self._commit(self._change((op,), seq, stamp))
+
+    def begin_change(self, key: str, ids: Iterable[str]) -> tuple[int, int]:
+        """Call the hooks of ``write``, for a change of these records that the caller performs and commits itself.
+
+        Returns its first sequence number and its timestamp. If this raises, nothing has changed.
+        """
+        self._fill_events()
+        if self.guard is not None:
+            self.guard()
+        if self._root.closed:
+            self.require_open()
+        self._announce(key, ids)
+        self._clear_refs()
+        return self._clock[self.index] + 1, self.hlc.tick()
+
+    def commit_change(self, ops: Sequence[Op], seq: int, stamp: int) -> None:
+        self._commit(self._change(ops, seq, stamp))
+
+    def _announce(self, key: str, ids: Iterable[str]) -> None:
+        for id in ids:
+            if self.before_write is None:  # a call may remove it
+                return
+            self.before_write((key, id))
 
     def seen(self, dots: Iterable[Dot]) -> tuple[int, ...]:
         if self._transaction is None and self._names:

@@ -1,43 +1,56 @@
-"""Reads and creates flat records, whose fields are all registers, in a fifth of the time of the general way.
+"""Reads, creates and deletes *flat* records, many at a time: those whose fields are registers, or lists of values.
 
-The results and the operations are those of ``reading`` and ``writing``. Those modules handle all other records.
+In a paged table such a record is a row (``core.rows``), for which no object is made. The results and the operations are
+those of ``reading`` and ``writing``, which handle all other records.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import lru_cache
 from heapq import merge
-from itertools import groupby
-from operator import attrgetter
+from itertools import accumulate, chain, groupby, takewhile
 from typing import Any
 
 import msgspec
 
-from crdt.core.blocks import position_of
-from crdt.core.clock import INDEX_BITS, ONE
-from crdt.core.errors import InvalidValue
+from crdt.core.blocks import NULL, position_of
+from crdt.core.causal import Op
+from crdt.core.clock import INDEX_BITS
 from crdt.core.hlc import WEAK_STAMPS
-from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS
-from crdt.core.paged import Paged
+from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS, is_reserved
+from crdt.core.paged import FEW_KEYS, Paged
 from crdt.core.path import SHORT_KEY
-from crdt.core.value import Value, pack, unpack
+from crdt.core.rows import (
+    FIELDS_MAX,
+    PACKED_NONE,
+    actors_in,
+    decode_row,
+    is_row,
+    register_body,
+    row_values,
+    single_values,
+    single_write,
+)
+from crdt.core.value import Value, are_plain, unpack
+from crdt.engine.creations import NO_PARTS, RECORDS_MAX, Creations, PackedCreations
+from crdt.engine.paging import page_if_large
 from crdt.engine.writer import NAMES_UNCHECKED, DocumentWriter
-from crdt.tables.reading import PARTS, StoredRecord, maps_of
-from crdt.tables.shape import Shape
-from crdt.types.map import MapStore, flat_fields, single_write
+from crdt.tables.reading import PARTS, SHAPES_CACHED, StoredRecord, created_parts, maps_of
+from crdt.tables.shape import REGISTER, Shape
+from crdt.types.map import Delete, MapStore
 from crdt.types.register import RegisterStore, Write
 
-# Within these two limits, the change that creates a record always fits a frame.
-RECORD_BYTES_MAX = 64 << 10  # of all its encoded values
-FIELDS_MAX = 256
 READ_TOGETHER = 512
-NO_PARTS = pack([])  # the mark of a record that was created without parts: maps, lists, sets, texts or counters
+CREATED_BYTES_MAX = 64 << 10  # of the values in one change. With its ids and names, it then always fits a frame
+DELETED_MAX = 128  # records in one change, which then fits a frame whatever their ids and authors
 
-_UNCHECKED = frozenset(
-    {str, int, bool, bytes, type(None)}
-)  # for these types, the encoder itself rejects invalid values
-_key = attrgetter("key")
 _encode = msgspec.msgpack.Encoder().encode
+
+
+# -- reading -----------------------------------------------------------------------------------------------------------
 
 
 def plain_record(doc: DocumentWriter, key: str, id: str) -> Value:
@@ -46,69 +59,77 @@ def plain_record(doc: DocumentWriter, key: str, id: str) -> Value:
         doc.on_access()
     table = doc._root.children.get(key)
     marks = doc._root.children.get(TABLE_MARKS + key)
-    is_flat = type(table) is MapStore and type(marks) is MapStore and _has_no_parts(marks, id)
-    if is_flat:
-        fields = _fields(table.children, id)  # type: ignore[union-attr]
-        if fields:
+    if type(table) is MapStore and type(marks) is MapStore:
+        mark = _only_mark(marks, id)
+        fields = None if mark is None or mark == PACKED_NONE else _fields(table.children, id)
+        if fields and (mark == NO_PARTS or _add_empty_lists(fields, mark)):
             return fields
     return StoredRecord(doc, key, id).value
 
 
 def plain_records(doc: DocumentWriter, key: str, ids: Sequence[str]) -> list[Value]:
     """Like ``plain_record`` for each of these valid ids. It is quickest for ``READ_TOGETHER`` neighbours."""
-    return [plain_record(doc, key, id) for id in ids]
+    paged = _paged_table(doc, key) if len(ids) > FEW_KEYS else None
+    if paged is None:
+        return [plain_record(doc, key, id) for id in ids]
+    table, marks = paged
+    parts = doc.find((TABLE_MARKS + key, PARTS), MapStore)
+    edited = () if parts is None else parts.present(ids)
+    rows = zip(ids, row_values(table.all_encoded(ids)), single_values(marks.all_encoded(ids)), strict=True)
+    return [
+        fields
+        if fields and id not in edited and (mark == NO_PARTS or _add_empty_lists(fields, mark))
+        else plain_record(doc, key, id)
+        for id, fields, mark in rows
+    ]
 
 
 def stored_ids(doc: DocumentWriter, key: str, start: bytes, end: bytes) -> Iterator[str]:
-    """Yield the ids in blocks under which there may be a record, from the position ``start`` to before ``end``."""
-    maps = [store.paged for store in maps_of(doc, key) if store is not None]
-    ids = merge(*(paged.stored_keys(start, end) for paged in maps if paged is not None), key=position_of)
-    return (id for id, _ in groupby(ids))
+    """Like ``ids_in`` for the blocks alone, from the position ``start`` to before ``end``, and in that order."""
+    maps = [None if store is None else store.paged for store in maps_of(doc, key)]
+    runs = [
+        paged.stored_keys(start, end, without=flag)
+        for paged, flag in zip(maps, (0, NULL, 0), strict=True)
+        if paged is not None
+    ]
+    return (id for id, _ in groupby(merge(*runs, key=position_of)))
 
 
-def are_rows(shape: Shape, plains: Sequence[Value]) -> bool:
-    """Whether ``create_rows`` accepts these values."""
-    return shape.is_flat and None not in map(packed_fields, plains)
+def _paged_table(doc: DocumentWriter, key: str) -> tuple[Paged, Paged] | None:
+    """Return the records of a table and their marks, if both are paged and share their keys with no other object."""
+    if doc.on_access is not None:
+        doc.on_access()
+    table = doc._root.children.get(key)
+    sections = doc._root.children.get(TABLE_MARKS + key)
+    marks = sections.children.get(RECORDS) if type(sections) is MapStore else None
+    if type(table) is not MapStore or type(marks) is not MapStore or table.paged is None or marks.paged is None:
+        return None
+    return table.paged, marks.paged
 
 
-def create_rows(doc: DocumentWriter, key: str, shape: Shape, ids: list[str], plains: list[Value]) -> int:
-    """Create the first records as one change, and return how many. That is 0 if the first one needs ``writing``."""
-    return int(shape.is_flat and create_flat(doc, key, ids[0], plains[0]))
-
-
-def delete_rows(doc: DocumentWriter, key: str, ids: list[str], leaves_marks: bool = True) -> int:
-    """Delete the first records as one change, and return how many. That is 0 if the first one needs ``writing``."""
-    return 0
-
-
-def _has_no_parts(marks: MapStore, id: str) -> bool:
-    """Whether one write has created the record without parts, and no edit has added one."""
+def _only_mark(marks: MapStore, id: str) -> bytes | None:
+    """Return the packed mark of a record, if that has one write, and no edit has added or removed a part."""
     records: Any = marks.children.get(RECORDS)
     parts: Any = marks.children.get(PARTS)
     if type(records) is not MapStore or (parts is not None and (type(parts) is not MapStore or id in parts.children)):
-        return False
+        return None
     body = _encoded(records.children, id)
-    if body is None:
-        mark = records.children.get(id)
-        if type(mark) is not RegisterStore or mark.more or mark.last is None:
-            return False
-        _, _, raw = mark.last
-        return raw == NO_PARTS
-    write = single_write(body)
-    return write is not None and write.value == NO_PARTS
+    if body is not None:
+        write = single_write(body)
+        return None if write is None else write.value
+    mark = records.children.get(id)
+    if type(mark) is not RegisterStore or mark.more or mark.last is None:
+        return None
+    _, _, raw = mark.last
+    return raw
 
 
 def _fields(records: Any, id: str) -> dict[str, Value] | None:
     """Return the fields, sorted by name. The result is None or empty unless each has one ordinary write."""
-    fields = {}
     body = _encoded(records, id)
     if body is not None:
-        for register in sorted(flat_fields(body) or (), key=_key):
-            (write,) = register.writes
-            if write.stamp in WEAK_STAMPS:
-                return None
-            fields[register.key] = unpack(write.value)
-        return fields
+        return row_values([body])[0]
+    fields = {}
     record = records.get(id)
     for field, slot in sorted(record.children.items()) if type(record) is MapStore else ():
         if type(slot) is not RegisterStore or slot.more or slot.last is None:
@@ -124,60 +145,170 @@ def _encoded(children: Any, id: str) -> bytes | None:
     return children.encoded(id) if type(children) is Paged else None
 
 
-def create_flat(doc: DocumentWriter, key: str, id: str, fields: dict[str, Value]) -> bool:
-    """Store a record under a new ``id``, as one change. Returns False, and does nothing, if it needs ``writing``."""
+def _add_empty_lists(fields: dict[str, Value], mark: bytes | None) -> bool:
+    """Add the lists that only the mark has. Returns False unless all parts of the record are its own lists."""
+    lists = None if mark is None or mark == PACKED_NONE else _lists_of(mark)
+    for field in lists or ():
+        fields.setdefault(field, [])
+    return lists is not None
+
+
+@lru_cache(SHAPES_CACHED)
+def _lists_of(mark: bytes) -> list[str] | None:
+    parts = created_parts(mark)
+    lists = sorted({part.path[0] for part in parts if part.kind == "list" and len(part.path) == 1})
+    return lists if len(lists) == len(parts) else None
+
+
+# -- creating ----------------------------------------------------------------------------------------------------------
+
+
+def are_rows(shape: Shape, plains: Sequence[Value]) -> bool:
+    """Whether these values are all valid, and so small that each fits a change."""
+    if not plains or _list_indices(shape, plains[0]) is None:
+        return False
+    rows = _rows(plains)
+    sizes = _sizes(rows)
+    return len(sizes) == len(plains) and max(sizes) <= CREATED_BYTES_MAX
+
+
+def create_rows(doc: DocumentWriter, key: str, shape: Shape, ids: list[str], plains: list[Value]) -> int:
+    """Create the first records as one change, and return how many. That is 0 if the first one needs ``writing``.
+
+    A document that may not pack them writes one record, with its operations spelled out.
+    """
+    lists = _list_indices(shape, plains[0])
+    if lists is None or not _may_bypass(doc) or is_reserved(key):
+        return 0
+    is_packed = doc.may_pack is not None and doc.may_pack()
+    rows = _rows(plains[: RECORDS_MAX if is_packed else 1])
+    count = bisect_right([*accumulate(_sizes(rows))], CREATED_BYTES_MAX)
+    if count and max(map(len, ids[:count])) > SHORT_KEY:
+        count = int(len(ids[0]) <= SHORT_KEY)
+    ids = _untouched(doc, key, ids[:count])
+    if not ids:
+        return 0
+    ops = Creations(PackedCreations(key, [*plains[0]], lists, ids, rows[: len(ids)]))
+    if is_packed:
+        page_if_large(doc, key, len(ids))
+    seq, stamp = doc.begin_change(key, ids)
+    ops.perform(doc._root, seq << INDEX_BITS | doc.index, stamp)
+    doc.commit_change(ops if is_packed else list(ops), seq, stamp)
+    return len(ids)
+
+
+def _list_indices(shape: Shape, plain: Value) -> bytes | None:
+    """Return the index of each field that is a list, or None unless the record is flat and has a register."""
+    if not shape.is_flat or type(plain) is not dict or not 0 < len(plain) <= FIELDS_MAX:
+        return None
+    if max(map(len, plain)) > SHORT_KEY:
+        return None
+    if not shape.has_lists:
+        return b""
+    lists = bytes([at for at, field in enumerate(plain) if shape.fields.get(field, REGISTER).kind == "list"])
+    return lists if len(lists) < len(plain) else None
+
+
+def _rows(plains: Sequence[Value]) -> list[list[Value]]:
+    """Return the values of the first records, as long as these have the same fields in the same order."""
+    fields = [*plains[0]]
+    return [[*plain.values()] for plain in takewhile(lambda plain: [*plain] == fields, plains)]
+
+
+def _sizes(rows: list[list[Value]]) -> list[int]:
+    """Return the size of each encoded row, or nothing if one has an invalid value."""
+    with suppress(OverflowError, UnicodeError):
+        if are_plain([*chain.from_iterable(rows)]):
+            return [*map(len, map(_encode, rows))]
+    return []
+
+
+def _untouched(doc: DocumentWriter, key: str, ids: list[str]) -> list[str]:
+    """Return the first ids, as long as nothing is stored under them. ``writing`` removes what an id has left."""
+    marks = doc._root.children.get(TABLE_MARKS + key)
+    records = marks.children.get(RECORDS) if type(marks) is MapStore else marks
+    return _first_absent(ids, [doc._root.children.get(key), records, *_other_marks(doc, key)])
+
+
+def _other_marks(doc: DocumentWriter, key: str) -> list[Any]:
+    """The maps by id in which edits and defaults have their marks."""
+    marks = doc._root.children.get(TABLE_MARKS + key)
+    sections = marks.children if type(marks) is MapStore else {}
+    others = [section for name, section in sections.items() if name != RECORDS]
+    if DEFAULT_MARKS in doc._root.children:
+        others.append(doc.find((DEFAULT_MARKS, key), MapStore))
+    return others
+
+
+def _first_absent(ids: list[str], slots: list[Any]) -> list[str]:
+    """Return the first ids, as long as none of these maps has them. A slot may be None."""
+    for slot in slots:
+        if slot is not None and type(slot) is not MapStore:
+            return []
+        if slot is not None and (present := slot.present(ids)):
+            ids = ids[: min(map(ids.index, present))]
+    return ids
+
+
+def _may_bypass(doc: DocumentWriter) -> bool:
+    """Whether a change needs neither an undo log, nor a check of each operation or of its size."""
     if doc.on_access is not None:
         doc.on_access()
-    root = doc._root
-    marks_key = TABLE_MARKS + key
-    table = root.children.get(key)
-    marks = root.children.get(marks_key)
-    if type(table) is not MapStore or type(marks) is not MapStore or RECORDS not in marks.children:
-        return False
-    if doc._transaction is not None or doc.check_op is not None or len(doc._news) > NAMES_UNCHECKED:
-        return False
-    if DEFAULT_MARKS in root.children and doc.find((DEFAULT_MARKS, key, id), MapStore) is not None:
-        return False
-    # An id that was used before may have left fields or marks, which ``writing`` must remove first.
-    for section in (table, *marks.children.values()):
-        if type(section) is not MapStore or section.children.get(id) is not None:
-            return False
-    raws = packed_fields(fields)
-    if raws is None:
-        return False
-
-    # This bypasses ``DocumentWriter.write``, so it must call the same hooks. They may raise, so they come first.
-    if doc.guard is not None:
-        doc.guard()
-    if root.closed:
-        doc.require_open()
-    doc._fill_events()
-    if doc.before_write is not None:
-        doc.before_write((key, id))
-    doc._names = {}
-    doc._refs = []
-    seq = doc._clock[doc.index] + 1
-    stamp = doc.hlc.tick()
-    dot = seq << INDEX_BITS | doc.index
-    ops: list[Any] = []
-    registers: dict[str, Any] = {}
-    for field, raw in zip(fields, raws, strict=True):
-        ops.append(Write((key, id, field), raw, ()))
-        registers[field] = RegisterStore((dot, stamp, raw))
-        dot += ONE
-    ops.append(Write((marks_key, RECORDS, id), NO_PARTS, ()))
-    table.children[id] = MapStore(doc.actors, registers)
-    marks.child(RECORDS, MapStore).children[id] = RegisterStore((dot, stamp, NO_PARTS))
-    doc._commit(doc._change(ops, seq, stamp))
-    return True
+    return doc._transaction is None and doc.check_op is None and len(doc._news) <= NAMES_UNCHECKED
 
 
-def packed_fields(fields: dict[str, Value]) -> list[bytes] | None:
-    """Return the packed values of a flat record, or None if it is empty, has an invalid value or may be too large."""
-    if not 0 < len(fields) <= FIELDS_MAX or max(map(len, fields)) > SHORT_KEY:
+# -- deleting ----------------------------------------------------------------------------------------------------------
+
+
+def delete_rows(doc: DocumentWriter, key: str, ids: list[str], leaves_marks: bool = True) -> int:
+    """Delete the first records as one change, and return how many. That is 0 if the first one needs ``writing``.
+
+    Without ``leaves_marks``, their marks are deleted instead of becoming tombstones.
+    """
+    paged = _paged_table(doc, key) if _may_bypass(doc) else None
+    if paged is None:
+        return 0
+    table, marks = paged
+    ids = _first_absent(ids[:DELETED_MAX], _other_marks(doc, key))
+    authors = [*takewhile(bool, (_authors(table.encoded(id), marks.encoded(id)) for id in ids))]
+    if not authors:
+        return 0
+    ids = ids[: len(authors)]
+    with doc.deleting():
+        seq, stamp = doc.begin_change(key, ids)
+    ops: list[Op] = []
+    for id, (of_fields, of_mark) in zip(ids, authors, strict=True):
+        ops.append(Delete((key, id), _seen(doc, of_fields), []))
+        table.replace_encoded(id, None)
+        path = (TABLE_MARKS + key, RECORDS, id)
+        if leaves_marks:
+            marks.replace_encoded(id, register_body(doc.actor, seq + len(ops), stamp, PACKED_NONE))
+            ops.append(Write(path, PACKED_NONE, _seen(doc, of_mark)))
+        else:
+            marks.replace_encoded(id, None)
+            ops.append(Delete(path, _seen(doc, of_mark), []))
+    if not table or not marks:
+        doc.settle((key,), True)
+        doc.settle((TABLE_MARKS + key, RECORDS), True)
+    doc.commit_change(ops, seq, stamp)
+    return len(ids)
+
+
+def _authors(body: bytes | None, mark: bytes | None) -> Any:
+    """Return the latest sequence number of each actor in a record, and in its mark.
+
+    The result is None unless it is a row of a few authors without lists, whose elements would leave tombstones.
+    """
+    write = single_write(mark)
+    if body is None or mark is None or not is_row(body) or write is None or write.value != NO_PARTS:
         return None
-    try:
-        raws = [_encode(value) if type(value) in _UNCHECKED else pack(value) for value in fields.values()]
-    except (InvalidValue, OverflowError, UnicodeError):
+    row = decode_row(body)
+    if row.lists or len(row.actors) > FEW_KEYS:
         return None
-    return raws if sum(map(len, raws)) <= RECORD_BYTES_MAX else None
+    of_fields = {row.actors[rank]: seq for rank, seq, _ in sorted(row.each_write())}
+    return of_fields, {actors_in(mark)[0]: write.seq}
+
+
+def _seen(doc: DocumentWriter, seqs: dict[str, int]) -> tuple[int, ...]:
+    """Like ``doc.seen``, which would forget the references of the change's earlier operations."""
+    return (*[part for actor, seq in seqs.items() if actor != doc.actor for part in (doc.refer(actor), seq)],)

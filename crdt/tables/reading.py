@@ -16,7 +16,7 @@ default, or was written through a plain map.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
 from heapq import merge
@@ -68,8 +68,17 @@ def maps_of(doc: DocumentWriter, key: str) -> list[MapStore | None]:
 
 
 def ids_in(doc: DocumentWriter, key: str) -> Iterator[str]:
-    """The ids under which there may be a record, in their order. The table may change between two of them."""
-    ids = merge(*(found.keys_in_order() for found in maps_of(doc, key) if found is not None))
+    """The ids under which there may be a record, in their order. The table may change between two of them.
+
+    A tombstone alone is no record, so it is skipped without being decoded. That of a default stays, for an export.
+    """
+    table, records, parts = maps_of(doc, key)
+    runs: list[Iterable[str]] = [found.keys_in_order() for found in (table, parts) if found is not None]
+    if records is not None:
+        defaults = doc.find((DEFAULT_MARKS, key), MapStore)
+        runs.append(records.keys_in_order(skips_null=True))
+        runs.append(sorted(records.present([] if defaults is None else list(defaults.children))))
+    ids = merge(*runs)
     return (id for id, _ in groupby(ids))
 
 
@@ -123,7 +132,7 @@ class StoredRecord:
         for dot, _, raw in reversed(mark.ordered(self.doc.actors)) if mark.more else mark.writes:
             if raw == _DELETED:
                 continue
-            for path, kind, amount in _created_parts(raw):
+            for path, kind, amount in created_parts(raw):
                 if path in self.parts:
                     self._replaced.setdefault(path, {})[dot] = amount
                 else:
@@ -206,7 +215,7 @@ class StoredRecord:
 
 
 @lru_cache(SHAPES_CACHED)
-def _created_parts(raw: bytes) -> list[RecordPart]:
+def created_parts(raw: bytes) -> list[RecordPart]:
     try:
         return _decode_parts(raw)
     except msgspec.DecodeError:

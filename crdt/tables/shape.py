@@ -43,8 +43,15 @@ class Shape:
 
     @cached_property
     def is_flat(self) -> bool:
-        """Whether it is a model whose fields are all registers."""
-        return self.entries is None and all(field.kind == "register" for field in self.fields.values())
+        """Whether it is a model whose fields are all registers, or lists of plain values."""
+        fields = self.fields.values()
+        return self.entries is None and all(
+            field.kind == "register" or (field.kind == "list" and field.entries is None) for field in fields
+        )
+
+    @cached_property
+    def has_lists(self) -> bool:
+        return any(field.kind == "list" for field in self.fields.values())
 
     def at(self, key: str) -> Shape:
         return self.fields.get(key) or self.entries or REGISTER

@@ -7,7 +7,7 @@ Most entries are registers with a single write, so encoding and decoding have qu
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Annotated, Any, Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 import msgspec
 
@@ -16,10 +16,10 @@ from crdt.core.array_parts import PORTION, array_header, fields, runs
 from crdt.core.causal import Clock, Needs, Op, Owner, Ranks, Seen, Store, Thaw, enter_operation, register, resolve
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes, InvalidValue
-from crdt.core.hlc import HLC_MAX
-from crdt.core.paged import Paged, in_steps
+from crdt.core.paged import Paged, in_steps, is_null_slot
 from crdt.core.path import SHORT_KEY, Step, as_wire, check_path
 from crdt.core.removal import Totals, TotalsPlain, check_totals, latest, read_totals, write_totals
+from crdt.core.rows import Row, SingleWrite, row_values, single_write
 from crdt.core.slots import Slot, Slots
 from crdt.core.value import Value, check_every_packed, check_key, check_packed, sorted_keys, unpack
 from crdt.types.register import RegisterStore, Written
@@ -110,10 +110,20 @@ class MapStore(Slots, Store):
             return list(paged.live_keys())
         return sorted_keys(key for key in self.children if self.shown(key) is not None)
 
-    def keys_in_order(self) -> Iterator[str]:
-        """All keys, live or not, in the order of Python's strings. The map may change between two of them."""
+    def keys_in_order(self, skips_null: bool = False) -> Iterator[str]:
+        """All keys, live or not, in the order of Python's strings. The map may change between two of them.
+
+        ``skips_null`` may leave out registers whose one write is None.
+        """
         paged = self.paged
-        return in_steps(list(self.children)) if paged is None else paged.keys_in_order()
+        if paged is not None:
+            return paged.keys_in_order(skips_null)
+        return in_steps([key for key, slot in self.children.items() if not (skips_null and is_null_slot(slot))])
+
+    def present(self, keys: Sequence[str]) -> set[str]:
+        """Return those of these valid keys that have an object, live or not."""
+        paged = self.paged
+        return self.children.keys() & keys if paged is None else paged.present(keys)
 
     def notable_keys(self) -> Iterable[str]:
         paged = self.paged
@@ -148,13 +158,12 @@ class MapStore(Slots, Store):
     def _paged_value(self, paged: Paged, key: str, names: ActorTable) -> Value:
         """Return the value of ``key``. Simple entries are read from their block without building their stores."""
         body = paged.encoded(key)
-        if body is not None:
-            write = single_write(body)
-            if write is not None:
-                return unpack(write.value)
-            fields = flat_fields(body)
-            if fields is not None:
-                return {field.key: unpack(field.writes[0].value) for field in fields}
+        (fields,) = row_values([body])
+        if fields is not None:
+            return {name: fields[name] for name in sorted_keys(fields)}
+        write = single_write(body)
+        if write is not None:
+            return unpack(write.value)
         return self.live(key)[0].value(names)
 
     def size(self) -> int:
@@ -239,6 +248,17 @@ class MapStore(Slots, Store):
                 key, kind, payload = fields(run, 3)
                 self._enter_checked(_text_decode(key), _text_decode(kind), payload, names, depth)
 
+    def thaw_row(self, row: Row, names: Thaw, depth: int) -> None:
+        """Fill this new map from a row. Raises ``InvalidBytes`` and ``InvalidValue``."""
+        for field in row.fields():
+            if len(field.name) > SHORT_KEY:
+                _require_key(field.name)
+            if isinstance(field.packed, bytes):
+                self.children[field.name] = RegisterStore((names.dot(field.rank, field.seq), field.stamp, field.packed))
+            else:
+                kind, content = field.frozen()
+                self.enter(field.name, kind, msgspec.msgpack.encode(content), names, depth)
+
     def _enter_part(self, part: bytes, names: Thaw, existing: dict[Any, Slot], depth: int) -> None:
         """Decode an array of a snapshot's entries, and add them to this map."""
         if not self._enter_registers(part, names, existing):
@@ -311,45 +331,14 @@ def _has_only(slot: Slot | None, written: Written) -> bool:
     return type(slot) is RegisterStore and slot.last == written and not slot.more
 
 
-class _FrozenWrite(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    rank: int
-    seq: int
-    stamp: Annotated[int, msgspec.Meta(ge=0, le=HLC_MAX)]
-    value: bytes
-
-
 class _FrozenRegister(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """A register that has one write."""
 
     key: str
     kind: Literal["register"]
-    writes: tuple[_FrozenWrite]
+    writes: tuple[SingleWrite]
 
 
 _text_decode = msgspec.msgpack.Decoder(str).decode
 _entries_decode = msgspec.msgpack.Decoder(Entries).decode
 _registers_decode = msgspec.msgpack.Decoder(list[_FrozenRegister]).decode
-_register_body_decode = msgspec.msgpack.Decoder(
-    tuple[msgspec.Raw, tuple[tuple[Literal["register"], tuple[_FrozenWrite]]]]
-).decode
-_flat_body_decode = msgspec.msgpack.Decoder(
-    tuple[msgspec.Raw, tuple[tuple[Literal["map"], list[_FrozenRegister]]]]
-).decode
-
-
-def single_write(body: bytes) -> _FrozenWrite | None:
-    """Return the write in a block's entry, or None unless the entry is a register with one write."""
-    try:
-        _, ((_, (write,)),) = _register_body_decode(body)
-    except msgspec.ValidationError:
-        return None
-    return write
-
-
-def flat_fields(body: bytes) -> list[_FrozenRegister] | None:
-    """Return the fields in a block's entry, or None unless the entry is a map of registers with one write each."""
-    try:
-        _, ((_, fields),) = _flat_body_decode(body)
-    except msgspec.ValidationError:
-        return None
-    return fields

@@ -31,7 +31,7 @@ def test_a_delta_expands_to_its_block_and_names_only_useful_sources(contents, ot
 
 def test_a_block_that_another_zlib_has_compressed_gets_no_delta():
     raw = block_of({"a": b"x" * 100, "b": b"y"})
-    keys, flags, compressed = msgspec.msgpack.decode(raw)
-    foreign = msgspec.msgpack.encode((keys, flags, zlib.compress(zlib.decompress(compressed), 0)))
+    keys, flags, compressed, format = msgspec.msgpack.decode(raw)
+    foreign = msgspec.msgpack.encode((keys, flags, zlib.compress(zlib.decompress(compressed), 0), format))
     assert delta_of(raw, [b"old"], lambda digest: raw) is not None
     assert delta_of(foreign, [b"old"], lambda digest: raw) is None

@@ -1,0 +1,315 @@
+"""The two forms of a body in a block, and the conversion between them.
+
+    general  [actors, [[type, content], …]]: the objects under one key as in a snapshot, with ranks into these actors
+    row      [actors, values, seq, stamp, writes, lists]
+
+A *row* stands for a map in which each field is the result of one operation: a register with one ordinary write, or a
+list with one insertion. A reader decodes ``values``, which is sorted by field, and is done. For a write or a join the
+row becomes objects again, so the merge rules and the digests do not know of rows.
+
+``writes`` has the rank, the sequence number and the timestamp for each field. If one change has made them all, it has
+only a byte for each, which is its distance from ``seq``. ``lists`` has the index of each field that is a list.
+
+Every body that can be a row is one, so that equal entries have equal bytes. Blocks of format 5 have only general ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
+from operator import attrgetter
+from typing import Annotated, Any, Literal, NamedTuple, TypeAlias
+
+import msgspec
+from msgspec import Meta, Raw
+
+from crdt.core.array_parts import array_header
+from crdt.core.errors import InvalidBytes
+from crdt.core.hlc import HLC_MAX, WEAK_STAMPS
+from crdt.core.path import SHORT_KEY
+from crdt.core.value import VALUE_BYTES_MAX, Value, are_plain, check_every_packed, pack, sorted_keys
+
+ROW = 0x96  # the first byte of a row, which is an array of six
+FIELDS_MAX = 256  # so that an index or a distance fits a byte
+PACKED_NONE = pack(None)
+
+_Stamp: TypeAlias = Annotated[int, Meta(ge=0, le=HLC_MAX)]
+_encode = msgspec.msgpack.Encoder().encode
+_canonical = msgspec.msgpack.Encoder(order="deterministic").encode
+
+
+class RowField(NamedTuple):
+    """One field of a row. ``packed`` is the value of a register, or the elements of a list, which has no ``stamp``."""
+
+    name: str
+    rank: int
+    seq: int
+    stamp: int
+    packed: bytes | list[bytes]
+
+    def frozen(self) -> tuple[str, Any]:
+        """Return its type, and its content as in a snapshot."""
+        if isinstance(self.packed, bytes):
+            return "register", ((self.rank, self.seq, self.stamp, self.packed),)
+        return "list", _frozen_list(self.rank, self.seq, self.packed)
+
+
+def _frozen_list(rank: int, seq: int, elements: list[bytes]) -> list[Any]:
+    """The columns (``sequence.columns``) of a list with one insertion."""
+    return [[[rank, [seq, len(elements)]]], [1], [len(elements)], [1], elements, [], []]
+
+
+class Row(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    actors: tuple[str, ...]
+    values: Annotated[dict[str, Any], Meta(min_length=1, max_length=FIELDS_MAX)]
+    seq: int
+    stamp: _Stamp
+    writes: bytes | list[tuple[int, int, _Stamp]]
+    lists: bytes
+
+    def each_write(self) -> list[tuple[int, int, int]]:
+        """The rank, the sequence number and the timestamp of each field."""
+        if isinstance(self.writes, bytes):
+            return [(0, self.seq + distance, self.stamp) for distance in self.writes]
+        return self.writes
+
+    def fields(self) -> Iterator[RowField]:
+        """Raises ``InvalidBytes`` and ``InvalidValue`` for the row of a peer."""
+        writes = self.each_write()
+        if len(writes) != len(self.values) or max(self.lists, default=0) >= len(writes):
+            raise InvalidBytes("a row whose writes do not match its values")
+        for index, (name, value) in enumerate(self.values.items()):
+            rank, seq, stamp = writes[index]
+            if index not in self.lists and stamp not in WEAK_STAMPS:
+                yield RowField(name, rank, seq, stamp, pack(value))
+            elif index in self.lists and type(value) is list and value:
+                yield RowField(name, rank, seq, 0, [*map(pack, value)])
+            else:
+                raise InvalidBytes("a row with a weak write, or with a list that has no elements")
+
+
+decode_row = msgspec.msgpack.Decoder(Row).decode
+decode_general = msgspec.msgpack.Decoder(tuple[list[str], list[tuple[str, Raw]]]).decode
+
+
+def is_row(body: bytes) -> bool:
+    return bool(body) and body[0] == ROW
+
+
+def actors_in(body: bytes) -> Sequence[str]:
+    """Raises msgspec's errors."""
+    return decode_row(body).actors if is_row(body) else decode_general(body)[0]
+
+
+# -- writing -----------------------------------------------------------------------------------------------------------
+
+
+def row_of(actors: Sequence[str], fields: list[RowField]) -> bytes | None:
+    """Return the row with these fields, or None if no row can stand for them."""
+    stamps = {field.stamp for field in fields if isinstance(field.packed, bytes)}
+    if not stamps or not WEAK_STAMPS.isdisjoint(stamps) or len(fields) > FIELDS_MAX:
+        return None
+    fields.sort(key=_name)
+    values = {name: Raw(packed) if isinstance(packed, bytes) else [*map(Raw, packed)] for name, *_, packed in fields}
+    lists = bytes([index for index, field in enumerate(fields) if not isinstance(field.packed, bytes)])
+    seqs = [field.seq for field in fields]
+    first = min(seqs)
+    if len(actors) == len(stamps) == 1 and max(seqs) - first < FIELDS_MAX:
+        return _encode((actors, values, first, *stamps, bytes([seq - first for seq in seqs]), lists))
+    return _encode((actors, values, 0, 0, [(field.rank, field.seq, field.stamp) for field in fields], lists))
+
+
+def created_rows(
+    actor: str, stamp: int, names: Sequence[str], lists: Iterable[str], created: Iterable[tuple[int, Sequence[Value]]]
+) -> list[bytes]:
+    """Like ``row_of``, for records whose fields were written in the order of ``names``.
+
+    ``created`` has the first sequence number and the values of each record.
+    """
+    ordered = sorted(names)
+    distances = bytes(map(names.index, ordered))
+    list_indices = bytes(sorted(map(ordered.index, lists)))
+    actors = (actor,)
+    return [
+        _canonical((actors, dict(zip(names, values)), seq, stamp, distances, list_indices))  # noqa: B905
+        for seq, values in created
+    ]
+
+
+def register_body(actor: str, seq: int, stamp: int, packed: bytes) -> bytes:
+    """Return the body of a register with one write."""
+    return _encode(((actor,), (("register", ((0, seq, stamp, packed),)),)))
+
+
+# -- reading checked bodies --------------------------------------------------------------------------------------------
+
+
+class _Values(msgspec.Struct, array_like=True, gc=False):
+    """The beginning of a row."""
+
+    actors: Raw
+    values: dict[str, Any]
+
+
+_decode_values = msgspec.msgpack.Decoder(_Values).decode
+
+
+def row_values(bodies: Iterable[bytes | None]) -> list[dict[str, Value] | None]:
+    """Return the fields of each body that is a row, sorted by name."""
+    return [_decode_values(body).values if body and body[0] == ROW else None for body in bodies]
+
+
+class SingleWrite(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    rank: int
+    seq: int
+    stamp: _Stamp
+    value: bytes
+
+
+# These are structs, since as many tuples would keep Python's garbage collector busy.
+class _Writes(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    only: SingleWrite
+
+
+class _Register(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    kind: Literal["register"]
+    writes: _Writes
+
+
+class _Objects(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    only: _Register
+
+
+class _RegisterBody(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    actors: tuple[str]
+    objects: _Objects
+
+
+_decode_register = msgspec.msgpack.Decoder(_RegisterBody).decode
+_decode_registers = msgspec.msgpack.Decoder(list[_RegisterBody]).decode
+
+
+def single_write(body: bytes | None) -> SingleWrite | None:
+    """Return the write of a register that has one. For any other body, return None."""
+    try:
+        return _decode_register(body).objects.only.writes.only if body else None
+    except (msgspec.MsgspecError, ValueError):
+        return None
+
+
+def single_values(bodies: Sequence[bytes | None]) -> Sequence[bytes | None]:
+    """Return the packed value of each body that is a register with one write."""
+    try:
+        registers = _decode_registers(array_header(len(bodies)) + b"".join(bodies))  # type: ignore[arg-type]
+    except (msgspec.ValidationError, TypeError):  # one of them is something else, or None
+        return [None if write is None else write.value for write in map(single_write, bodies)]
+    return [register.objects.only.writes.only.value for register in registers]
+
+
+def is_null(body: bytes) -> bool:
+    """Whether it is a register whose one write is None, such as the tombstone of a record."""
+    write = single_write(body) if body.endswith(PACKED_NONE) else None
+    return write is not None and write.value == PACKED_NONE
+
+
+# -- checking the bodies of peers --------------------------------------------------------------------------------------
+
+
+def check_canonical(body: bytes) -> None:
+    """Raise ``InvalidBytes`` for a row that is not in canonical form, since readers take its values as they are."""
+    if is_row(body) and _canonical(decode_row(body)) != body:
+        raise InvalidBytes("a row that is not in canonical form")
+
+
+def are_usual(bodies: list[bytes], clock: Mapping[str, int]) -> bool:
+    """Whether all are valid rows, or all valid registers with one write. False only calls for the general check.
+
+    Each body is decoded alone, since a malformed one could take bytes from the next.
+    """
+    try:
+        if max(map(len, bodies)) > VALUE_BYTES_MAX:
+            return False
+        if is_row(bodies[0]):
+            rows = [*map(decode_row, bodies)]
+            return [*map(_canonical, rows)] == bodies and _are_valid_rows(rows, clock)
+        return _are_valid_registers([*map(_decode_register, bodies)], clock)
+    except (msgspec.MsgspecError, InvalidBytes, LookupError, TypeError, ValueError, RecursionError):
+        return False
+
+
+def _are_valid_rows(rows: list[Row], clock: Mapping[str, int]) -> bool:
+    values = [row.values for row in rows]
+    if max(map(len, set().union(*values))) > SHORT_KEY:
+        return False
+    return are_plain([*chain.from_iterable(map(dict.values, values))]) and all(_is_valid(row, clock) for row in rows)
+
+
+def _is_valid(row: Row, clock: Mapping[str, int]) -> bool:
+    """Check all but the names and the types of the values."""
+    if len(row.writes) != len(row.values):
+        return False
+    if row.lists:
+        values = [*row.values.values()]
+        if not all(type(values[index]) is list and values[index] for index in row.lists):
+            return False
+    if isinstance(row.writes, bytes):
+        (actor,) = row.actors
+        return 0 < row.seq <= clock[actor] - max(row.writes) and row.stamp not in WEAK_STAMPS
+    counts = dict(enumerate(map(clock.__getitem__, row.actors)))
+    return list(row.actors) == sorted(set(row.actors)) and all(
+        0 < seq <= counts[rank] and (stamp not in WEAK_STAMPS or index in row.lists)
+        for index, (rank, seq, stamp) in enumerate(row.writes)
+    )
+
+
+def _are_valid_registers(registers: list[_RegisterBody], clock: Mapping[str, int]) -> bool:
+    writes = [register.objects.only.writes.only for register in registers]
+    check_every_packed([*{write.value for write in writes}])
+    pairs = zip(registers, writes, strict=True)
+    return all(write.rank == 0 and 0 < write.seq <= clock[register.actors[0]] for register, write in pairs)
+
+
+# -- converting --------------------------------------------------------------------------------------------------------
+
+_decode_map = msgspec.msgpack.Decoder(tuple[list[str], tuple[tuple[Literal["map"], list[tuple[str, str, Raw]]]]]).decode
+_decode_writes = msgspec.msgpack.Decoder(_Writes).decode
+_decode_list = msgspec.msgpack.Decoder(
+    tuple[tuple[tuple[int, tuple[int, int]]], Raw, Raw, Raw, list[bytes], Raw, Raw]
+).decode
+_OBJECT = b"\xc1"  # begins an element of a list that is an object (``sequence.nested``)
+
+
+def as_row(body: bytes) -> bytes:
+    """Return a checked body as a row, or as it is if it cannot be one."""
+    try:
+        actors, ((_, entries),) = _decode_map(body)
+        fields = [_field(name, kind, content) for name, kind, content in entries]
+    except (msgspec.ValidationError, InvalidBytes):
+        return body
+    has_one_object_each = len({field.name for field in fields}) == len(fields)
+    return (has_one_object_each and row_of(actors, fields)) or body
+
+
+def _field(name: str, kind: str, content: Raw) -> RowField:
+    """Raises ``InvalidBytes`` or msgspec's ``ValidationError`` unless a row can have this object."""
+    if kind == "register":
+        write = _decode_writes(content).only
+        return RowField(name, write.rank, write.seq, write.stamp, write.value)
+    if kind == "list":
+        ((rank, (seq, _)),), _, _, _, elements, _, _ = _decode_list(content)
+        has_objects = any(element.startswith(_OBJECT) for element in elements)
+        if not has_objects and _encode(_frozen_list(rank, seq, elements)) == bytes(content):
+            return RowField(name, rank, seq, 0, elements)
+    raise InvalidBytes("an object that no row can have")
+
+
+def as_general(body: bytes) -> bytes:
+    """Return a checked body in the general form."""
+    if not is_row(body):
+        return body
+    row = decode_row(body)
+    fields = {field.name: field for field in row.fields()}
+    return _encode((row.actors, (("map", [(name, *fields[name].frozen()) for name in sorted_keys(fields)]),)))
+
+
+_name = attrgetter("name")
