@@ -201,7 +201,11 @@ class Paged(MutableMapping[str, Slot]):
         return [*map(found.get, keys)]
 
     def present(self, keys: Sequence[str]) -> set[str]:
-        """Return those of these valid keys that have an entry. No block is inflated."""
+        """Return those of these valid keys that have an entry."""
+        if len(keys) == 1:  # the usual write
+            slot = self.written.get(keys[0], self.frozen.get(keys[0], _UNKNOWN))
+            is_present = slot is not None if slot is not _UNKNOWN else self._body(keys[0]) is not None
+            return set(keys) if is_present else set()
         changed = self._changed_among(keys)
         found = {key for key, slot in changed.items() if slot is not None}
         for block, inside in self._by_block([key for key in keys if key not in changed] if changed else keys):

@@ -16,6 +16,7 @@ Every body that can be a row is one, so that equal entries have equal bytes. Blo
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from itertools import chain
 from operator import attrgetter
 from typing import Annotated, Any, Literal, NamedTuple, TypeAlias
@@ -31,8 +32,10 @@ from crdt.core.value import VALUE_BYTES_MAX, Value, are_plain, check_every_packe
 
 ROW = 0x96  # the first byte of a row, which is an array of six
 FIELDS_MAX = 256  # so that an index or a distance fits a byte
+LAYOUTS_CACHED = 256
 PACKED_NONE = pack(None)
 
+Names: TypeAlias = tuple[str, ...]  # of fields
 _Stamp: TypeAlias = Annotated[int, Meta(ge=0, le=HLC_MAX)]
 _encode = msgspec.msgpack.Encoder().encode
 _canonical = msgspec.msgpack.Encoder(order="deterministic").encode
@@ -120,20 +123,25 @@ def row_of(actors: Sequence[str], fields: list[RowField]) -> bytes | None:
 
 
 def created_rows(
-    actor: str, stamp: int, names: Sequence[str], lists: Iterable[str], created: Iterable[tuple[int, Sequence[Value]]]
+    actor: str, stamp: int, names: Names, lists: Names, created: Iterable[tuple[int, Sequence[Value]]]
 ) -> list[bytes]:
     """Like ``row_of``, for records whose fields were written in the order of ``names``.
 
     ``created`` has the first sequence number and the values of each record.
     """
-    ordered = sorted(names)
-    distances = bytes(map(names.index, ordered))
-    list_indices = bytes(sorted(map(ordered.index, lists)))
+    distances, list_indices = _layout(names, lists)
     actors = (actor,)
     return [
         _canonical((actors, dict(zip(names, values)), seq, stamp, distances, list_indices))  # noqa: B905
         for seq, values in created
     ]
+
+
+@lru_cache(LAYOUTS_CACHED)
+def _layout(names: Names, lists: Names) -> tuple[bytes, bytes]:
+    """The ``writes`` and the ``lists`` of such a row. Those of ``lists`` that are not among ``names`` are empty."""
+    ordered = sorted(names)
+    return bytes(map(names.index, ordered)), bytes([index for index, name in enumerate(ordered) if name in lists])
 
 
 def register_body(actor: str, seq: int, stamp: int, packed: bytes) -> bytes:

@@ -42,7 +42,7 @@ class PackedCreations(msgspec.Struct, array_like=True, gc=False, tag=109):
     """
 
     table: str
-    fields: Annotated[list[_Key], Meta(min_length=1, max_length=FIELDS_MAX)]
+    fields: Annotated[tuple[_Key, ...], Meta(min_length=1, max_length=FIELDS_MAX)]
     lists: bytes  # the index of each field in which a list is a shared list. All other values are registers
     ids: Annotated[list[_Key], Meta(min_length=1, max_length=RECORDS_MAX)]
     rows: Sequence[Sequence[Any]]
@@ -146,11 +146,11 @@ class Creations(Sequence[Op]):
             groups.setdefault((self._lists_in(row), bytes([at for at in lists if row[at] == []])), []).append(number)
         for (listed, empty), numbers in groups.items():
             kept = [at for at in range(len(fields)) if at not in empty]
-            names = [fields[at] for at in kept]
+            names = tuple([fields[at] for at in kept])
             created = [(seqs[number], [rows[number][at] for at in kept]) for number in numbers]
             group = [ids[number] for number in numbers]
             mark = _mark_of(listed)
-            table.add_encoded(group, created_rows(actor, stamp, names, set(listed) & set(names), created))
+            table.add_encoded(group, created_rows(actor, stamp, names, listed, created))
             marks.add_encoded(group, [register_body(actor, seqs[number + 1] - 1, stamp, mark) for number in numbers])
 
 

@@ -143,9 +143,11 @@ def attach(doc: DocumentWriter, maps: Maps) -> None:
 
 def page_if_large(doc: DocumentWriter, key: str, added: int) -> None:
     """Page a table that ``added`` records will make large, so that they and the next ones become rows at once."""
-    for path in ((key,), (TABLE_MARKS + key, RECORDS)):
-        store = find(doc._root, path, MapStore)
-        if store is not None and len(store.children) + added >= PAGED_MIN:
+    table = doc._root.child(key, MapStore)
+    if table is None or table.paged is not None or len(table.children) + added < PAGED_MIN:
+        return
+    for store in (table, find(doc._root, (TABLE_MARKS + key, RECORDS), MapStore)):
+        if store is not None:
             _page(doc, store)
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from functools import lru_cache
 from heapq import merge
 from itertools import accumulate, chain, groupby, takewhile
@@ -165,7 +164,7 @@ def _lists_of(mark: bytes) -> list[str] | None:
 
 def are_rows(shape: Shape, plains: Sequence[Value]) -> bool:
     """Whether these values are all valid, and so small that each fits a change."""
-    if not plains or _list_indices(shape, plains[0]) is None:
+    if not plains or not shape.is_flat or _list_indices(shape, plains[0]) is None:
         return False
     rows = _rows(plains)
     sizes = _sizes(rows)
@@ -177,18 +176,19 @@ def create_rows(doc: DocumentWriter, key: str, shape: Shape, ids: list[str], pla
 
     A document that may not pack them writes one record, with its operations spelled out.
     """
-    lists = _list_indices(shape, plains[0])
-    if lists is None or not _may_bypass(doc) or is_reserved(key):
+    if not shape.is_flat or not _may_bypass(doc) or is_reserved(key):
         return 0
     is_packed = doc.may_pack is not None and doc.may_pack()
-    rows = _rows(plains[: RECORDS_MAX if is_packed else 1])
-    count = bisect_right([*accumulate(_sizes(rows))], CREATED_BYTES_MAX)
-    if count and max(map(len, ids[:count])) > SHORT_KEY:
-        count = int(len(ids[0]) <= SHORT_KEY)
-    ids = _untouched(doc, key, ids[:count])
-    if not ids:
+    ids = _unused(doc, key, ids[: RECORDS_MAX if is_packed else 1])
+    lists = _list_indices(shape, plains[0]) if ids else None
+    if lists is None:
         return 0
-    ops = Creations(PackedCreations(key, [*plains[0]], lists, ids, rows[: len(ids)]))
+    rows = _rows(plains[: len(ids)])
+    count = bisect_right([*accumulate(_sizes(rows))], CREATED_BYTES_MAX)
+    if not count:
+        return 0
+    ids = ids[:count]
+    ops = Creations(PackedCreations(key, tuple(plains[0]), lists, ids, rows[:count]))
     if is_packed:
         page_if_large(doc, key, len(ids))
     seq, stamp = doc.begin_change(key, ids)
@@ -198,10 +198,8 @@ def create_rows(doc: DocumentWriter, key: str, shape: Shape, ids: list[str], pla
 
 
 def _list_indices(shape: Shape, plain: Value) -> bytes | None:
-    """Return the index of each field that is a list, or None unless the record is flat and has a register."""
-    if not shape.is_flat or type(plain) is not dict or not 0 < len(plain) <= FIELDS_MAX:
-        return None
-    if max(map(len, plain)) > SHORT_KEY:
+    """Return the index of each field that is a list, or None unless a row can have these fields."""
+    if type(plain) is not dict or not 0 < len(plain) <= FIELDS_MAX or max(map(len, plain)) > SHORT_KEY:
         return None
     if not shape.has_lists:
         return b""
@@ -212,19 +210,26 @@ def _list_indices(shape: Shape, plain: Value) -> bytes | None:
 def _rows(plains: Sequence[Value]) -> list[list[Value]]:
     """Return the values of the first records, as long as these have the same fields in the same order."""
     fields = [*plains[0]]
-    return [[*plain.values()] for plain in takewhile(lambda plain: [*plain] == fields, plains)]
+    rows = []
+    for plain in plains:
+        if [*plain] != fields:
+            break
+        rows.append([*plain.values()])
+    return rows
 
 
 def _sizes(rows: list[list[Value]]) -> list[int]:
     """Return the size of each encoded row, or nothing if one has an invalid value."""
-    with suppress(OverflowError, UnicodeError):
-        if are_plain([*chain.from_iterable(rows)]):
-            return [*map(len, map(_encode, rows))]
-    return []
+    try:
+        return [*map(len, map(_encode, rows))] if are_plain([*chain.from_iterable(rows)]) else []
+    except (OverflowError, UnicodeError):
+        return []
 
 
-def _untouched(doc: DocumentWriter, key: str, ids: list[str]) -> list[str]:
-    """Return the first ids, as long as nothing is stored under them. ``writing`` removes what an id has left."""
+def _unused(doc: DocumentWriter, key: str, ids: list[str]) -> list[str]:
+    """Return the first ids, as long as they are short and unused. ``writing`` removes what an id has left."""
+    if max(map(len, ids)) > SHORT_KEY:
+        ids = [*takewhile(lambda id: len(id) <= SHORT_KEY, ids)]
     marks = doc._root.children.get(TABLE_MARKS + key)
     records = marks.children.get(RECORDS) if type(marks) is MapStore else marks
     return _first_absent(ids, [doc._root.children.get(key), records, *_other_marks(doc, key)])
@@ -233,8 +238,10 @@ def _untouched(doc: DocumentWriter, key: str, ids: list[str]) -> list[str]:
 def _other_marks(doc: DocumentWriter, key: str) -> list[Any]:
     """The maps by id in which edits and defaults have their marks."""
     marks = doc._root.children.get(TABLE_MARKS + key)
-    sections = marks.children if type(marks) is MapStore else {}
-    others = [section for name, section in sections.items() if name != RECORDS]
+    others = []
+    for name, section in marks.children.items() if type(marks) is MapStore else ():
+        if name != RECORDS:
+            others.append(section)
     if DEFAULT_MARKS in doc._root.children:
         others.append(doc.find((DEFAULT_MARKS, key), MapStore))
     return others
