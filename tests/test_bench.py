@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from gossamer.bench import whole_tables
 from gossamer.bench.__main__ import BENCHES, REFERENCES, main
 from gossamer.bench.table import Line, show
 
@@ -79,3 +80,11 @@ def test_one_shape_for_programs_and_one_for_people(
         "at_most": None, "beside": {"other": 300}, "ratios": {"other": 0.5}, "times": {"other": 1},
         "verdict": "missed", "note": "why",
     }  # fmt: skip
+
+
+@pytest.mark.slow
+def test_each_work_on_a_whole_table_runs_and_checks_its_result() -> None:
+    lines = list(whole_tables.measure(1200, rounds=1))
+    assert [line.what for line in lines] == list(whole_tables.WORKS.values())
+    assert all(line.seen > 0 for line in lines)
+    assert sum("SQLite" in line.beside for line in lines) == len(lines) - 2  # it has no second node

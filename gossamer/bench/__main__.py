@@ -38,7 +38,7 @@ BENCHES = {
     "embedded": "the same for 300,000 keys, at a join and a restart",
     "relay": "what one hop more costs, and thirty nodes in one process",
     "crdt": "values without a network, beside Yjs (pycrdt) and Loro",
-    "tables": "typed records among 10,000 and 100,000, beside a plain map",
+    "tables": "single records among 100,000; loads, scans and joins, beside SQLite and Loro",
     "size": "frames and bytes among 10, 100 and 1,000 simulated nodes",
     "sim": "the simulator's speed, beside a heap and the stock loop",
 }

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import os
 import pickle
-import resource
 import shutil
 import signal
 import sqlite3
@@ -26,32 +25,20 @@ from dataclasses import astuple, dataclass, field
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from random import Random
 from statistics import median
 from typing import Any
 
 from gossamer import Node, Table
 from gossamer.bench.memory import peak_mb, resident_mb
 from gossamer.bench.nodes import ROOT, SECRET
+from gossamer.bench.sales import METER, Sale, id_of
 from gossamer.bench.stalls import Steps
 from gossamer.bench.table import Line
 
 ROUNDS = 5  # of the starts
-BATCH = 5000  # records in one `update`, which is followed by a `flush`
 EDITS = 1000
 SELECTED = 20
 TABLES = 100  # over which a tenth of the records is spread, to compare them with one table
-
-
-@dataclass
-class Sale:
-    at: int
-    till: str
-    product: int
-    quantity: int
-    cents: int
-    paid: bool
-    note: str
 
 
 @dataclass
@@ -64,24 +51,6 @@ class Seen:
     megabytes: float = 0.0
     steps_ms: dict[str, float] = field(default_factory=dict)
     address: str = ""
-
-
-def _id(number: int) -> str:
-    return f"s{number:07}"
-
-
-def _batches(records: int) -> Iterator[dict[str, Sale]]:
-    random = Random(1)
-    for first in range(0, records, BATCH):
-        yield {
-            _id(n): Sale(30 * n, f"till-{n % 8}", n * 7919 % 5000, n % 4 + 1, random.getrandbits(14), True, f"Sale {n}")
-            for n in range(first, min(records, first + BATCH))
-        }
-
-
-def _processor_s() -> float:
-    children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return time.process_time() + children.ru_utime + children.ru_stime
 
 
 # -- the runs of a node ------------------------------------------------------------------------------------------------
@@ -107,10 +76,10 @@ async def _empty_node_mb(folder: str) -> float:
 async def _load(data: str, records: int, is_killed: bool, count: int = 1) -> Seen:
     """Deal the records to ``count`` tables."""
     empty_mb = await _empty_node_mb(str(Path(data).parent))
-    began = _processor_s()
+    began = METER.seconds()
     async with _node(data) as node:
         tables = [_sales(node, number) for number in range(count)]
-        for batch in _batches(records):
+        for batch in METER.batches(records):
             sales = list(batch.items())
             for number, table in enumerate(tables):
                 table.update(dict(sales[number::count]))
@@ -118,32 +87,32 @@ async def _load(data: str, records: int, is_killed: bool, count: int = 1) -> See
         if is_killed:
             _answer(Seen())
             os.kill(os.getpid(), signal.SIGKILL)
-    return Seen(_processor_s() - began, peak_mb() - empty_mb)
+    return Seen(METER.seconds() - began, peak_mb() - empty_mb)
 
 
 async def _open(data: str, records: int) -> Seen:
     empty_mb = await _empty_node_mb(str(Path(data).parent))
-    began = _processor_s()
+    began = METER.seconds()
     async with _node(data) as node:
         sales = _sales(node)
         await node.space().ready()
         assert len(sales) == records and len(sales.select(order="-at", limit=SELECTED)) == SELECTED
-        return Seen(_processor_s() - began, resident_mb() - empty_mb)
+        return Seen(METER.seconds() - began, resident_mb() - empty_mb)
 
 
 async def _restart(data: str, records: int, count: int) -> Seen:
     """Start, open all ``count`` tables, read ``TABLES`` records from all over them, and stop."""
     empty_mb = await _empty_node_mb(str(Path(data).parent))
-    began = _processor_s()
+    began = METER.seconds()
     began_at = time.perf_counter()
     async with _node(data) as node:
         tables = [_sales(node, number) for number in range(count)]
         await node.space().ready(timeout=None)
         for number in range(0, records, records // TABLES + 1):
-            assert tables[number % count][_id(number)].paid
+            assert tables[number % count][id_of(number)].paid
         running_mb = resident_mb()
     memory_mb = max(running_mb, resident_mb()) - empty_mb  # the peak would be that of hashing the secret
-    return Seen(_processor_s() - began, memory_mb, time.perf_counter() - began_at)
+    return Seen(METER.seconds() - began, memory_mb, time.perf_counter() - began_at)
 
 
 async def _serve(data: str, records: int) -> Seen:
@@ -160,11 +129,11 @@ async def _serve(data: str, records: int) -> Seen:
         steps_ms["the first query and a watch"] = steps.own
         await watch.aclose()
 
-        began = _processor_s()
+        began = METER.seconds()
         async with Steps() as steps:
             await _ask(Seen(address=node.addresses[0]))
         steps_ms["serving a join"] = steps.own
-        await _ask(Seen(_processor_s() - began))
+        await _ask(Seen(METER.seconds() - began))
         await _edit(node, records, range(EDITS))
         await _ask(Seen())
         async with Steps() as steps:
@@ -172,7 +141,7 @@ async def _serve(data: str, records: int) -> Seen:
             await asyncio.sleep(3.0)
             while not node._runtime.spaces._replicas["main"].state.base.is_free:  # type: ignore[union-attr]  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
-        steps_ms["scattered edits and their fold"] = steps.own
+        steps_ms["scattered edits and their compaction"] = steps.own
     return Seen(steps_ms=steps_ms)
 
 
@@ -186,23 +155,23 @@ async def _edit(node: Node, records: int, numbers: range) -> None:
 
 
 def _edited(number: int, records: int) -> str:
-    return _id(number * 104_729 % records)
+    return id_of(number * 104_729 % records)
 
 
 async def _join(data: str, address: str, records: int, is_return: bool) -> Seen:
-    """Join, and measure the time until the first read. The index is built after that."""
+    """Join, and measure the time until an indexed query has answered."""
     await _empty_node_mb(str(Path(data).parent))
-    id = _edited(EDITS - 1, records) if is_return else _id(records - 1)
+    id = _edited(EDITS - 1, records) if is_return else id_of(records - 1)
     note = "Edit" if is_return else "Sale"
-    began = _processor_s()
+    began = METER.seconds()
     async with _node(data, address) as node, Steps() as steps:
         notes = node.space().map("sales").map(id)
         while not notes.get("note", "").startswith(note):  # noqa: ASYNC110 - a watch would cost
             await asyncio.sleep(0.05)
-        seconds = _processor_s() - began
         sales = _sales(node)
         await node.space().ready(timeout=None)
-        assert len(sales) == records
+        assert len(sales) == records and len(sales.select(order="-at", limit=SELECTED)) == SELECTED
+        seconds = METER.seconds() - began
         await asyncio.sleep(0.01)
         received = node._runtime.dialer.traffic.received  # type: ignore[union-attr]
         return Seen(seconds, megabytes=received / 1e6, steps_ms={"a join and its index": steps.own})
@@ -215,57 +184,57 @@ async def _loro_load(file: str, records: int) -> Seen:
     loro = import_module("loro")
 
     before_mb = resident_mb()
-    began = _processor_s()
+    began = METER.seconds()
     doc = loro.LoroDoc()
     sales = doc.get_map("sales")
-    for batch in _batches(records):
+    for batch in METER.batches(records):
         for id, sale in batch.items():
             record = sales.insert_container(id, loro.LoroMap())
             for name, value in vars(sale).items():
                 record.insert(name, value)
             doc.commit()
-    _answer(Seen(_processor_s() - began, peak_mb() - before_mb))
-    began = _processor_s()
+    _answer(Seen(METER.seconds() - began, peak_mb() - before_mb))
+    began = METER.seconds()
     size = Path(file).write_bytes(doc.export(loro.ExportMode.Snapshot()))  # noqa: ASYNC240 - nothing else runs
-    return Seen(_processor_s() - began, megabytes=size / 1e6)
+    return Seen(METER.seconds() - began, megabytes=size / 1e6)
 
 
 async def _loro_open(file: str, records: int) -> Seen:
     loro = import_module("loro")
 
     before_mb = resident_mb()
-    began = _processor_s()
+    began = METER.seconds()
     doc = loro.LoroDoc()
     doc.import_(Path(file).read_bytes())  # noqa: ASYNC240
-    last = doc.get_map("sales").get(_id(records - 1))
+    last = doc.get_map("sales").get(id_of(records - 1))
     assert Sale(**last.container.get_value()).paid
-    return Seen(_processor_s() - began, resident_mb() - before_mb)
+    return Seen(METER.seconds() - began, resident_mb() - before_mb)
 
 
 async def _sqlite_load(file: str, records: int) -> Seen:
     before_mb = resident_mb()
-    began = _processor_s()
+    began = METER.seconds()
     with closing(sqlite3.connect(file)) as database:
         database.executescript(
             "PRAGMA journal_mode = WAL;"
             "CREATE TABLE sales (id PRIMARY KEY, at, till, product, quantity, cents, paid, note) WITHOUT ROWID;"
             "CREATE INDEX by_at ON sales (at); CREATE INDEX by_till ON sales (till);"
         )
-        for batch in _batches(records):
+        for batch in METER.batches(records):
             with database:
                 rows = [(id, *vars(sale).values()) for id, sale in batch.items()]
                 database.executemany("INSERT INTO sales VALUES (?, ?, ?, ?, ?, ?, ?, ?)", rows)
-    return Seen(_processor_s() - began, peak_mb() - before_mb)
+    return Seen(METER.seconds() - began, peak_mb() - before_mb)
 
 
 async def _sqlite_open(file: str, records: int) -> Seen:
     before_mb = resident_mb()
-    began = _processor_s()
+    began = METER.seconds()
     with closing(sqlite3.connect(file)) as database:
         assert database.execute("SELECT count(*) FROM sales").fetchone() == (records,)
         rows = database.execute("SELECT * FROM sales ORDER BY at DESC LIMIT ?", (SELECTED,))
         assert len([Sale(*row[1:]) for row in rows]) == SELECTED
-        return Seen(_processor_s() - began, resident_mb() - before_mb)
+        return Seen(METER.seconds() - began, resident_mb() - before_mb)
 
 
 # -- processes ---------------------------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""What a table costs at a size and at ten times that size, and an edit beside the same write on a plain map.
+"""What a table costs at a size and at ten times that size, an edit beside a plain map, and work on a whole table.
 
 python -m gossamer.bench.tables [--large | --restarts=FOLDER] [RECORDS]
 """
@@ -14,7 +14,7 @@ from pathlib import Path
 from statistics import median
 
 from gossamer import Node, Range, Space
-from gossamer.bench import large_tables
+from gossamer.bench import large_tables, whole_tables
 from gossamer.bench.table import Line, show
 from gossamer.crdt import Document
 
@@ -121,5 +121,7 @@ if __name__ == "__main__":
         lines = large_tables.measure(numbers[0] if numbers else 1_000_000)
         show("large tables", lines, ["processor time of all threads and processes"])
     else:
-        lines = asyncio.run(measure(numbers[0] if numbers else 100_000))
-        show("tables", lines, ["processor time of the node's thread"])
+        records = numbers[0] if numbers else 100_000
+        show("tables", asyncio.run(measure(records)), ["processor time of the node's thread"])
+        note = f"{records:,} records; processor time of all threads and processes"
+        show("whole tables", whole_tables.measure(records), [note])
