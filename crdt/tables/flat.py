@@ -172,29 +172,38 @@ def are_rows(shape: Shape, plains: Sequence[Value]) -> bool:
 
 
 def create_rows(doc: DocumentWriter, key: str, shape: Shape, ids: list[str], plains: list[Value]) -> int:
-    """Create the first records as one change, and return how many. That is 0 if the first one needs ``writing``.
+    """Create the first records, and return how many. That is 0 if the first one needs ``writing``.
 
-    A document that may not pack them writes one record, with its operations spelled out.
+    They are one packed change. A document that may not pack writes one for each, with its operations spelled out.
     """
     if not shape.is_flat or not _may_bypass(doc) or is_reserved(key):
         return 0
-    is_packed = doc.may_pack is not None and doc.may_pack()
-    ids = _unused(doc, key, ids[: RECORDS_MAX if is_packed else 1])
+    ids = _unused(doc, key, ids[:RECORDS_MAX])
     lists = _list_indices(shape, plains[0]) if ids else None
     if lists is None:
         return 0
+    fields = tuple(plains[0])
     rows = _rows(plains[: len(ids)])
     count = bisect_right([*accumulate(_sizes(rows))], CREATED_BYTES_MAX)
-    if not count:
-        return 0
-    ids = ids[:count]
-    ops = Creations(PackedCreations(key, tuple(plains[0]), lists, ids, rows[:count]))
-    if is_packed:
-        page_if_large(doc, key, len(ids))
-    seq, stamp = doc.begin_change(key, ids)
+    if count and doc.may_pack is not None and doc.may_pack():
+        page_if_large(doc, key, count)
+        _create(doc, PackedCreations(key, fields, lists, ids[:count], rows[:count]), is_packed=True)
+        return count
+    operations = sum(doc._clock)
+    for at in range(count):
+        if sum(doc._clock) != operations:
+            return at  # ``on_change`` has written too, maybe under one of these ids
+        operations += _create(doc, PackedCreations(key, fields, lists, [ids[at]], [rows[at]]), is_packed=False)
+    return count
+
+
+def _create(doc: DocumentWriter, packed: PackedCreations, is_packed: bool) -> int:
+    """Perform and commit one change, and return the number of its operations."""
+    ops = Creations(packed)
+    seq, stamp = doc.begin_change(packed.table, packed.ids)
     ops.perform(doc._root, seq << INDEX_BITS | doc.index, stamp)
     doc.commit_change(ops if is_packed else list(ops), seq, stamp)
-    return len(ids)
+    return len(ops)
 
 
 def _list_indices(shape: Shape, plain: Value) -> bytes | None:

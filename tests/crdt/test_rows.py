@@ -187,6 +187,16 @@ def test_records_are_created_by_the_operations_of_the_general_way(records):
     assert change.count == sum(it.count for it in general)
 
 
+def test_a_load_replaces_a_record_that_a_callback_has_written_meanwhile():
+    def on_change(change):
+        if change.seq == 1:
+            doc.table("t", LooseSale)["2"] = LooseSale("callback", 0, None, "stays")
+
+    doc = Document("ann", on_change=on_change)
+    doc.table("t", Sale).update({id: Sale("load", 1, None) for id in "123"})
+    assert doc.table("t", LooseSale)["2"] == LooseSale("load", 1, None, "stays")
+
+
 def test_a_load_is_split_by_bytes_and_keeps_its_order():
     log = []
     doc = packing_document("ann", log, {})
@@ -262,7 +272,7 @@ def test_damaged_rows_and_creations_are_refused_or_harmless(seed):
             assert list(spelled_out(change).ops) == list(change.ops)
         path = rng.choice(sorted(honest.maps))
         entry = rng.choice(list(entries_in(honest.maps[path], disk.__getitem__)))
-        entries = [entry._replace(body=damaged(entry.body))]
+        entries = [BlockEntry(entry.position, entry.key, entry.flags, damaged(entry.body))]
         maps = {**honest.maps, path: rewrite(honest.maps[path], entries, disk.__getitem__, disk.__setitem__)}
         try:
             paging.check_blocks(maps, doc.clock, disk.__getitem__)
