@@ -133,6 +133,7 @@ _NAMES = {
     "mesh.state.replica.watch": "Watch",
     "mesh.state.space": "Space Transaction",
     "mesh.state.store": "Scan Store",
+    "mesh.state.sql": "LiveQuery",
     "mesh.state.table": "Table TableWatch",
     "mesh.transport.base": "Announcement Discovery Env Hint Timer",
     "mesh.transport.config": "DialerConfig",

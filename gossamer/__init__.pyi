@@ -131,6 +131,7 @@ from mesh.state.replica.logs.rejected_writes import (LostWrite)
 from mesh.state.replica.watch import (Watch)
 from mesh.state.space import (Space, Transaction)
 from mesh.state.store import (Scan, Store)
+from mesh.state.sql import (LiveQuery)
 from mesh.state.table import (Table, TableWatch)
 from mesh.transport.base import (Announcement, Discovery, Env, Hint, Timer)
 from mesh.transport.config import (DialerConfig)
@@ -153,14 +154,14 @@ __all__ = [
     "FieldChange", "Flag", "FrameSourcesConfig", "Group", "HandlerFailed", "Hint", "Holder", "HyParViewConfig",
     "InvalidUrl", "InvalidValue", "InvitationReused", "KeepersUnreachable", "KeyChange", "KeyEntry", "KeyList",
     "KeyTaken", "KeyValues", "KeyWatch", "LanesConfig", "Lease", "LeaseExpired", "LeaseLost", "LeaseNotReleased",
-    "LinkLost", "LinkOpened", "List", "Listener", "LocalBackend", "Lock", "LockTimeout", "LogForked", "LogRenewed",
-    "LostEvent", "LostWrite", "MajorityOverridden", "Map", "MayHaveHappened", "MayNotListen", "Member", "MemberDown",
-    "MemberGone", "MemberRevoked", "MemberSuspect", "MemberUp", "MembersMissing", "MemoryArchive", "MemoryBroker",
-    "MemoryRegistry", "MeshBackend", "MeshError", "MeshUnreachable", "Message", "MessageContext", "MessageDeadLettered",
-    "MessageEnvelope", "MessagingConfig", "MissingExtra", "Misuse", "Multi", "NameInUse", "Namespace", "NoEndpoint",
-    "NoHandler", "NoProvider", "NoQuorum", "NoSuchLetter", "Node", "NodeConfig", "NodeId", "NodeRestored",
-    "NotAMessage", "NotAdmitted", "NotAsked", "NotAwaited", "NotConfirmed", "NotHandedOver", "NotPermitted",
-    "NotPrivate", "NotReached", "NotSupported", "NotUncertain", "ObjectRemoved", "Origin", "OutboxFull",
+    "LinkLost", "LinkOpened", "List", "Listener", "LiveQuery", "LocalBackend", "Lock", "LockTimeout", "LogForked",
+    "LogRenewed", "LostEvent", "LostWrite", "MajorityOverridden", "Map", "MayHaveHappened", "MayNotListen", "Member",
+    "MemberDown", "MemberGone", "MemberRevoked", "MemberSuspect", "MemberUp", "MembersMissing", "MemoryArchive",
+    "MemoryBroker", "MemoryRegistry", "MeshBackend", "MeshError", "MeshUnreachable", "Message", "MessageContext",
+    "MessageDeadLettered", "MessageEnvelope", "MessagingConfig", "MissingExtra", "Misuse", "Multi", "NameInUse",
+    "Namespace", "NoEndpoint", "NoHandler", "NoProvider", "NoQuorum", "NoSuchLetter", "Node", "NodeConfig", "NodeId",
+    "NodeRestored", "NotAMessage", "NotAdmitted", "NotAsked", "NotAwaited", "NotConfirmed", "NotHandedOver",
+    "NotPermitted", "NotPrivate", "NotReached", "NotSupported", "NotUncertain", "ObjectRemoved", "Origin", "OutboxFull",
     "OutcomeUnknown", "Part", "PartitionConfig", "PartitionHealed", "PartitionSuspected", "Peer", "PeerMisbehaved",
     "PeerRefused", "PendingLetter", "PlumtreeConfig", "Pool", "Principal", "ProberConfig", "ProvidersBusy",
     "PublishFull", "Quota", "QuotaExceeded", "QuotaOverdrawn", "QuotaReclaimed", "QuotaRevoked", "Range", "Record",

@@ -4,12 +4,15 @@ Start with ``Document``. Copies of a document that have applied the same changes
 changes arrived. Everything is in memory, and nothing uses the network.
 """
 
+import logging
+import threading
 from importlib import import_module
 
 from gossamer.name_table import NameTable
 from gossamer.shadowing import require_ours
 
 require_ours("crdt")
+import_module("crdt.tables.host").provide(logging.getLogger("gossamer").warning, threading.RLock)
 
 _NAMES = {
     "crdt": " ".join(import_module("crdt").__all__),

@@ -36,6 +36,7 @@ from datetime import datetime
 from datetime import timedelta
 from mesh.agent_types import Agent
 from mesh.control.client.table import Other as Other_
+from mesh.core.handles import T as T_
 from mesh.core.membership import Member
 from mesh.core.messenger import Answer
 from mesh.core.messenger import MessageHandlerT
@@ -61,11 +62,11 @@ from mesh.extensions.gateway.backends.base import Message
 from mesh.extensions.gateway.backends.base import Reply
 from mesh.extensions.tasks.api.handle import OnRead
 from mesh.extensions.tasks.api.handle import Result
-from mesh.extensions.tasks.api.handle import T as T_
+from mesh.extensions.tasks.api.handle import T as T__
 from mesh.extensions.tasks.execution.context import ChildOptions
-from mesh.extensions.tasks.execution.context import T as T___
+from mesh.extensions.tasks.execution.context import T as T______
 from mesh.extensions.tasks.execution.step_options import P
-from mesh.extensions.tasks.execution.step_options import T as T__
+from mesh.extensions.tasks.execution.step_options import T as T_____
 from mesh.extensions.tasks.journal.entries import Priority
 from mesh.extensions.tasks.journal.head import State
 from mesh.extensions.tasks.journal.status import Status
@@ -87,6 +88,8 @@ from mesh.shared_methods import T
 from mesh.state.listener import ValueChange
 from mesh.state.members.quorum import Level
 from mesh.state.replica.logs.rejected_writes import LostWrite
+from mesh.state.space import T as T___
+from mesh.state.sql import T as T____
 from mesh.transport.identity import NodeId
 from mesh.trust.principal import Principal
 from os import PathLike
@@ -119,6 +122,7 @@ __all__ = [
     "BlockingLease",
     "BlockingList",
     "BlockingListener",
+    "BlockingLiveQuery",
     "BlockingLock",
     "BlockingLostEvent",
     "BlockingMap",
@@ -431,6 +435,16 @@ class BlockingNode:
     def table(
         self, key: str, model: type[Record], *, index: str | Iterable[str] = ..., strict: bool = False
     ) -> BlockingTable[Record]: ...
+    @overload
+    def sql(self, statement: str, /, *parameters: Any, returns: None = None) -> builtins.list[dict[str, Any]]: ...
+    @overload
+    def sql(self, statement: str, /, *parameters: Any, returns: type[T_]) -> builtins.list[T_]: ...
+    @overload
+    def live(
+        self, statement: str, /, *parameters: Any, returns: None = None
+    ) -> BlockingLiveQuery[builtins.list[dict[str, Any]]]: ...
+    @overload
+    def live(self, statement: str, /, *parameters: Any, returns: type[T_]) -> BlockingLiveQuery[builtins.list[T_]]: ...
     def list(self, key: str) -> BlockingList: ...
     def text(self, key: str) -> BlockingText: ...
     def start(self) -> None: ...
@@ -746,7 +760,7 @@ class BlockingTaskHandle(Generic[Result]):
         self, timeout: float | timedelta | None = None, *, returns: None = None, firm: bool = False
     ) -> Result: ...
     @overload
-    def result(self, timeout: float | timedelta | None = None, *, returns: type[T_], firm: bool = False) -> T_: ...
+    def result(self, timeout: float | timedelta | None = None, *, returns: type[T__], firm: bool = False) -> T__: ...
     @overload
     def result(self, timeout: float | timedelta | None = None, *, returns: Any, firm: bool = False) -> Any: ...
     def stored_result(self, *, is_firm: bool = False, on_read: OnRead | None = None) -> bytes: ...
@@ -857,6 +871,18 @@ class BlockingSpace:
     def table(
         self, key: str, model: type[Record], *, index: str | Iterable[str] = ..., strict: bool = False
     ) -> BlockingTable[Record]: ...
+    @overload
+    def sql(self, statement: str, /, *parameters: Any, returns: None = None) -> builtins.list[dict[str, Any]]: ...
+    @overload
+    def sql(self, statement: str, /, *parameters: Any, returns: type[T___]) -> builtins.list[T___]: ...
+    @overload
+    def live(
+        self, statement: str, /, *parameters: Any, returns: None = None
+    ) -> BlockingLiveQuery[builtins.list[dict[str, Any]]]: ...
+    @overload
+    def live(
+        self, statement: str, /, *parameters: Any, returns: type[T___]
+    ) -> BlockingLiveQuery[builtins.list[T___]]: ...
     def defaults(self, values: Mapping[str, Any]) -> None: ...
     def export(self) -> str: ...
     def restore(self, text: str | bytes) -> Restored: ...
@@ -1151,6 +1177,12 @@ class BlockingTable(Generic[Record_]):
     def pop(self, id: str, default: Other, /) -> Record_ | Other: ...
     def clear(self) -> None: ...
     def watch(self) -> BlockingTableWatch[Record_]: ...
+
+class BlockingLiveQuery:
+    def __next__(self) -> T____: ...
+    def end(self) -> None: ...
+    def aclose(self) -> None: ...
+    def __iter__(self) -> Self: ...
 
 class BlockingList:
     def counter(self, key: int) -> BlockingCounter: ...
@@ -1510,16 +1542,16 @@ class BlockingLostEvent:
 class BlockingTaskContext:
     @overload
     def step(
-        self, name: str, function: Callable[P, Awaitable[T__]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__: ...
+        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T_____: ...
     @overload
-    def step(self, name: str, function: Callable[P, T__], /, *arguments: P.args, **named: P.kwargs) -> T__: ...
+    def step(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, Awaitable[T__]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__: ...
+        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T_____: ...
     @overload
-    def once(self, name: str, function: Callable[P, T__], /, *arguments: P.args, **named: P.kwargs) -> T__: ...
+    def once(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...
     @property
     def restored(self) -> Any: ...
     def options(
@@ -1535,23 +1567,23 @@ class BlockingTaskContext:
     @overload
     def submit(
         self,
-        task: Callable[..., Awaitable[T___]],
+        task: Callable[..., Awaitable[T______]],
         /,
         arguments: Any = None,
         *,
         returns: None = None,
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T___]: ...
+    ) -> BlockingTaskHandle[T______]: ...
     @overload
     def submit(
         self,
-        task: Callable[..., T___],
+        task: Callable[..., T______],
         /,
         arguments: Any = None,
         *,
         returns: None = None,
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T___]: ...
+    ) -> BlockingTaskHandle[T______]: ...
     @overload
     def submit(
         self,
@@ -1559,9 +1591,9 @@ class BlockingTaskContext:
         /,
         arguments: Any = None,
         *,
-        returns: type[T___],
+        returns: type[T______],
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T___]: ...
+    ) -> BlockingTaskHandle[T______]: ...
     @overload
     def submit(
         self,
@@ -1584,21 +1616,21 @@ class BlockingTaskContext:
         self,
         question: str,
         data: Any,
-        returns: type[T___],
+        returns: type[T______],
         timeout: float | timedelta | None = None,
         *,
         name: str | None = None,
-    ) -> T___: ...
+    ) -> T______: ...
     @overload
     def ask(
         self,
         question: str,
         data: Any = None,
         *,
-        returns: type[T___],
+        returns: type[T______],
         timeout: float | timedelta | None = None,
         name: str | None = None,
-    ) -> T___: ...
+    ) -> T______: ...
     @overload
     def ask(
         self,
@@ -1610,7 +1642,7 @@ class BlockingTaskContext:
         name: str | None = None,
     ) -> Any: ...
     @overload
-    def receive(self, name: str, timeout: float | timedelta | None = None, *, returns: type[T___]) -> T___: ...
+    def receive(self, name: str, timeout: float | timedelta | None = None, *, returns: type[T______]) -> T______: ...
     @overload
     def receive(self, name: str, timeout: float | timedelta | None = None, returns: Any = None) -> Any: ...
     def progress(self, fraction: float, text: str | None = None) -> None: ...
@@ -1629,13 +1661,13 @@ class BlockingTaskContext:
 class BlockingStepOptions:
     @overload
     def step(
-        self, name: str, function: Callable[P, Awaitable[T__]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__: ...
+        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T_____: ...
     @overload
-    def step(self, name: str, function: Callable[P, T__], /, *arguments: P.args, **named: P.kwargs) -> T__: ...
+    def step(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, Awaitable[T__]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T__: ...
+        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T_____: ...
     @overload
-    def once(self, name: str, function: Callable[P, T__], /, *arguments: P.args, **named: P.kwargs) -> T__: ...
+    def once(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...

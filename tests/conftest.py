@@ -138,8 +138,9 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("crdt.core.blocks.BlockCache.__init__", _without_room(BlockCache.__init__))
     monkeypatch.setattr("mesh.state.detached.RESIDENT_BYTES_MAX", 0)
     monkeypatch.setattr("crdt.tables.index.STEP_RECORDS", 3)
-    monkeypatch.setattr("crdt.tables.index_database.BUCKET_ROWS_MAX", 4)
-    monkeypatch.setattr("crdt.tables.index_database.ROWS_TOGETHER", 3)
+    monkeypatch.setattr("crdt.tables.index.WRITTEN_MAX", 6)
+    monkeypatch.setattr("crdt.tables.lookup.FIRST_ROWS", 2)
+    monkeypatch.setattr("crdt.tables.mirror_table.ROWS_TOGETHER", 3)
 
 
 def _without_room(init):

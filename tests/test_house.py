@@ -105,7 +105,7 @@ DOORS = (
     "mesh/core/atomic_blocks.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py",  # the same
     "mesh/compat/hook_guess.py",  # recognises thread-locals, and starts no thread
-    "crdt/tables/index.py", "mesh/state/disk/sqlite.py",  # lock a connection, and start no thread
+    "mesh/state/replica/indexes.py", "mesh/state/disk/sqlite.py",  # lock a connection, and start no thread
     "mesh/state/disk/read_only.py", "mesh/state/disk/fork_gate.py",  # the same
     "mesh/state/disk/index_definition.py",  # only for a real disk
     "mesh/cli/process/stopping.py",  # the time between two signals, also while the loop is blocked
@@ -281,11 +281,7 @@ def test_cores_are_pure() -> None:
     wrong = []
     for path in cores:
         for line, name in imports(path):
-            # A document without a node has no shell that could log for it.
-            is_allowed = (path.name, path.parent.name, name) == ("unfit.py", "tables", "logging")
-            # A program may query on one of its threads, which an SQLite connection must not do beside another.
-            is_allowed |= (path.name, path.parent.name, name.split(".")[0]) == ("index.py", "tables", "threading")
-            if name.split(".")[0] in CORE_NEVER and not is_allowed:
+            if name.split(".")[0] in CORE_NEVER:
                 wrong.append(located(path, line, f"imports {name}"))
             if name.split(".")[0] == "random" and name not in {"random", "random.Random"}:
                 wrong.append(located(path, line, f"imports {name}; a core is given its rng"))

@@ -264,6 +264,7 @@ class Thread(enum.Enum):
     DISK = "disk"  # commits and nothing else: every ``flush`` waits for them
     SHORT = "short"  # milliseconds: signatures
     LONG = "long"  # up to seconds: work that grows with the size of a space
+    SPARE = "spare"  # any thread that is idle, or a new one: SQL statements. The caller limits how many it starts
 
 
 Elsewhere = Literal["", "thread", "loop", "closed loop", "process"]  # why a caller may not use a node; "" if it may

@@ -1,9 +1,9 @@
-"""Which records of a table fit its model, and their order by some fields. An index is derived, local data.
+"""Keeps one table of the mirror equal to the records that fit a model, and answers queries from it.
 
 A write only notes the id of its record. The next query reads the noted records again, unless a node has done that in
 the meantime, a few in each turn of its loop.
 
-A node keeps the index of a large table in a file, together with the list of blocks that the table had then, and the ids
+In a file, the rows of a large table are saved together with the list of blocks that the table had then, and the ids
 for which these blocks were out of date. Blocks are named by their content. So whatever has happened since, be it a
 crash, a snapshot or a restored backup, only those ids and the blocks that differ have to be read again.
 
@@ -14,12 +14,10 @@ differ, and gives up a file whose structure is damaged.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
-from heapq import merge
-from itertools import groupby, islice
+from itertools import islice
 from operator import is_
-from threading import RLock
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
@@ -27,29 +25,32 @@ import msgspec
 from crdt.core.blocks import Block, position_of, unshared
 from crdt.core.errors import InvalidValue
 from crdt.core.marks import DEFAULT_MARKS
-from crdt.core.paged import blocks_of, keys_in_memory
+from crdt.core.paged import END, blocks_of, keys_in_memory
 from crdt.engine.paging import is_large
 from crdt.engine.writer import DocumentWriter
-from crdt.tables import index_keys
-from crdt.tables.flat import plain_record
-from crdt.tables.model import PlainModel
-from crdt.tables.planner import QueryPlan, amount_of
+from crdt.tables.cells import AWARE, HASHED, NAIVE
+from crdt.tables.flat import plain_record, plain_records, stored_ids
+from crdt.tables.mirror import Mirror
+from crdt.tables.model import Model, PlainModel
 from crdt.tables.query import Query
 from crdt.tables.reading import ABSENT, maps_of
 from crdt.tables.unfit import UnfitLog
 from crdt.types.map import MapStore
 
 if TYPE_CHECKING:
-    from crdt.tables.index_database import Connection, IndexDatabase, IndexRow
+    from crdt.tables.lookup import Lookup
+    from crdt.tables.mirror_table import MirrorTable, Row
 
 T = TypeVar("T")
 
 # The most models that have an index on one table. A notebook defines a new class in each run, so beyond this number the
 # least recently used index is dropped.
 MODELS_MAX = 4
-STEP_RECORDS = 64  # records that one step reads. That takes 1 ms, or 20 ms if each is in another block
-SAMPLES = 16  # ``doubt`` checks about this many rows across the ids, and as many across the keys of each column
+STEP_RECORDS = 128  # records that one step reads. That takes 2 ms, or 40 ms if each is in another block
+SAMPLES = 16  # ``doubt`` checks about this many rows across the ids
 STALE_MAX = 1024  # noted ids beyond which a local write updates the index, so that a bulk load cannot outrun it
+UNSAVED_MIN = 8192  # changed rows that are not yet worth a commit, unless the table has got new blocks
+WRITTEN_MAX = 1024  # ids that a commit lists by themselves, instead of all for which the blocks are out of date
 
 Blocks = list[Sequence[Block]]  # of each map that the table reads
 Positions = tuple[bytes, bytes]  # a half-open range of ids, each encoded by ``position_of``
@@ -58,21 +59,29 @@ Positions = tuple[bytes, bytes]  # a half-open range of ids, each encoded by ``p
 class Index:
     """The index of the table at ``key``. Queries raise ``InvalidValue``, and the errors of reading a block."""
 
-    def __init__(self, key: str, model: PlainModel) -> None:
+    def __init__(self, mirror: Mirror, key: str, model: PlainModel) -> None:
+        self.mirror = mirror
         self.key = key
         self.model = model
         self.unfit = UnfitLog(key)
+        self.table: MirrorTable | None = None  # made at the first use
         self.on_behind: Callable[[], None] | None = None  # called when there is enough work for a step
-        self.on_failure: Callable[[Exception], None] | None = None  # called if its file fails; None while in memory
+        self.on_change: Callable[[], None] | None = None  # called once, when its rows may no longer be as they were
         self._fields: dict[str, None] = {}  # the fields to index, as an ordered set
-        self._database: IndexDatabase | None = None  # opened at the first use
+        self._needs_all_columns = False  # SQL has read the table
         self._is_all_stale = True
         self._stale: dict[str, None] = {}  # the ids to read again, as an ordered set
         self._stale_ranges: list[Positions] = []  # the ranges to read again, taken from the end
+        self._unfilled: list[Positions] = []  # the range, if any, whose rows lack the fields that are not indexed
         self._unchecked: list[Positions] = []  # the range, if any, that ``check_step`` has yet to read again
-        self._saved_blocks: Blocks | None = None  # the table's blocks at the last save
-        self._definition = b""  # identifies the model; a file that another model has built is cleared
-        self._lock = RLock()  # a program may query on one of its threads while the node works on the index
+        self._definition = b""  # identifies the model. Without it, a later process does not reuse the rows
+        self._saved_blocks: Blocks | None = None  # the table's blocks in the notes
+        self._written: list[str] | None = None  # the ids of the rows that changed since those notes; None: too many
+
+        self._name = f"{_prefix(key)}{_hash(_model_name(model))}"
+        while self._name in mirror.indexes:  # another class with the same name
+            self._name += "+"
+        mirror.indexes[self._name] = self
 
     def add_fields(self, fields: Collection[str]) -> None:
         for field in fields:
@@ -82,29 +91,37 @@ class Index:
 
     def invalidate(self, id: str | None) -> None:
         """Note that a record may have changed. None stands for all records."""
-        if self._database is None:
-            return
-        if id is None:
+        if id is not None:
+            self.invalidate_all((id,))
+        elif self.table is not None:
             self._is_all_stale = True
-        else:
-            self._stale[id] = None
-        if self.on_behind is not None and (id is None or len(self._stale) == STEP_RECORDS):
-            self.on_behind()
+            self._report_change()
+            if self.on_behind is not None:
+                self.on_behind()
 
     def invalidate_all(self, ids: Sequence[str]) -> None:
         """Note that these records may have changed."""
-        if self._database is None:
+        if self.table is None:
             return
         before = len(self._stale)
         self._stale.update(dict.fromkeys(ids))
+        if self.on_change is not None:
+            self._report_change()
         if self.on_behind is not None and before < STEP_RECORDS <= len(self._stale):
             self.on_behind()
 
+    def _report_change(self) -> None:
+        on_change = self.on_change
+        self.on_change = None
+        if on_change is not None:
+            on_change()
+
     def follow(self, doc: DocumentWriter, former: DocumentWriter) -> None:
         """Note what differs in ``doc``, which has replaced the document ``former``."""
-        with self._lock:
-            if self._database is not None:
+        with self.mirror.lock:
+            if self.table is not None:
                 self._note_differences(doc, _blocks(former, self.key), _ids_in_memory(former, self.key))
+                self._report_change()
 
     def _note_differences(self, doc: DocumentWriter, blocks: Blocks, ids: list[str]) -> None:
         """Note what must be read again, given that the index matches ``blocks`` except for ``ids``."""
@@ -127,110 +144,136 @@ class Index:
 
     @property
     def _lacks_fields(self) -> bool:
-        return self._database is None or not self._fields.keys() <= set(self._database.totals.fields)
+        return self.table is None or not self._fields.keys() <= set(self.table.summary.indexed)
 
     def keep_up(self, doc: DocumentWriter) -> None:
         """Take steps after a local write, while too many ids are waiting."""
-        if len(self._stale) > STALE_MAX and doc._transaction is None and self._lock.acquire(blocking=False):
+        lock = self.mirror.lock
+        if len(self._stale) > STALE_MAX and doc._transaction is None and lock.acquire(blocking=False):
             try:
                 while len(self._stale) > STALE_MAX:
                     self.step(doc)
             finally:
-                self._lock.release()
+                lock.release()
 
     def step(self, doc: DocumentWriter) -> None:
         """Read some of the records that may have changed."""
-        self._guarded(lambda: self._step(doc))
+        self.mirror.guarded(lambda: self._step(doc))
 
     def _step(self, doc: DocumentWriter) -> bool:
         """Index a few stale records, or take the next ids from a stale range. Returns False if nothing was stale."""
-        database = self._opened()
-        if self._lacks_fields:
-            database.clear(list(dict.fromkeys((*database.totals.fields, *self._fields))))
-            self._saved_blocks = None
-            self._is_all_stale = True
-        if self._is_all_stale:
-            self._is_all_stale = False
-            self._unchecked = []
-            self._stale = dict.fromkeys(reversed(_ids_in_memory(doc, self.key)))
-            # The range ends at the last stored id, since the records that are added from now on are noted one by one.
-            lasts = [blocks[-1].last for blocks in _blocks(doc, self.key) if blocks]
-            self._stale_ranges = [(b"", max([database.last_position(), *lasts]) + b"\0")]
+        table = self._prepared(doc)
         if not self._stale and self._stale_ranges:
-            self._take_from(self._stale_ranges, doc, database)
+            self._take_from(self._stale_ranges, doc, table)
             return True
-        ids = sorted(self._stale.popitem()[0] for _ in range(min(len(self._stale), STEP_RECORDS)))
+        ids = sorted([self._stale.popitem()[0] for _ in range(min(len(self._stale), STEP_RECORDS))])
         if not ids:
             return False
         try:
-            read = [self._row(doc, id, database.totals.fields) for id in ids]
-            rows = [row for row in read if row is not None]
+            rows, unfit = self._rows(doc, table, ids)
         except BaseException:
             self._stale.update(dict.fromkeys(ids))
             raise
         try:
-            database.replace(ids, rows)
+            has_changed = table.replace(ids, rows, unfit)
         except BaseException:
-            self._forget()  # its totals may not match its rows
+            self.mirror.close()  # the summary may not match the rows
             raise
+        if has_changed:
+            self._report_change()
+            if self._written is not None:
+                self._written = self._written + ids if len(self._written) < WRITTEN_MAX else None
         return True
 
-    def _take_from(self, ranges: list[Positions], doc: DocumentWriter, database: IndexDatabase) -> None:
+    def _prepared(self, doc: DocumentWriter) -> MirrorTable:
+        """Return its table, with the columns that are wanted. If all records are stale, list them."""
+        table = self._new_table() if self.table is None or self._lacks_fields else self.table
+        if self._needs_all_columns and not table.summary.has_all_columns:
+            table.add_other_columns()
+            self._unfilled = [(b"", table.last_position() + b"\0")] if table.summary.valid else []
+        if self._is_all_stale:
+            self._is_all_stale = False
+            self._unchecked = []
+            self._unfilled = []
+            self._written = None
+            self._stale = dict.fromkeys(reversed(_ids_in_memory(doc, self.key)))
+            # The range ends at the last stored id, since the records that are added from now on are noted one by one.
+            lasts = [blocks[-1].last for blocks in _blocks(doc, self.key) if blocks]
+            self._stale_ranges = [(b"", max([table.last_position(), *lasts]) + b"\0")]
+        return table
+
+    def _new_table(self) -> MirrorTable:
+        from crdt.tables.mirror_table import MirrorTable
+
+        database = self.mirror.database
+        others = [name for name in database.names(_prefix(self.key)) if name != self._name]
+        for name in others[MODELS_MAX - 1 :]:
+            if name not in self.mirror.indexes:
+                database.drop(name)
+        # The former fields stay, or two programs that share a directory would build the index in turns.
+        former = () if self.table is None else self.table.summary.indexed
+        self.table = MirrorTable.create(database, self._name, self.model, [*dict.fromkeys((*former, *self._fields))])
+        self._saved_blocks = None
+        self._is_all_stale = True
+        return self.table
+
+    def _take_from(self, ranges: list[Positions], doc: DocumentWriter, table: MirrorTable) -> None:
         """Note the first ids of the last range: those in the table, and those that only the index still has."""
         start, end = ranges[-1]
-        stores = [store.paged for store in maps_of(doc, self.key) if store is not None]
-        stored = [paged.stored_keys(start, end) for paged in stores if paged is not None]
-        merged = merge(database.ids_between(start, end, STEP_RECORDS), *stored, key=position_of)
-        ids = [id for id, _ in islice(groupby(merged), STEP_RECORDS)]
+        stored = islice(stored_ids(doc, self.key, start, end), STEP_RECORDS)
+        ids = sorted({*stored, *table.ids_between(start, end, STEP_RECORDS)}, key=position_of)[:STEP_RECORDS]
         self._stale.update(dict.fromkeys(ids))
         if len(ids) < STEP_RECORDS:
             ranges.pop()
         else:
             ranges[-1] = (position_of(ids[-1]) + b"\0", end)
 
-    def _row(self, doc: DocumentWriter, id: str, fields: Sequence[str]) -> IndexRow | None:
-        """Return the row of a record, or None if it is absent. ``index_database`` describes the columns."""
-        plain = plain_record(doc, self.key, id)
-        if plain is ABSENT:
-            return None
-        try:
-            record = self.model.record(plain)
-        except InvalidValue as wrong:
-            self.unfit.note(id, wrong)
-            return (id, position_of(id), 0, *(None, None) * len(fields))
-        row = [id, position_of(id), 1]
-        for field in fields:
-            value = getattr(record, field)
-            row += (index_keys.key_of(value), amount_of(value))
-        return tuple(row)
+    def _rows(self, doc: DocumentWriter, table: MirrorTable, ids: list[str]) -> tuple[list[Row], list[str]]:
+        """Read records. Returns the rows of those that fit the model, and the ids of the others."""
+        plains = dict(zip(ids, plain_records(doc, self.key, ids), strict=True))
+        plains = {id: plain for id, plain in plains.items() if plain is not ABSENT}
+        unfit = []
+        records = self.model.records([*plains.values()])
+        if records is None:
+            records = []
+            for id, plain in [*plains.items()]:
+                try:
+                    records.append(self.model.record(plain))
+                except InvalidValue as wrong:
+                    self.unfit.note(id, wrong)
+                    unfit.append(id)
+                    del plains[id]
+        return table.rows_of([*plains], records, [*plains.values()]), unfit
+
+    def _caught_up(self, doc: DocumentWriter) -> MirrorTable:
+        while (self._stale or self.is_behind) and self._step(doc):
+            pass
+        assert self.table is not None
+        return self.table
 
     # -- queries -------------------------------------------------------------------------------------------------------
 
     def select(self, doc: DocumentWriter, query: Query) -> list[str]:
         """The ids of the result, in its order."""
-        return self._answer(doc, lambda database: self._plan(doc, database, query).ids())
+        return self._answer(doc, lambda table: self._lookup(doc, table, query).ids())
 
     def count(self, doc: DocumentWriter, query: Query) -> int:
         """The number of records that match."""
         if not query.conditions:
-            return self._answer(doc, lambda database: database.totals.valid)
-        return self._answer(doc, lambda database: self._plan(doc, database, query).count())
+            return self._answer(doc, lambda table: table.summary.valid)
+        return self._answer(doc, lambda table: self._lookup(doc, table, query).count())
 
     def values(self, doc: DocumentWriter, query: Query, field: str) -> list[Any]:
         """The values of ``field`` in the records that match, in the order of their ids."""
-        return self._answer(doc, lambda database: self._plan(doc, database, query).values(field))
+        return self._answer(doc, lambda table: self._lookup(doc, table, query).values(field))
 
     def count_invalid(self, doc: DocumentWriter) -> int:
-        return self._answer(doc, lambda database: database.totals.invalid)
+        return self._answer(doc, lambda table: table.summary.invalid)
 
     def invalid(self, doc: DocumentWriter, limit: int | None = None) -> dict[str, InvalidValue]:
         """The first records that do not fit the model, each with its error, by id."""
-
-        def first(database: IndexDatabase) -> list[str]:
-            return list(islice(database.invalid_ids(), limit)) if database.totals.invalid else []
-
         errors = {}
-        for id in self._answer(doc, first):
+        for id in self._answer(doc, lambda table: list(islice(table.invalid_ids(), limit))):
             try:
                 self.model.record(plain_record(doc, self.key, id))
             except InvalidValue as wrong:
@@ -239,232 +282,239 @@ class Index:
                 self.invalidate(id)
         return errors
 
-    def _plan(self, doc: DocumentWriter, database: IndexDatabase, query: Query) -> QueryPlan:
-        return QueryPlan(database, query, lambda id: self.model.record(plain_record(doc, self.key, id)))
+    def _lookup(self, doc: DocumentWriter, table: MirrorTable, query: Query) -> Lookup:
+        from crdt.tables.lookup import Lookup
 
-    def _answer(self, doc: DocumentWriter, question: Callable[[IndexDatabase], T]) -> T:
-        """Bring the index up to date, and then answer ``question``."""
+        def read(ids: list[str]) -> list[Any]:
+            plains = plain_records(doc, self.key, ids)
+            return self.model.records(plains) or [*map(self.model.record, plains)]
 
-        def answer() -> T:
-            while (self._stale or self.is_behind) and self._step(doc):
-                pass
-            return question(self._opened())
+        for field, kinds in zip(table.summary.indexed, table.summary.kinds, strict=True):
+            if NAIVE in kinds and AWARE in kinds:
+                self.unfit.report_mixed_times(field)
+        return Lookup(table, query, read)
 
+    def _answer(self, doc: DocumentWriter, question: Callable[[MirrorTable], T]) -> T:
         if doc.on_access is not None:
             doc.on_access()
-        return self._guarded(answer)
+        return self.mirror.guarded(lambda: question(self._caught_up(doc)))
 
-    # -- its database --------------------------------------------------------------------------------------------------
+    # -- statements ----------------------------------------------------------------------------------------------------
 
-    def _opened(self) -> IndexDatabase:
-        if self._database is None:
-            # Imported here, so that a program without tables does not load SQLite.
-            from crdt.tables.index_database import Connection, IndexDatabase
+    def require_all_columns(self) -> None:
+        """Mirror all fields from now on. Other queries do not wait while ``fill_step`` adds them to the rows."""
+        self._needs_all_columns = True
 
-            self._database = IndexDatabase(Connection())
-            self._is_all_stale = True
-        return self._database
+    @property
+    def is_far_behind(self) -> bool:
+        """Whether ``complete`` would take more than a few steps."""
+        if self.table is None or not self.table.summary.has_all_columns or self._lacks_fields:
+            return True
+        return self._is_all_stale or bool(self._stale_ranges or self._unfilled) or len(self._stale) > STALE_MAX
 
-    def _guarded(self, work: Callable[[], T]) -> T:
-        """Do ``work``. If the file of the index fails, report that, and do it again with an index in memory."""
-        with self._lock:
-            on_failure = self.on_failure
-            if on_failure is None:
-                return work()
-            from crdt.tables.index_database import Failure
+    def fill_step(self, doc: DocumentWriter) -> None:
+        """Take a step towards ``complete``."""
 
-            try:
-                return work()
-            except Failure as failure:
-                self._forget()
-                on_failure(failure)
-                return work()
+        def fill() -> None:
+            if not self._step(doc) and self._unfilled:
+                self._take_from(self._unfilled, doc, self._prepared(doc))
 
-    def _forget(self) -> None:
-        database = self._database
-        self._database = None
-        self.on_failure = None
+        self.mirror.guarded(fill)
+
+    def complete(self, doc: DocumentWriter) -> MirrorTable:
+        """Return its table, with all fields of all records. Call it through ``Mirror.guarded``."""
+        self._prepared(doc)
+        table = self._caught_up(doc)
+        while self._unfilled:
+            self._take_from(self._unfilled, doc, table)
+            self._caught_up(doc)
+        table.analyse()
+        return table
+
+    # -- saving --------------------------------------------------------------------------------------------------------
+
+    def forget(self) -> None:
+        """Begin again at the next use, since the database was closed."""
+        self.table = None
+        self._definition = b""
         self._saved_blocks = None
         self._is_all_stale = True
         self._stale = {}
-        if database is not None:
-            database.connection.close()
+        self._report_change()
 
-    def close(self) -> None:
-        """Close its file, without saving. A further query builds it again in memory."""
-        with self._lock:
-            self._forget()
+    def drop(self) -> None:
+        """Delete its rows, and leave the mirror."""
 
-    def leave_file(self) -> None:
-        """In a forked child: forget the parent's file without closing it. A query builds the index in memory."""
-        self._lock = RLock()  # a thread of the parent may have held it
-        if self.is_in_file:
-            self._database = None
-            self._forget()
+        def drop() -> None:
+            if self.table is not None:
+                self.table.database.drop(self._name)
+            self.forget()
+
+        self.mirror.guarded(drop)
+        del self.mirror.indexes[self._name]
 
     @property
-    def is_built(self) -> bool:
-        """Whether it has begun to read records."""
-        return self._database is not None
+    def is_saved(self) -> bool:
+        """Whether a later process can continue with its rows."""
+        return bool(self._definition)
 
-    @property
-    def is_in_file(self) -> bool:
-        return self.on_failure is not None
+    def resume(self, doc: DocumentWriter, definition: bytes) -> bool:
+        """Save its rows from now on. Returns whether it continues with rows that an earlier process has saved.
 
-    def move_to(
-        self, doc: DocumentWriter, connection: Connection, definition: bytes, on_failure: Callable[[Exception], None]
-    ) -> None:
-        """Continue in the file of ``connection``. Its rows are reused if they were built with this ``definition``.
-
-        Raises ``Failure`` and msgspec's errors, and the index stays in memory then.
+        Those must have been built with the same ``definition``. Raises ``Failure`` and msgspec's errors.
         """
-        from crdt.tables.index_database import IndexDatabase
+        from crdt.tables.mirror_table import MirrorTable, Summary
 
-        with self._lock:
-            if self._database is not None:
-                self._database.commit({})
-                self._database.connection.backup(connection)
-            database = IndexDatabase(connection)
-            if self._database is None:
-                self._resume(doc, database, definition)
-            self._database = database
+        with self.mirror.lock:
             self._definition = definition
-            self.on_failure = on_failure
+            notes = {} if self.table is not None else self.mirror.database.notes(self._name)
+            if notes.get("definition") != definition:
+                return False
+            summary = msgspec.msgpack.decode(notes["summary"], type=Summary)
+            if any(HASHED in kinds for kinds in summary.kinds):
+                return False  # Python's hashes differ between processes, so these keys would find nothing
+            table = MirrorTable(self.mirror.database, self._name, self.model, summary)
+            ids, self._stale_ranges = _decode_ids_and_ranges(notes["stale"])
+            written, self._unfilled = _decode_ids_and_ranges(notes["written"])
+            blocks = _blocks(doc, self.key)
+            if notes["blocks"] != _encode(blocks):
+                blocks = _decode_blocks(notes["blocks"])
+            # A validator may depend on a setting, so a record that it has refused gets another try. It also logs again.
+            self._note_differences(doc, blocks, [*ids, *written, *table.invalid_ids()])
+            self.table = table
+            self._needs_all_columns |= summary.has_all_columns
+            self._saved_blocks = blocks
+            self._written = written
+            self._is_all_stale = False
+            return True
 
-    def move_to_memory(self, doc: DocumentWriter) -> None:
-        """Close its file, and continue with a copy of the rows. ``doc`` must have no open transaction."""
-        from crdt.tables.index_database import Connection, Failure, IndexDatabase
+    def has_unsaved(self, doc: DocumentWriter) -> bool:
+        """Whether the table has got new blocks since the last commit, or a large share of the rows has changed.
 
-        with self._lock:
-            self.save(doc)
-            if self._database is None or not self.is_in_file:
-                return
-            copy = Connection()
-            try:
-                self._database.commit({})
-                self._database.connection.backup(copy)
-                database = IndexDatabase(copy)
-            except Failure:
-                self._forget()
-                return
-            self._database.connection.close()
-            self._database = database
-            self.on_failure = None
+        With scattered ids, each commit writes most pages. So they become rarer as the table grows.
+        """
+        if self.table is None or not self.is_saved:
+            return False
+        rows = self.table.summary.valid + self.table.summary.invalid
+        has_shrunk = self.table.uncommitted > STEP_RECORDS + 2 * rows and not self.is_behind
+        return has_shrunk or self.table.uncommitted >= max(UNSAVED_MIN, rows // 2) or not self._has_saved_blocks(doc)
 
-    def _resume(self, doc: DocumentWriter, database: IndexDatabase, definition: bytes) -> None:
-        """Reuse the rows that an earlier process has saved, and note what has changed since. Clear them if unusable."""
-        hashed = (index_keys.HASHED, index_keys.UNHASHABLE)
-        has_hashes = any(database.size_of(index_keys.KeySpan(at, *hashed)) for at in range(len(database.totals.fields)))
-        # Python's hashes differ between processes, so stored keys that contain one would find nothing.
-        if database.note("definition") != definition or has_hashes:
-            database.clear(list(self._fields))
+    def _has_saved_blocks(self, doc: DocumentWriter) -> bool:
+        return self._saved_blocks is not None and all(map(is_, _blocks(doc, self.key), self._saved_blocks))
+
+    def write_notes(self, doc: DocumentWriter, is_thorough: bool) -> None:
+        """Describe its rows, which are about to be committed. ``is_thorough`` also records the progress of its work."""
+        if self.table is None:
             return
-        ids, self._stale_ranges = _decode_stale(database.note("stale") or b"")
-        blocks = _blocks(doc, self.key)
-        stored = database.note("blocks")
-        if stored != _encode(blocks):
-            blocks = _decode_blocks(stored or b"")
-        # A validator may depend on a setting, so a record that it has refused gets another try. It also logs again.
-        self._note_differences(doc, blocks, [*ids, *database.invalid_ids()])
-        self._saved_blocks = blocks
-        self._is_all_stale = False
+        is_unchanged = not self.table.uncommitted and (not self.is_saved or self._has_saved_blocks(doc))
+        if is_unchanged and not (is_thorough and self.is_saved and self._written is None):
+            return
+        table = self._prepared(doc) if self._is_all_stale else self.table
+        notes = {"summary": _encode(table.summary), "definition": self._definition}
+        if self.is_saved:
+            if is_thorough or self._written is None or not self._has_saved_blocks(doc):
+                ids = list(dict.fromkeys((*self._stale, *_ids_in_memory(doc, self.key))))
+                notes["stale"] = _encode((ids, self._stale_ranges))
+                self._written = []
+            if not self._has_saved_blocks(doc):
+                self._saved_blocks = _blocks(doc, self.key)
+                notes["blocks"] = _encode(self._saved_blocks)
+            notes["written"] = _encode((self._written, self._unfilled))
+        table.database.put_notes(self._name, notes)
+        table.uncommitted = 0
+
+    # -- checking ------------------------------------------------------------------------------------------------------
 
     def doubt(self, doc: DocumentWriter) -> None:
         """Check a sample of the rows. They come from an earlier process, whose code may have been different."""
 
-        def check() -> None:
-            database = self._opened()
-            for stored in () if self._is_all_stale else database.samples(_spread_ids(doc, self.key), SAMPLES):
-                id, position = stored[:2]
-                is_stale = id in self._stale or any(start <= position < end for start, end in self._stale_ranges)
-                if not is_stale and repr(stored) != repr(self._row(doc, id, database.totals.fields)):
-                    self._is_all_stale = True
-                    return
+        def is_current(id: str) -> bool:
+            ranges = (*self._stale_ranges, *self._unfilled)
+            return id not in self._stale and not any(start <= position_of(id) < end for start, end in ranges)
 
-        self._guarded(check)
+        def check() -> None:
+            if self.table is None:
+                return
+            ids = sorted(filter(is_current, {*_spread_ids(doc, self.key), *self.table.extreme_ids()}))
+            rows, _ = self._rows(doc, self.table, ids)
+            if set(rows) != set(self.table.stored_rows(ids)):
+                self._is_all_stale = True
+
+        self.mirror.guarded(check)
 
     def begin_check(self) -> None:
         """Let ``check_step`` begin at the first row."""
-        self._unchecked = [(b"", index_keys.END)]
+        self._unchecked = [(b"", END)]
 
     @property
     def has_unchecked(self) -> bool:
-        return bool(self._unchecked) and self._database is not None
+        return bool(self._unchecked) and self.table is not None
 
     def check_step(self, doc: DocumentWriter) -> bool:
         """Read a few records again, and correct their rows. Returns False if the database is damaged.
 
         Queries do not wait for this check, and use the unchecked rows meanwhile.
         """
-        from crdt.tables.index_database import Failure
+        from crdt.tables.mirror_database import Failure
 
-        with self._lock:
+        with self.mirror.lock:
             if not self.has_unchecked:
                 return True
-            database = self._opened()
             try:
                 while (self._stale or self.is_behind) and self._step(doc):  # these rows are not expected to match
                     if self.is_behind:
                         return True
                 if not self._unchecked:  # all rows were built again
                     return True
-                if not database.is_sound(*self._unchecked[-1], STEP_RECORDS):
+                table = self._prepared(doc)
+                if not table.is_sound(table.ids_between(*self._unchecked[-1], STEP_RECORDS)):
                     return False
-                self._take_from(self._unchecked, doc, database)
-                ids = list(self._stale)
-                had_rows = database.count_rows(ids)
+                self._take_from(self._unchecked, doc, table)
+                counted = table.summary.valid + table.summary.invalid
                 self._step(doc)
-                # A row that was missing may still be in the totals.
-                return database.count_rows(ids) == had_rows
-            except Failure:
+                # A row that was missing may still be in the summary.
+                return table.summary.valid + table.summary.invalid == counted
+            except (Failure, UnicodeDecodeError):
                 return False
-
-    def has_unsaved(self, doc: DocumentWriter, records_min: int) -> bool:
-        """Whether its file lacks ``records_min`` records, the deletion of most rows, or the present blocks."""
-        if self._database is None or not self.is_in_file or self._is_all_stale:
-            return False
-        totals = self._database.totals
-        has_shrunk = (
-            self._database.uncommitted > STEP_RECORDS + 2 * (totals.valid + totals.invalid) and not self.is_behind
-        )
-        return has_shrunk or self._database.uncommitted >= records_min or not self._has_saved(_blocks(doc, self.key))
-
-    def _has_saved(self, blocks: Blocks) -> bool:
-        return self._saved_blocks is not None and all(map(is_, blocks, self._saved_blocks))
-
-    def save(self, doc: DocumentWriter) -> None:
-        """Commit it to its file, with the work that is left. ``doc`` must have no open transaction."""
-
-        def commit() -> None:
-            if self._database is None or not self.is_in_file or self._is_all_stale:
-                return
-            ids = list(dict.fromkeys((*self._stale, *_ids_in_memory(doc, self.key))))
-            notes = {"definition": self._definition, "stale": _encode((ids, self._stale_ranges))}
-            blocks = _blocks(doc, self.key)
-            if not self._has_saved(blocks):
-                notes["blocks"] = _encode(blocks)
-            self._database.commit(notes)
-            self._saved_blocks = blocks
-
-        self._guarded(commit)
-
-    def sync(self) -> None:
-        """Checkpoint SQLite's write-ahead log after ``save``. This waits for the disk, and blocks queries meanwhile."""
-        from crdt.tables.index_database import Failure
-
-        with self._lock, suppress(Failure):  # a query has begun the next transaction; the log waits for the next time
-            if self._database is not None:
-                self._database.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
 def index_of(doc: DocumentWriter, key: str, model: PlainModel) -> Index:
     """Return the index for a table and model. The document keeps it, so that opening a table again is cheap."""
     indexes: dict[Any, Any] = doc.stale.indexes.setdefault(key, {})
-    index: Index = indexes.pop(model, None) or Index(key, model)
-    indexes[model] = index
-    if len(indexes) > MODELS_MAX:
-        indexes.pop(next(iter(indexes))).close()
+    index: Index | None = indexes.get(model)
+    if index is not None and len(indexes) == 1:
+        return index
+    mirror = mirror_of(doc) or Mirror()
+    with mirror.lock:
+        index = indexes.pop(model, None) or Index(mirror, key, model)
+        indexes[model] = index
+        if len(indexes) > MODELS_MAX:
+            indexes.pop(next(iter(indexes))).drop()
     return index
+
+
+def mirror_of(doc: DocumentWriter) -> Mirror | None:
+    """Return the mirror that all indexes of ``doc`` share, or None if it has none."""
+    index: Any
+    for indexes in doc.stale.indexes.values():
+        for index in indexes.values():
+            return index.mirror  # type: ignore[no-any-return]
+    return None
+
+
+def _prefix(key: str) -> str:
+    """How the names of a table's indexes begin. It is a hash, since SQLite refuses some names and confuses others."""
+    return f"mirror:{_hash(key.encode())}:"
+
+
+def _model_name(model: Any) -> bytes:
+    if isinstance(model, Model):
+        return f"{model.cls.__module__}.{model.cls.__qualname__}".encode(errors="replace")
+    return bytes(model.outline.encode())
+
+
+def _hash(raw: bytes) -> str:
+    return hashlib.sha256(raw).hexdigest()[:16]
 
 
 def _blocks(doc: DocumentWriter, key: str) -> Blocks:
@@ -497,4 +547,4 @@ def _joined(ranges: list[Positions]) -> list[Positions]:
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_blocks: Callable[[bytes], Any] = msgspec.msgpack.Decoder(list[list[Block]]).decode
-_decode_stale = msgspec.msgpack.Decoder(tuple[list[str], list[Positions]]).decode
+_decode_ids_and_ranges = msgspec.msgpack.Decoder(tuple[list[str], list[Positions]]).decode

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from enum import Enum
 from typing import Any, TypeAlias
 from uuid import UUID
 
@@ -56,21 +57,44 @@ class Query:
         return None if self.limit is None else self.offset + self.limit
 
     def matches(self, id: str, value_of: Getter) -> bool:
-        """Whether the record meets all conditions. Raises ``InvalidValue`` if a value cannot be compared."""
+        """Whether the record meets all conditions.
+
+        Raises ``InvalidValue`` if a value cannot be compared, unless another condition excludes the record.
+        """
+        incomparable = None
         for field, wanted in self.conditions.items():
             value = value_of(id, field)
             if type(wanted) is not Range:
                 if value != wanted:
                     return False
-            elif value is None or not _is_inside(id, field, value, wanted):
-                return False
+                continue
+            try:
+                if value is None or not _is_inside(id, field, value, wanted):
+                    return False
+            except InvalidValue as wrong:
+                incomparable = incomparable or wrong
+        if incomparable is not None:
+            raise incomparable
         return True
+
+    def matching(self, records: dict[str, Any]) -> dict[str, Any]:
+        """Return the records for which ``matches`` is true, by id."""
+        for field, wanted in self.conditions.items():
+            if type(wanted) is not Range:  # this is ten times as fast as a call for each record
+                records = {id: record for id, record in records.items() if getattr(record, field) == wanted}
+        if Range not in map(type, self.conditions.values()):
+            return records
+
+        def value_of(id: str, field: str) -> Any:
+            return getattr(records[id], field)
+
+        return {id: record for id, record in records.items() if self.matches(id, value_of)}
 
     def arranged(self, ids: Iterable[str], value_of: Getter) -> list[str]:
         """The result, given the ids of all records that match. Raises ``InvalidValue``."""
         if self.order is None:
             return sorted(ids, reverse=self.is_descending)[self.offset : self.end]
-        keys = {id: sort_key(value_of(id, self.order)) for id in sorted(ids)}
+        keys = {id: order_key(value_of(id, self.order)) for id in sorted(ids)}
         require_one_kind(self.order, {kind: id for id, (kind, _) in keys.items()})
         # The sort is stable, so equal values keep the order of their ids.
         return sorted(keys, key=keys.__getitem__, reverse=self.is_descending)[self.offset : self.end]
@@ -99,6 +123,11 @@ def sort_key(value: Any) -> SortKey:
         if isinstance(value, cls):
             return kind, value
     return UNORDERED, 0
+
+
+def order_key(value: Any) -> SortKey:
+    """Like ``sort_key``, for the order of a result. Enums are ordered by their values, although no range has them."""
+    return sort_key(value.value if isinstance(value, Enum) else value)
 
 
 def require_one_kind(field: str, examples: Mapping[str, str], wanted: Range | None = None) -> None:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Hashable
 
 from crdt.core.errors import InvalidValue
+from crdt.tables import host
 
 # The most warnings for one table. A *cause* is an error message and its field. The message of a validator may contain
 # the value, so without a limit each record could log a warning.
 CAUSES_MAX = 10
-
-log = logging.getLogger("gossamer")
 
 
 class UnfitLog:
@@ -33,21 +31,23 @@ class UnfitLog:
         """Log the causes that are new."""
         while self._unreported:
             id, reason = self._unreported.pop(0)
-            log.warning(
-                "the record %.80r of the table %r does not fit its model, so queries leave it out: %.400r. "
-                "`invalid()` lists all such records, and with `strict=True` queries raise instead",
-                id,
-                self._key,
-                reason,
+            host.warn(
+                f"the record {id!r:.80} of the table {self._key!r} does not fit its model, so queries leave it out: "
+                f"{reason!r:.400}. `invalid()` lists all such records, and with `strict=True` queries raise instead"
+            )
+
+    def report_mixed_times(self, field: str) -> None:
+        if field not in self._causes:
+            self._causes.add(field)
+            host.warn(
+                f"the field {field!r} of the table {self._key!r} has datetimes with and without a time zone. A range "
+                "or an order that covers both raises `InvalidValue`: give all of them a zone"
             )
 
 
 def report_replaced_item(key: str, path: tuple[str, ...], first_field: str) -> None:
-    log.warning(
-        "an `edit` of the table %r has replaced an item of %.80r by one with the same %r. That is a new item, so "
-        "concurrent edits of the old one are lost or double it: give the items a field `id`, or change them in "
-        "place",
-        key,
-        ".".join(path),
-        first_field,
+    host.warn(
+        f"an `edit` of the table {key!r} has replaced an item of {'.'.join(path)!r:.80} by one with the same "
+        f"{first_field!r}. That is a new item, so concurrent edits of the old one are lost or double it: give the "
+        "items a field `id`, or change them in place"
     )

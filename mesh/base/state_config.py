@@ -57,7 +57,7 @@ class StateConfig:
     # ones are merged off the loop.
     join_inline_bytes: int = 128 << 10
     # Bytes of memory for the parts of large tables and maps that were read lately, in all spaces. The least recently
-    # used are dropped first, and read from disk again. The index of each large table may take an eighth of it more.
+    # used are dropped first, and read from disk again. The indexes of each space may take an eighth of it more.
     cache_bytes_max: int = 64 << 20
     # The largest snapshot that is accepted from a peer, in bytes, not counting the records of large tables and maps. A
     # node warns when its own is larger. The format allows 4 GiB.
@@ -99,6 +99,8 @@ class StateConfig:
     retry_min_s: float = 0.5
     # The longest wait between such retries, in seconds.
     retry_max_s: float = 15.0
+    # Seconds after which an SQL statement is interrupted. The first reading of its tables does not count.
+    sql_timeout_s: float = 30.0
 
     def __post_init__(self) -> None:
         if not 1 <= self.seal_items <= 4096 or not 0 <= self.seal_after_ms <= self.seal_after_behind_ms:
@@ -107,6 +109,8 @@ class StateConfig:
             raise ValueError(f"need a backlog of at least two frames of 1 MiB, got {self}")
         if self.cache_bytes_max < 0:
             raise ValueError(f"need cache_bytes_max >= 0, got {self}")
+        if not 0 < self.sql_timeout_s <= 86_400:
+            raise ValueError(f"need 0 < sql_timeout_s <= 86400, got {self}")
         if not 0 <= self.commit_interval_s <= 3600:
             raise ValueError(f"need 0 <= commit_interval_s <= 3600, got {self}")
         if not (self.finished_tasks_bytes_max >= 1 and self.failed_tasks_max >= 1):

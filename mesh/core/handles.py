@@ -6,7 +6,7 @@ from abc import abstractmethod
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
 from crdt.compat import Renamed
@@ -21,7 +21,10 @@ from mesh.trust.privacy import of_space
 
 if TYPE_CHECKING:
     from crdt.tables.table import Record
+    from mesh.state.sql import LiveQuery
     from mesh.state.table import Table
+
+T = TypeVar("T")
 
 OWN_SPACES = "mesh."  # the names of the spaces and stores of extensions begin with this
 
@@ -147,6 +150,22 @@ class SharedState:
     ) -> Table[Record]:
         """The table ``key`` in the space "main": records of the class ``model`` by id. See ``Space.table``."""
         return self.space().table(key, model, index=index, strict=strict)
+
+    @overload
+    async def sql(self, statement: str, /, *parameters: Any, returns: None = None) -> list[dict[str, Any]]: ...
+    @overload
+    async def sql(self, statement: str, /, *parameters: Any, returns: type[T]) -> list[T]: ...
+    async def sql(self, statement: str, /, *parameters: Any, returns: Any = None) -> list[Any]:
+        """Run a ``SELECT`` over the tables of the space "main", and return its rows. See ``Space.sql``."""
+        return await self.space().sql(statement, *parameters, returns=returns)
+
+    @overload
+    def live(self, statement: str, /, *parameters: Any, returns: None = None) -> LiveQuery[list[dict[str, Any]]]: ...
+    @overload
+    def live(self, statement: str, /, *parameters: Any, returns: type[T]) -> LiveQuery[list[T]]: ...
+    def live(self, statement: str, /, *parameters: Any, returns: Any = None) -> LiveQuery[list[Any]]:
+        """Iterate over the rows of ``sql``: those of now, and then each result that differs. See ``Space.live``."""
+        return self.space().live(statement, *parameters, returns=returns)
 
     def list(self, key: str) -> List:
         """The list ``key`` in the space "main". An element that two nodes move at the same time is not duplicated."""

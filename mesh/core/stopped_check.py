@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import sqlite3
 from contextlib import closing, suppress
 from pathlib import Path
@@ -25,7 +24,7 @@ def check_directory(directory: Path, *, accepts: bool = False) -> list[LostData]
     """
     with closing(SqliteStorage(str(directory), is_thorough=True)) as storage:
         # Only the program has the models by which an index could be verified, and it builds a missing one.
-        shutil.rmtree(directory / index_files.FOLDER, ignore_errors=True)
+        index_files.remove_mirrors(directory)
         for _ in storage.verify_rows():
             pass
         damaged = storage.damaged()

@@ -146,7 +146,7 @@ class Detachment:
         database = ReadOnlyDatabase(self._directory)
         for replica in self._replicas.values():
             for index in replica.doc.stale.all_indexes():
-                index.leave_file()
+                index.mirror.leave_file()
             replica.state.base.blocks.detach(database.get)
             replica.doc.pager.read = _DetachedSpace(replica, {}, FORKED).read
 

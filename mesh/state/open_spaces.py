@@ -122,6 +122,7 @@ class OpenSpaces:
         for replica in self._replicas.values():
             if denial := replica.read_denial():
                 replica.watches.fail(denial)
+                replica.indexes.end_live_queries(denial)
 
     def _check_replicas(self, name: str, stream: str, replicas: int) -> None:
         if not isinstance(replicas, int) or isinstance(replicas, bool):
@@ -243,6 +244,7 @@ class OpenSpaces:
             self._spaces.pop(replica.title, None)
             self._asked.pop(replica.title, None)
             replica.watches.end()
+            replica.indexes.end_live_queries()
             await self._holders.release(holding, deadline)
         else:
             await replica.writer.flush()
@@ -391,7 +393,7 @@ class OpenSpaces:
                     name,
                 )
             elif not (replica.doc.clock or replica.watches or replica.writer.open_transaction):
-                unused = space
+                unused = None if replica.indexes.has_live_queries else space
         yield unused is None
         if unused is not None:
             with contextlib.suppress(MeshError, StorageFault, ValueError):  # its use then raises ``SpaceDropped``

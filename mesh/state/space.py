@@ -6,11 +6,13 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
+from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, overload
 
 from crdt import Conflict, Document, Objects
 from crdt.compat import Renamed
+from crdt.core.marks import is_reserved
 from crdt.core.path import Step
 from crdt.core.value import check_key
 from crdt.engine.paging import frozen_copy, maps_in
@@ -33,8 +35,13 @@ if TYPE_CHECKING:
     from crdt import Restored
     from crdt.export.decoder import Export
     from crdt.tables.change import PlainChange
+    from crdt.tables.outlined_model import OutlinedModel
     from crdt.tables.rows import Rows
+    from crdt.tables.sql_results import SqlResult
+    from crdt.tables.sql_tables import TableModel
     from crdt.tables.table import Record
+    from mesh.state.replica.statements import Request
+    from mesh.state.sql import LiveQuery
     from mesh.state.table import PlainWatch, Table
 
 T = TypeVar("T")
@@ -149,6 +156,8 @@ class Space(Objects):
     def _continue_with(self, replica: Replica) -> None:
         """Switch to ``replica``, the next generation of this space."""
         self._former_docs += (self._doc,)
+        for key, given in self._replica.indexes.statements.models.own.items():
+            replica.indexes.statements.note_model(key, given, is_own=True)
         self._replica = replica
         self._doc = replica.doc
         # Existing objects such as counters refer to a former document, so that shares the state of the new one.
@@ -212,16 +221,118 @@ class Space(Objects):
 
         With ``strict``, a query raises ``InvalidValue`` while a stored record does not fit the model.
         """
+        from crdt.tables.sql_tables import TableModel
         from mesh.state.table import Table
 
-        table = Table(self._doc, key, model, index, self._watchable, self._name_of, strict)
-        self._replica.indexes.open(table._rows.index())
+        fields = (index,) if isinstance(index, str) else tuple(index)
+        table = Table(self._doc, key, model, fields, self._watchable, self._name_of, strict)
+        indexes = self._replica.indexes
+        indexes.open(table._rows.index())
+        indexes.statements.note_model(key, TableModel(table._model, fields, strict), is_own=True)
         return table
 
     async def _indexed(self, rows: Rows) -> None:
         """Wait until a query of ``rows``, which a client has described, finds its index built."""
-        self._replica.indexes.open(rows.index())
+        index = rows.index()
+        self._remember_model(rows.key, index.model, tuple(rows._indexed))  # type: ignore[arg-type]
+        self._replica.indexes.open(index)
         await self._replica.indexes.ready(None)
+
+    @overload
+    async def sql(self, statement: str, /, *parameters: Any, returns: None = None) -> list[dict[str, Any]]: ...
+    @overload
+    async def sql(self, statement: str, /, *parameters: Any, returns: type[T]) -> list[T]: ...
+    async def sql(self, statement: str, /, *parameters: Any, returns: Any = None) -> list[Any]:
+        """Run a ``SELECT`` in SQLite's dialect, and return its rows as dicts, or as instances of ``returns``.
+
+        It can read the tables that this program has opened in this space, each as its latest ``table()`` describes it.
+        A table has the column ``_id``, and one for each field. Each ``?`` stands for one of ``parameters``.
+
+        The statement runs in a thread, and sees one state of the space, with all writes before the call. Cancelling
+        the call interrupts it. The first statement on a table waits until all its records have been read.
+
+        Raises ``InvalidValue`` for a wrong statement, for two columns with one name, after ``sql_timeout_s``, and for a
+        result of more than a million rows or 64 MiB.
+        """
+        from mesh.state.sql import shaped
+
+        replica = self._watchable()
+        result = await replica.indexes.statements.run(self._own_request(statement, parameters))
+        return await shaped(replica, returns, result)
+
+    @overload
+    def live(self, statement: str, /, *parameters: Any, returns: None = None) -> LiveQuery[list[dict[str, Any]]]: ...
+    @overload
+    def live(self, statement: str, /, *parameters: Any, returns: type[T]) -> LiveQuery[list[T]]: ...
+    def live(self, statement: str, /, *parameters: Any, returns: Any = None) -> LiveQuery[list[Any]]:
+        """Return an async iterator of the rows of ``sql``: those of now, and then each result that differs.
+
+        The statement runs again after a local or remote change of a table that it reads. A slow reader skips the
+        results in between, but always gets the last. It ends when the space is closed or the node stops.
+        """
+        from mesh.state.sql import LiveQuery, shaped
+
+        replica = self._watchable()
+        return LiveQuery(replica, self._own_request(statement, parameters), partial(shaped, replica, returns))
+
+    def _own_request(self, statement: str, parameters: Sequence[Any]) -> Request:
+        from mesh.state.replica.statements import Request
+
+        return Request.of(statement, parameters, self._replica.indexes.statements.models.own.copy)
+
+    async def _sql(
+        self,
+        statement: str,
+        parameters: Sequence[Any] = (),
+        models: Mapping[str, TableModel] | None = None,
+        may_read: Callable[[str], bool] | None = None,
+    ) -> SqlResult:
+        """Run a statement for a client or a command. ``models`` replace those of ``_table_models``.
+
+        Tables for which ``may_read`` is false do not exist for the statement.
+        """
+        return await self._watchable().indexes.statements.run(self._request(statement, parameters, models, may_read))
+
+    def _live(
+        self,
+        statement: str,
+        parameters: Sequence[Any] = (),
+        models: Mapping[str, TableModel] | None = None,
+        may_read: Callable[[str], bool] | None = None,
+    ) -> LiveQuery[SqlResult]:
+        """Like ``live``, with the arguments and the results of ``_sql``."""
+        from mesh.state.sql import LiveQuery
+
+        async def unchanged(result: SqlResult) -> SqlResult:
+            return result
+
+        return LiveQuery(self._watchable(), self._request(statement, parameters, models, may_read), unchanged)
+
+    def _request(
+        self,
+        statement: str,
+        parameters: Sequence[Any],
+        models: Mapping[str, TableModel] | None,
+        may_read: Callable[[str], bool] | None,
+    ) -> Request:
+        from mesh.state.replica.statements import Request
+
+        def readable() -> dict[str, TableModel]:
+            known = {**self._table_models(), **(models or {})}
+            return {key: known[key] for key in known if not is_reserved(key) and (may_read is None or may_read(key))}
+
+        return Request.of(statement, parameters, readable)
+
+    def _table_models(self) -> dict[str, TableModel]:
+        """Return the program's latest model for each table, or else the outline that this node was last given."""
+        return self._replica.indexes.statements.models.defaults()
+
+    def _remember_model(self, key: str, model: OutlinedModel, index: Iterable[str] = ()) -> None:
+        """Record that a client has used a table with this model."""
+        from crdt.tables.sql_tables import TableModel
+
+        fields = tuple(name for name in index if name in model.columns)
+        self._replica.indexes.statements.note_model(key, TableModel(model, fields), is_own=False)
 
     def defaults(self, values: Mapping[str, Any]) -> None:
         """Declare initial values. Dicts and records become maps, and the rest become registers.

@@ -18,9 +18,11 @@ from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.cuts import Cuts
 from mesh.state.detached import Detachment
+from mesh.state.disk.index_files import remove_old_indexes
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.other_records import Batch
+from mesh.state.disk.volume import directory_of
 from mesh.state.disk_status import DiskStatus
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import Directory
@@ -183,6 +185,8 @@ class Spaces:
         for name in records.streams(self._services.storage, tables):
             self._preloaded[name] = Replica.load(self._services, self._owner, name)
         self._detachment.load_smallest(list(self._preloaded.values()))
+        if (directory := directory_of(self._services.storage)) is not None:
+            remove_old_indexes(directory)
 
     def open(self) -> None:
         """Activate the spaces that ``read`` has loaded, and announce their logs. Raises ``StorageFault``."""
@@ -427,6 +431,7 @@ class Spaces:
             replica.perform(revocation.on_statements(replica.state))
             if denial := replica.read_denial():
                 replica.watches.fail(denial)
+                replica.indexes.end_live_queries(denial)
         ends_a_right = Revocation | Withdrawal | Closure | Privacy | Dismissal
         if any(isinstance(signed.statement, ends_a_right) for signed in added):
             self._decisions.apply_new()

@@ -3,8 +3,6 @@
 import tracemalloc
 import zlib
 from dataclasses import dataclass, replace
-from datetime import UTC, date, datetime, time, timedelta, timezone
-from decimal import Decimal
 from random import Random
 
 import msgspec
@@ -18,7 +16,6 @@ from crdt.core.blocks import BlockCache, BlockEntry, entries_in, position_of, re
 from crdt.core.errors import CrdtError
 from crdt.engine import paging
 from crdt.engine.paging import Checkpoint, blocks_in
-from crdt.tables.index_keys import key_of
 from mesh.base.state_config import StateConfig
 from mesh.state.replica.model.snapshot import Snapshot
 from mesh.transport.spool import Spool
@@ -227,24 +224,3 @@ def test_a_block_must_be_what_its_snapshot_says_and_where():
         with pytest.raises(InvalidBytes):
             paging.check_maps(trunk, maps)
     assert len(list(blocks_in(honest.maps))) == len(disk)
-
-
-numbers = (
-    st.integers() | st.floats(allow_nan=False) | st.decimals(allow_nan=False) | st.booleans()
-    | st.sampled_from([10**400, -(10**400), 2**53 + 1, -(2**53) - 1, Decimal("-0.1"), Decimal("-0.10"), -0.1])
-    | st.builds(lambda digits: Decimal(f"-1.00000000000000000000{digits}"), st.integers(0, 200))
-)  # fmt: skip
-zones = st.sampled_from([UTC, timezone(timedelta(hours=-7)), timezone(timedelta(minutes=330))])
-KINDS = [
-    numbers, st.text(), st.binary(), st.dates(), st.timedeltas(), st.uuids(), st.datetimes(), st.times(),
-    st.datetimes(timezones=zones), st.times(timezones=zones),
-]  # fmt: skip
-
-
-@given(st.sampled_from(KINDS).flatmap(lambda kind: st.lists(kind, min_size=2, max_size=8)))
-def test_the_keys_of_an_index_compare_as_python_compares_the_values(values):
-    for one in values:
-        for other in values:
-            assert (key_of(one) < key_of(other), key_of(one) == key_of(other)) == (one < other, one == other)
-    assert key_of(None) < key_of(values[0])
-    assert len({key_of(it)[:1] for it in (date.min, datetime.min, time.min, timedelta(), 0, "", b"")}) == 7

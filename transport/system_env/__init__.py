@@ -40,6 +40,7 @@ __all__ = ["LoopThread", "SystemEnv"]
 
 T = TypeVar("T")
 
+IDLE_THREADS_MAX = 4  # of ``Thread.SPARE``
 OFFLOADS_MAX = 4096  # queued or running; each caller keeps only a few in flight, so more than this is a bug
 # From this size on, ``compute`` uses a separate process. Starting one takes 0.2 s of processor time, as does a snapshot
 # of this size.
@@ -155,7 +156,9 @@ class SystemEnv:
         self._tunes = tune_interpreter
         self._seed = os.urandom(32) if seed is None else seed
         self._streams: dict[str, Random] = {}  # their names are constants of the code, so it stays small
-        self._workers = {thread: WorkerThread(f"gossamer-{thread.value}") for thread in Thread}
+        fixed = (Thread.DISK, Thread.SHORT, Thread.LONG)
+        self._workers = {thread: WorkerThread(f"gossamer-{thread.value}") for thread in fixed}
+        self._spare_workers: list[WorkerThread] = []  # those that are idle
         self._worker_process = WorkerProcess()
         self.spool: Spools = Spool
         self._has_disk = True
@@ -241,13 +244,26 @@ class SystemEnv:
             return
         if self._closed or self._offloads >= OFFLOADS_MAX:
             raise Misuse("offload after close" if self._closed else f"more than {OFFLOADS_MAX} offloads under way")
+        if thread is Thread.SPARE:
+            worker = self._spare_workers.pop() if self._spare_workers else WorkerThread("gossamer-spare")
+            done = partial(self._rest, worker, done)
+        else:
+            worker = self._workers[thread]
         self._offloads += 1
         if thread is Thread.LONG and self._tunes:
             work = partial(TUNING.run, work)
         if thread is Thread.DISK and not self._has_disk:  # a commit to memory is faster than waking a thread
             self._loop.call_soon(self._done, done, _outcome(work))
         else:
-            self._workers[thread].do(partial(self._work, work, done))
+            worker.do(partial(self._work, work, done))
+
+    def _rest(self, worker: WorkerThread, done: Callable[[Any], None], outcome: object) -> None:
+        """Keep a spare thread for the next job, or end it."""
+        if self._closed or len(self._spare_workers) >= IDLE_THREADS_MAX:
+            worker.end()
+        else:
+            self._spare_workers.append(worker)
+        done(outcome)
 
     def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
         """Call ``function``, in a separate process if ``size`` is at least ``HELPED_BYTES``."""
@@ -279,13 +295,13 @@ class SystemEnv:
         self._deadlines.close()
         self._closed = True
         self._worker_process.end()
-        for worker in self._workers.values():
+        for worker in (*self._workers.values(), *self._spare_workers):
             worker.end()
         if self._offloads:
             self._idle = self._loop.create_future()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._idle, CLOSE_S)
-        for worker in self._workers.values():
+        for worker in (*self._workers.values(), *self._spare_workers):
             worker.end(wait_s=THREAD_END_S)
 
     def abandon(self) -> None:
@@ -295,7 +311,7 @@ class SystemEnv:
         """
         self._closed = True
         self._worker_process.end()
-        for worker in self._workers.values():
+        for worker in (*self._workers.values(), *self._spare_workers):
             worker.end(wait_s=CLOSE_S)
         self._websockets.abandon()
         let_go(self._loop)

@@ -41,6 +41,12 @@ class ForkGate:
                 if self._forking:
                     self._changed.notify_all()
 
+    def let_fork(self) -> None:
+        """Let a fork that is waiting for this thread happen now. Call it inside, during long work."""
+        if self._forking:
+            self.__exit__()
+            self.__enter__()
+
     def close(self) -> None:
         """Admit no further thread, and wait for those that are inside."""
         with self._changed:

@@ -23,7 +23,7 @@ from crdt.tables.outline import outline_of
 from crdt.tables.outlined_model import OutlinedModel
 from crdt.typed.fields import TYPES_CACHED, factories_of
 
-VERSION = b"1"  # raise it when the rows of an index change, or the rules by which records are read
+VERSION = b"2"  # raise it when the rows of an index change, or the rules by which records are read
 OWN_PACKAGES = ("gossamer", "crdt", "mesh", "sim")
 LIBRARY_FOLDERS = frozenset({"site-packages", "dist-packages"})
 

@@ -1,60 +1,48 @@
-"""The files in which a node keeps the indexes of large tables. They can be deleted at any time while it is stopped.
+"""The files that a node derives from the tables of a space. They can be deleted at any time while it is stopped.
 
-indexes/SPACE/TABLE-MODEL.db    each name is a hash, since users and clients choose them
+indexes/SPACE/mirror.db    the mirror, once a table is large. SPACE is a hash, since users and clients choose names
+indexes/SPACE/models       the outline of the model that the node was last given for each table
 """
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
-import os
 import shutil
+import zlib
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from crdt.tables.index import MODELS_MAX
-from crdt.tables.model import Model, PlainModel
-from mesh.state.disk.index_definition import definition_of
 from mesh.transport.process_forks import keep
 from mesh.transport.system.private_files import create_private, make_private_folder
 
 if TYPE_CHECKING:
-    from crdt.tables.index_database import Connection
+    from crdt.tables.mirror_database import Connection
 
 FOLDER = "indexes"
 LOG_PAGES_MAX = 16_384  # 64 MiB; high, since SQLite would checkpoint on the event loop, and the node uses a thread
 _SUFFIXES = ("", "-wal", "-shm")
+_FILES_OF_0_5 = "*/*-*.db*"  # one for each table and model
 
 
 class IndexFiles:
-    """The index files of one space. The methods raise ``OSError`` and SQLite's errors."""
+    """The files of one space. The methods that connect raise ``OSError`` and SQLite's errors."""
 
     def __init__(self, directory: Path, stream: str) -> None:
-        self._folder = directory / FOLDER / _name(stream.encode())
+        self._folder = directory / FOLDER / hashlib.sha256(stream.encode()).hexdigest()[:16]
+        self._models = self._folder / "models"
+        self.mirror = self._folder / "mirror.db"
 
-    def path(self, key: str, model: PlainModel) -> Path:
-        if isinstance(model, Model):
-            name = f"{model.cls.__module__}.{model.cls.__qualname__}".encode(errors="replace")
-        else:
-            name = definition_of(model)
-        return self._folder / f"{_name(key.encode())}-{_name(name)}.db"
+    def connect(self, cache_bytes: int) -> Connection:
+        """Open or create the mirror."""
+        from crdt.tables.mirror_database import SHRINKING, Connection
 
-    def connect(self, path: Path, cache_bytes: int, in_use: list[Path]) -> Connection:
-        """Open or create a file. A table keeps its newest ``MODELS_MAX`` files, and those ``in_use``."""
-        from crdt.tables.index_database import SHRINKING, Connection
-
-        if not path.exists():
-            make_private_folder(self._folder.parent)
-            make_private_folder(self._folder)
-            table_hash, _, _ = path.name.partition("-")
-            others = sorted(self._folder.glob(f"{table_hash}-*.db"), key=os.path.getmtime)
-            for other in (path, *others[: 1 - MODELS_MAX]):  # the log of a deleted file would be applied to the new one
-                if other not in in_use:
-                    self.remove(other)
-            create_private(path).close()
-        connection = Connection(str(path))
+        if not self.mirror.exists():
+            self._make_folder()
+            self.remove_mirror()  # the log of a deleted file would be applied to the new one
+            create_private(self.mirror).close()
+        connection = Connection(str(self.mirror), timeout=0)  # a checkpoint must not wait for a statement
         keep(connection)
-        connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         connection.execute(SHRINKING)
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = NORMAL")  # a power cut may lose the last commits, but breaks nothing
@@ -63,19 +51,53 @@ class IndexFiles:
         connection.execute(f"PRAGMA cache_size = {-max(cache_bytes >> 10, 64)}")
         return connection
 
-    def remove(self, path: Path) -> None:
+    def connect_reader(self) -> Connection:
+        """Open the mirror for one statement at a time."""
+        from crdt.tables.mirror_database import Connection
+
+        connection = Connection(f"{self.mirror.absolute().as_uri()}?mode=ro", uri=True, cached_statements=0)
+        keep(connection)
+        return connection
+
+    def read_models(self) -> bytes:
+        """Return what ``write_models`` has stored, or nothing if that is missing or damaged."""
+        with contextlib.suppress(OSError):
+            stored = self._models.read_bytes()
+            if stored[:4] == zlib.crc32(stored[4:]).to_bytes(4):
+                return stored[4:]
+        return b""
+
+    def write_models(self, raw: bytes) -> None:
+        """Raises ``OSError``."""
+        self._make_folder()
+        self._models.unlink(missing_ok=True)
+        with create_private(self._models) as file:
+            file.write(zlib.crc32(raw).to_bytes(4) + raw)
+
+    def _make_folder(self) -> None:
+        make_private_folder(self._folder.parent)
+        make_private_folder(self._folder)
+
+    def remove_mirror(self) -> None:
         for suffix in _SUFFIXES:
             with contextlib.suppress(OSError):
-                path.with_name(path.name + suffix).unlink()
-
-    def remove_others(self, in_use: list[Path]) -> None:
-        for path in self._folder.glob("*.db"):
-            if path not in in_use:
-                self.remove(path)
+                self.mirror.with_name(self.mirror.name + suffix).unlink()
 
     def remove_all(self) -> None:
         shutil.rmtree(self._folder, ignore_errors=True)
 
 
-def _name(raw: bytes) -> str:
-    return hashlib.sha256(raw).hexdigest()[:16]
+def remove_old_indexes(directory: Path) -> None:
+    """Delete the files in which release 0.5 kept its indexes."""
+    _remove(directory, _FILES_OF_0_5)
+
+
+def remove_mirrors(directory: Path) -> None:
+    """Delete the indexes of all spaces."""
+    _remove(directory, "*/*.db*")
+
+
+def _remove(directory: Path, pattern: str) -> None:
+    with contextlib.suppress(OSError):
+        for path in list((directory / FOLDER).glob(pattern)):
+            path.unlink()

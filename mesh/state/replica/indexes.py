@@ -1,4 +1,4 @@
-"""Keeps the indexes of a space's large tables current, a little in each turn of the loop, and on disk.
+"""Keeps the indexes of a space's large tables current, a little in each turn of the loop, and its mirror on disk.
 
 A small table needs neither: a query brings its index up to date in a few milliseconds.
 """
@@ -6,16 +6,18 @@ A small table needs neither: a query brings its index up to date in a few millis
 from __future__ import annotations
 
 import asyncio
+import threading
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
 
+from crdt.tables import host
 from mesh.base.callbacks import log
 from mesh.base.state_config import TURN_NS_MAX
 from mesh.state.base.services import Services
+from mesh.state.disk.index_files import IndexFiles
 from mesh.state.disk.volume import VolumeFull, directory_of, disk_space
 from mesh.state.replica.model.state import SpaceState
 from mesh.state.replica.writing.writer import LogWriter
@@ -23,14 +25,16 @@ from mesh.transport.base import MILLISECOND, SECOND, StorageFault, Thread, Timer
 
 if TYPE_CHECKING:
     from crdt.tables.index import Index
-    from mesh.state.disk.index_files import IndexFiles
+    from crdt.tables.mirror import Mirror
+    from mesh.state.replica.statements import Statements
 
 STEPS_MAX = 16  # in one turn; the limit on time does not work in the simulator, whose clock stands still
-UNSAVED_MAX = 8192  # an index is committed after this many records, which bounds the work after a crash
 CHECK_AFTER_NS = 2 * SECOND  # keeps the check of a stored index from slowing the start of the program
 CHECK_REST_MULTIPLE = 2  # that check uses at most a third of a core
 CHECK_PAUSE_NS = 2 * MILLISECOND  # the shortest pause between two steps of a check
-CACHE_SHARE = 8  # SQLite's cache for one index is `cache_bytes_max` divided by this
+CACHE_SHARE = 8  # SQLite's cache for the mirror of one space is `cache_bytes_max` divided by this
+
+host.provide(log.warning, threading.RLock)
 
 
 class Indexes:
@@ -40,20 +44,48 @@ class Indexes:
         self._services = services
         self._state = state
         self._writer = writer
-        self._paths: dict[Index, Path | None] = {}  # the file of each large index, or None if it stays in memory
+        directory = directory_of(services.storage)
+        self._files = None if directory is None else IndexFiles(directory, state.name)
+        self._mirror: Mirror | None = None  # that of the document, once a table is open
+        self._may_use_file = self._files is not None  # until the file fails
+        self._statements: Statements | None = None
+        self._wanted: list[Sequence[Index]] = []  # by the statements that wait for them
         self._timer: Timer | None = None  # for the next turn of updates
         self._checking: Timer | None = None  # for the next step of a check
         self._rest_multiple = 0  # that check pauses this many times as long as its last step took
-        self._is_syncing = False  # a thread writes the log of an index into its file, and has its lock
+        self._is_syncing = False  # a thread writes the log of the mirror into its file, and has its lock
         self._is_closed = False
         self._turned = asyncio.Event()  # wakes ``ready`` after each turn
 
+    @property
+    def statements(self) -> Statements:
+        """The SQL of this space. It is imported with the first table, so that a node starts sooner."""
+        if self._statements is None:
+            from mesh.state.replica.statements import Statements
+
+            self._statements = Statements(self._services, self._state, self._writer, self, self._files)
+        return self._statements
+
+    @property
+    def has_live_queries(self) -> bool:
+        return self._statements is not None and bool(self._statements.live)
+
+    def end_live_queries(self, error: Exception | None = None) -> None:
+        if self._statements is not None:
+            self._statements.end_live(error)
+
     def open(self, index: Index) -> None:
         """Start to maintain ``index``, whose table was opened."""
+        is_new = index.on_behind is None
         index.on_behind = self.wake
         if self._services.env.elsewhere() or self._is_closed:
             return
-        if (index not in self._paths or index.is_behind) and index.is_large(self._state.doc):
+        # A file of an earlier run is opened before any rows are built in memory, since those would replace it.
+        if self._mirror is None:
+            self._mirror = index.mirror
+            if self._files is not None and self._files.mirror.exists():
+                self._open_file(index.mirror)
+        if (is_new or index.is_behind) and index.is_large(self._state.doc):
             self._adopt(index)
             self.wake()
 
@@ -65,20 +97,31 @@ class Indexes:
 
     async def ready(self, timeout_s: float | None) -> None:
         """Wait until no index is behind, or for ``timeout_s``: a query then does the rest."""
-        if not any(index.is_behind for index in self._large()):
-            return
-        self.wake()
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while self._timer is not None or self._is_syncing:
-                    self._turned.clear()
-                    await self._turned.wait()
-                    if not any(index.is_behind for index in self._large()):
-                        return
+                await self._work_while(lambda: any(index.is_behind for index in self._maintained()))
 
-    def _large(self) -> list[Index]:
+    async def catch_up(self, indexes: Sequence[Index]) -> None:
+        """Wait until a statement can complete ``indexes`` without holding the loop. Raises ``StorageFault``."""
+        self._wanted.append(indexes)
+        try:
+            await self._work_while(lambda: self._is_syncing or any(index.is_far_behind for index in indexes))
+        finally:
+            self._wanted.remove(indexes)
+
+    async def _work_while(self, has_work: Callable[[], bool]) -> None:
+        """Let turns run. It also returns if they stop, as after a fault of the disk."""
+        if has_work():
+            self.wake()
+        while (self._timer is not None or self._is_syncing) and has_work():
+            self._turned.clear()
+            await self._turned.wait()
+
+    def _maintained(self) -> list[Index]:
+        """The indexes of the large tables, and of those that were large."""
         doc = self._state.doc
-        return [index for index in doc.stale.all_indexes() if index.on_behind is not None and index.is_large(doc)]
+        opened = [index for index in doc.stale.all_indexes() if index.on_behind is not None]
+        return [index for index in opened if index.is_saved or index.is_large(doc)]
 
     def _turn(self) -> None:
         self._timer = None
@@ -93,24 +136,27 @@ class Indexes:
         doc = self._state.doc
         env = self._services.env
         began = env.mono()
-        large = self._large()
-        for index in large:
+        maintained = self._maintained()
+        for index in maintained:
             self._adopt(index)
-        for index in [index for index in self._paths if index.is_in_file and not index.is_large(doc)]:
-            self._discard(index)
-        for index in large:
-            if index.is_in_file and (index.is_behind or index.has_unsaved(doc, UNSAVED_MAX)) and self._lacks_space():
-                self._move_to_memory(index)
-            if index.has_unsaved(doc, UNSAVED_MAX):
-                index.save(doc)
+        wanted = [index for indexes in self._wanted for index in indexes]
+        mirror = self._mirror
+        if mirror is not None and mirror.is_in_file:
+            has_unsaved = mirror.has_unsaved(doc)
+            if (has_unsaved or wanted or any(index.is_behind for index in maintained)) and self._lacks_space():
+                mirror.move_to_memory()
+                self._on_failure(VolumeFull("the disk is almost full"))
+            elif has_unsaved:
+                mirror.save(doc)
                 self._is_syncing = True
-                env.offload(index.sync, self._on_synced, Thread.DISK)
+                env.offload(mirror.sync, self._on_synced, Thread.DISK)
                 return
         for _ in range(STEPS_MAX):
-            behind = [index for index in large if index.is_behind]
-            if not behind:
+            steps = [index.fill_step for index in wanted if index.is_far_behind]
+            steps = steps or [index.step for index in maintained if index.is_behind]
+            if not steps:
                 return
-            behind[0].step(doc)
+            steps[0](doc)
             if env.mono() - began >= TURN_NS_MAX:
                 break
         self.wake(self._services.journal.give_way_ns(began))
@@ -122,68 +168,67 @@ class Indexes:
         if isinstance(outcome, BaseException):
             raise outcome
 
-    # -- files ---------------------------------------------------------------------------------------------------------
+    # -- the file ------------------------------------------------------------------------------------------------------
 
-    def _files(self) -> IndexFiles | None:
-        directory = directory_of(self._services.storage)
-        if directory is None:
-            return None
-        from mesh.state.disk.index_files import IndexFiles  # late, as only large tables need it
+    def _open_file(self, mirror: Mirror) -> None:
+        """Move the mirror from memory to its file. A damaged file is replaced."""
+        from crdt.tables.mirror_database import Failure
 
-        return IndexFiles(directory, self._state.name)
+        files = self._files
+        assert files is not None
+        cache_bytes = self._services.config.cache_bytes_max // CACHE_SHARE
+        for is_last in (False, True):
+            try:
+                mirror.move_to(files.connect(cache_bytes), files.connect_reader, self._on_failure)
+                return
+            except (Failure, OSError, UnicodeDecodeError) as failure:
+                files.remove_mirror()
+                if is_last:
+                    self._on_failure(failure)
 
     def _adopt(self, index: Index) -> None:
-        """Move ``index`` from memory to its file, if this node has a disk."""
-        if index in self._paths:
+        """Keep the rows of a large table across restarts, if this node has a disk."""
+        if index.is_saved or not self._may_use_file:
             return
-        current = self._state.doc.stale.all_indexes()
-        self._paths = {other: path for other, path in self._paths.items() if other in current}
-        in_use = [path for path in self._paths.values() if path is not None]
-        self._paths[index] = None
-        files = self._files()
-        if files is None:
-            return
-        path = files.path(index.key, index.model)
-        if path in in_use:
-            return
-        from crdt.tables.index_database import Failure
+        from crdt.tables.mirror_database import Failure
         from mesh.state.disk.index_definition import definition_of, has_own_code
 
-        was_built = index.is_built
-        cache_bytes = self._services.config.cache_bytes_max // CACHE_SHARE
-        on_failure = partial(self._on_failure, index, files, path)
-        for is_last in (False, True):  # a damaged file is replaced
-            try:
-                connection = files.connect(path, cache_bytes, in_use)
-                index.move_to(self._state.doc, connection, definition_of(index.model), on_failure)
-            except (Failure, OSError, UnicodeDecodeError, msgspec.DecodeError) as failure:
-                files.remove(path)
-                if is_last:
-                    on_failure(failure)
-            else:
-                self._paths[index] = path
-                if has_own_code(index.model) and not was_built:
-                    self._doubt(index)
-                return
+        self._mirror = index.mirror
+        if not index.mirror.is_in_file:
+            self._open_file(index.mirror)
+        try:
+            is_resumed = self._may_use_file and index.resume(self._state.doc, definition_of(index.model))
+        except (Failure, UnicodeDecodeError, KeyError, msgspec.DecodeError):
+            self.discard()
+            return
+        if is_resumed and has_own_code(index.model):
+            self._doubt(index)
 
     def _lacks_space(self) -> bool:
-        """Whether the volume is almost full. Indexes stop before the records do, since they can be derived again."""
+        """Whether the volume is almost full. The mirror stops before the records do, since it can be derived again."""
         space = disk_space(self._services.storage)
         return space is not None and space.free < 2 * space.headroom
 
-    def _move_to_memory(self, index: Index) -> None:
-        """Delete the file of ``index``, whose growth would take the space that the node needs to delete."""
-        index.move_to_memory(self._state.doc)
-        path = self._paths[index]
-        if path is not None and (files := self._files()) is not None:
-            self._on_failure(index, files, path, VolumeFull("the disk is almost full"))
+    def discard(self) -> None:
+        """Delete the mirror, which is damaged. The next turns build a new one."""
+        log.warning("the indexes of the space %r are damaged, and are built again", self._state.title)
+        if self._mirror is not None:
+            self._mirror.close()
+        if self._files is not None:
+            self._files.remove_mirror()
+        self.wake()
 
-    def _discard(self, index: Index) -> None:
-        """Delete the file of ``index``. The next turn builds a new one, if its table is large."""
-        path = self._paths.pop(index)
-        index.close()
-        if path is not None and (files := self._files()) is not None:
-            files.remove(path)
+    def _on_failure(self, failure: Exception) -> None:
+        assert self._files is not None
+        self._may_use_file = False
+        self._files.remove_mirror()
+        self.wake()
+        log.warning(
+            "the indexes of the space %r are kept in memory until the next start, since %s cannot be used: %s",
+            self._state.title,
+            self._files.mirror,
+            failure,
+        )
 
     # -- checking ------------------------------------------------------------------------------------------------------
 
@@ -197,30 +242,36 @@ class Indexes:
         self._continue_check(CHECK_REST_MULTIPLE, CHECK_AFTER_NS)
 
     def begin_check(self, rest_multiple: int) -> None:
-        """Check all files in use in the background, unless a check is running."""
+        """Check all stored indexes in use in the background, unless a check is running."""
         if self._checking is None and not self._is_closed:
-            for index in self._in_files():
+            for index in self._in_file():
                 index.begin_check()
             self._continue_check(rest_multiple, 0)
 
     async def check(self) -> None:
-        """Check all files in use now. The others are deleted, since only their models could verify them."""
-        if (files := self._files()) is not None:
-            files.remove_others([path for path in self._paths.values() if path is not None])
-        for index in self._in_files():
+        """Check all stored indexes in use now. The others are deleted, since only their models could verify them."""
+        if self._mirror is not None and self._mirror.is_in_file:
+            if not self._mirror.drop_unused():
+                self.discard()
+        elif self._files is not None:
+            self._files.remove_mirror()
+        for index in self._in_file():
             index.begin_check()
         self._continue_check(0, 0)
         while self._checking is not None:
             await self._services.env.sleep(CHECK_PAUSE_NS / SECOND)
+        if self._mirror is not None and not self._state.doc.is_in_transaction:
+            self._mirror.save(self._state.doc)  # or a crash would bring back what was corrected
 
-    def _in_files(self) -> list[Index]:
-        return [index for index in self._paths if index.is_in_file]
+    def _in_file(self) -> list[Index]:
+        mirror = self._mirror
+        return [*mirror.indexes.values()] if mirror is not None and mirror.is_in_file else []
 
     def _continue_check(self, rest_multiple: int, after_ns: int) -> None:
         env = self._services.env
         if self._checking is not None:
             self._rest_multiple = min(self._rest_multiple, rest_multiple)
-        elif not self._is_closed and any(index.has_unchecked for index in self._paths):
+        elif not self._is_closed and any(index.has_unchecked for index in self._in_file()):
             self._rest_multiple = rest_multiple
             self._checking = env.call_at(env.mono() + after_ns, self._check)
 
@@ -229,41 +280,36 @@ class Indexes:
         env = self._services.env
         began = env.mono()
         self._checking = None
-        index = next((index for index in self._paths if index.has_unchecked), None)
+        index = next((index for index in self._in_file() if index.has_unchecked), None)
         if index and self._timer is None and not self._is_syncing and not self._state.doc.is_in_transaction:
             with suppress(StorageFault):
                 if not index.check_step(self._state.doc):
-                    log.warning("the index of the table %r is damaged, and is built again", index.key)
-                    self._discard(index)
-                    self.wake()
+                    self.discard()
         self._continue_check(self._rest_multiple, max(CHECK_PAUSE_NS, self._rest_multiple * (env.mono() - began)))
 
-    def _on_failure(self, index: Index, files: IndexFiles, path: Path, failure: Exception) -> None:
-        self._paths[index] = None
-        files.remove(path)
-        log.warning(
-            "the index of the table %r is kept in memory until the next start, since %s cannot be used: %s",
-            index.key,
-            path,
-            failure,
-        )
+    # -- ending --------------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Save and close each index, so that the next start continues with it."""
-        doc = self._state.doc
-        for index in self._stop():
-            if not doc.is_in_transaction:
-                index.save(doc)
-            index.close()
+        """Save and close the mirror, so that the next start continues with it."""
+        self._stop()
+        if self._statements is not None:
+            self._statements.models.close(saves=True)
+        if self._mirror is not None and self._mirror.is_in_file:
+            if not self._state.doc.is_in_transaction:
+                self._mirror.save(self._state.doc)
+            self._mirror.close()
 
     def remove(self) -> None:
         """Delete the indexes of a space that was dropped or closed."""
-        for index in self._stop():
-            index.close()
-        if (files := self._files()) is not None:
-            files.remove_all()
+        self._stop()
+        if self._statements is not None:
+            self._statements.models.close(saves=False)
+        if self._mirror is not None:
+            self._mirror.close()
+        if self._files is not None:
+            self._files.remove_all()
 
-    def _stop(self) -> list[Index]:
+    def _stop(self) -> None:
         self._is_closed = True
         for timer in (self._timer, self._checking):
             if timer is not None:
@@ -271,4 +317,5 @@ class Indexes:
         self._timer = None
         self._checking = None
         self._turned.set()
-        return self._in_files()
+        if self._statements is not None:
+            self._statements.close()

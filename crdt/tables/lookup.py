@@ -1,0 +1,158 @@
+"""Answers ``select``, ``count`` and ``sum`` from an up-to-date table of the mirror.
+
+Each condition on an indexed field becomes a span of keys, which SQLite tests. Other conditions are tested on the
+records. SQLite's statistics say nothing about the size of a range, so it is told which span to walk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
+from decimal import Decimal
+from itertools import islice
+from typing import Any
+
+from crdt.tables.cells import HASHED, IN_RECORD, NONE, UNHASHABLE, is_exact, key_of, least_key
+from crdt.tables.flat import READ_TOGETHER
+from crdt.tables.mirror_table import MirrorTable, Span
+from crdt.tables.query import Query, Range
+
+GROWTH = 4  # each round of a search examines this many times the rows of the round before
+FIRST_ROWS = 64  # that the first round counts in each span
+
+
+class Lookup:
+    """One query. Raises ``InvalidValue`` for values that cannot be compared.
+
+    ``read`` returns the records with some ids. It is called only for what the mirror cannot answer.
+    """
+
+    def __init__(self, table: MirrorTable, query: Query, read: Callable[[list[str]], list[Any]]) -> None:
+        self._table = table
+        self._query = query
+        self._read = read
+        self._columns = {field: column for column, field in enumerate(table.summary.indexed)}
+        self._spans: list[Span] = []
+        unanswered = dict(query.conditions)
+        indexed = [field for field in query.conditions if field in self._columns]
+        # Ranges come last, since the other conditions may exclude the records that a range cannot compare.
+        for field in sorted(indexed, key=lambda field: type(query.conditions[field]) is Range):
+            if self._add_span(self._columns[field], query.conditions[field]):
+                del unanswered[field]
+        self._rest = replace(query, conditions=unanswered)  # what must be tested on the records
+
+    def _add_span(self, column: int, wanted: Any) -> bool:
+        """Narrow the query down by a condition, if possible. Returns whether all rows that are left meet it."""
+        affinity = self._table.indexed[column].type
+        if type(wanted) is not Range:
+            key = key_of(wanted, affinity)
+            self._spans.append(Span(column, only=key))
+            return is_exact(wanted, key)
+        low, high = (None if limit is None else key_of(limit, affinity) for limit in (wanted.low, wanted.high))
+        limits = [key for key in (low, high) if key is not None]
+        if not limits or not self._has_order(column, {key.kind for key in limits}):
+            return False
+        self._spans.append(Span(column, low or least_key(limits[0]), high))
+        return True
+
+    def _has_order(self, column: int, more_kinds: Iterable[str] = ()) -> bool:
+        """Whether the values that the spans leave in ``column``, and any of ``more_kinds``, sort as their keys do."""
+
+        def is_ordered(kinds: Iterable[str]) -> bool:
+            found = {*kinds, *more_kinds} - {NONE}
+            return len(found) <= 1 and found.isdisjoint((HASHED, UNHASHABLE))
+
+        if is_ordered(self._table.summary.kinds[column]):
+            return True
+        return bool(self._spans) and is_ordered(self._table.kinds(self._narrowest_first(), column))
+
+    def _narrowest_first(self) -> list[Span]:
+        """Return the spans. It takes time in proportion to the narrowest, however wide the others are."""
+        limit = FIRST_ROWS
+        while len(self._spans) > 1:
+            sizes = {span: self._table.count([span], limit) for span in self._spans}
+            if min(sizes.values()) < limit:
+                return sorted(self._spans, key=sizes.__getitem__)
+            limit *= GROWTH
+        return self._spans
+
+    # -- answers -------------------------------------------------------------------------------------------------------
+
+    def count(self) -> int:
+        if self._rest.conditions:
+            return sum(map(len, self._matching(self._table.ids(self._narrowest_first()))))
+        return self._table.count(self._narrowest_first()) if self._spans else self._table.summary.valid
+
+    def values(self, field: str) -> list[Any]:
+        """The values of ``field`` in the records that match, in the order of their ids."""
+        column = self._columns.get(field)
+        if column is None or self._rest.conditions:
+            return [*self._values_by_id(field).values()]
+        amounts = self._table.amounts(self._narrowest_first(), column)
+        records = self._matching(id for id, amount in amounts if amount == IN_RECORD)
+        in_records = (getattr(record, field) for batch in records for record in batch.values())
+        return [
+            amount if type(amount) is not str else next(in_records) if amount == IN_RECORD else Decimal(amount)
+            for _, amount in amounts
+        ]
+
+    def ids(self) -> list[str]:
+        """The ids of the result, in its order."""
+        query = self._query
+        column = None if query.order is None else self._columns.get(query.order)
+        if query.order is not None and (column is None or not self._has_order(column)):
+            values = self._values_by_id(query.order)
+            return query.arranged(values, lambda id, _: values[id])
+        first = None if query.end is None else self._first_in_order(column, query.end)
+        if first is None:
+            first = self._matching_ids(self._table.ids(self._narrowest_first(), column, query.is_descending), query.end)
+        return first[query.offset : query.end]
+
+    def _first_in_order(self, column: int | None, count: int) -> list[str] | None:
+        """Walk in the order of the result until ``count`` records match.
+
+        Returns None once a span is known to be shorter than the walk, since it is quicker then to sort that.
+        """
+        is_descending = self._query.is_descending
+        if column is not None:
+            along = next((span for span in self._spans if span.column == column), Span(column))
+            if along.only is not None and along.only.is_opaque:
+                return None
+        else:  # the rows of one key are in the order of their ids
+            along = next((span for span in self._spans if span.only is not None and not is_descending), None)
+        others = [span for span in self._spans if span is not along]
+        rows = self._table.walk(along, others, is_descending)
+        ids: list[str] = []
+        size = count
+        while True:
+            walked = list(islice(rows, size))
+            ids += self._matching_ids((row[0] for row in walked if row[1]), count - len(ids))
+            if len(ids) >= count or len(walked) < size:
+                return ids
+            size *= GROWTH
+            if any(self._table.count([span], size) < size for span in others):
+                return None
+
+    # -- reading records -----------------------------------------------------------------------------------------------
+
+    def _values_by_id(self, field: str) -> dict[str, Any]:
+        batches = self._matching(self._table.ids(self._narrowest_first()))
+        return {id: getattr(record, field) for batch in batches for id, record in batch.items()}
+
+    def _matching_ids(self, ids: Iterable[str], count: int | None) -> list[str]:
+        """Return at least the first ``count`` ids that meet the conditions which the mirror cannot answer."""
+        if not self._rest.conditions:
+            return list(islice(ids, count))
+        found: list[str] = []
+        for batch in self._matching(ids, READ_TOGETHER if count is None else count):
+            found += batch
+            if count is not None and len(found) >= count:
+                break
+        return found
+
+    def _matching(self, ids: Iterable[str], size: int = READ_TOGETHER) -> Iterator[dict[str, Any]]:
+        """Yield the records that meet those conditions, by id, in batches that grow from ``size``."""
+        unread = iter(ids)
+        while batch := list(islice(unread, min(size, READ_TOGETHER))):
+            yield self._rest.matching(dict(zip(batch, self._read(batch), strict=True)))
+            size = min(GROWTH * size, READ_TOGETHER)

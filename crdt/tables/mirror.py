@@ -1,0 +1,176 @@
+"""The mirror of a document: one SQLite database with the rows of all its indexes. It is derived, local data.
+
+It begins in memory. A node moves it to a file once a table is large. If that file fails, all is built again in memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from crdt.engine.writer import DocumentWriter
+from crdt.tables import host
+
+# SQLite is imported at the first query, so that a program without tables does not load it.
+if TYPE_CHECKING:
+    from crdt.tables.index import Index
+    from crdt.tables.mirror_database import Connection, MirrorDatabase, Snapshot
+
+T = TypeVar("T")
+
+# Commits after which SQLite's write-ahead log is checkpointed. Each statement that follows a write makes one.
+UNSYNCED_COMMITS_MAX = 128
+
+
+class Mirror:
+    """The database that the ``indexes`` of one document share."""
+
+    def __init__(self) -> None:
+        self.indexes: dict[str, Index] = {}  # by the name of their table in the database
+        self.lock = host.new_lock()  # a program may query on one of its threads while the node works on an index
+        self._database: MirrorDatabase | None = None
+        self._on_failure: Callable[[Exception], None] | None = None  # called if its file fails; None while in memory
+
+    @property
+    def database(self) -> MirrorDatabase:
+        if self._database is None:
+            from crdt.tables.mirror_database import Connection, MirrorDatabase
+
+            self._database = MirrorDatabase(Connection())
+        return self._database
+
+    @property
+    def is_in_file(self) -> bool:
+        return self._on_failure is not None
+
+    def guarded(self, work: Callable[[], T]) -> T:
+        """Do ``work``. If the file fails, report that, and do it again with a mirror in memory."""
+        with self.lock:
+            on_failure = self._on_failure
+            if on_failure is None:
+                return work()
+            from crdt.tables.mirror_database import Failure
+
+            try:
+                return work()
+            except (Failure, UnicodeDecodeError) as failure:  # the message of SQLite may quote damaged text
+                self.close()
+                on_failure(failure)
+                return work()
+
+    def close(self) -> None:
+        """Close the database, without saving. A further query builds its index again in memory."""
+        with self.lock:
+            database = self._database
+            self._database = None
+            self._on_failure = None
+            for index in self.indexes.values():
+                index.forget()
+            if database is not None:
+                database.close()
+
+    def snapshot(self, doc: DocumentWriter) -> Snapshot:
+        """Return the present rows, for a statement on another thread. ``doc`` must have no open transaction."""
+        self._commit(doc)
+        return self.database.snapshot()
+
+    def give_back(self, snapshot: Snapshot) -> None:
+        """End the use of a snapshot. It never waits for the lock."""
+        if self._database is None or not self.lock.acquire(blocking=False):
+            snapshot.connection.close()
+            return
+        try:
+            self.database.give_back(snapshot)
+        finally:
+            self.lock.release()
+
+    # -- its file ------------------------------------------------------------------------------------------------------
+
+    def move_to(
+        self,
+        connection: Connection,
+        connect_reader: Callable[[], Connection],
+        on_failure: Callable[[Exception], None],
+    ) -> None:
+        """Continue in the file of ``connection``. If the mirror has rows, they replace those of the file.
+
+        Raises ``Failure``, and the mirror stays in memory then.
+        """
+        from crdt.tables.mirror_database import MirrorDatabase
+
+        with self.lock:
+            if self._database is not None:
+                self._database.commit()
+                self._database.connection.backup(connection)
+            self._switch_to(MirrorDatabase(connection, connect_reader))
+            self._on_failure = on_failure
+
+    def move_to_memory(self) -> None:
+        """Close its file, and continue with a copy of the rows. The caller must delete the file, which lacks notes."""
+        from crdt.tables.mirror_database import Connection, Failure, MirrorDatabase
+
+        with self.lock:
+            copy = Connection()
+            try:
+                self.database.commit()
+                self.database.connection.backup(copy)
+                self._switch_to(MirrorDatabase(copy))
+                self._on_failure = None
+            except Failure:
+                self.close()
+
+    def _switch_to(self, database: MirrorDatabase) -> None:
+        if self._database is not None:
+            self._database.close()
+        self._database = database
+        for index in self.indexes.values():
+            if index.table is not None:
+                index.table.database = database
+
+    def leave_file(self) -> None:
+        """In a forked child: forget the parent's file without closing it. A query builds its index in memory."""
+        self.lock = host.new_lock()  # a thread of the parent may have held it
+        if self.is_in_file:
+            self._database = None
+            self.close()
+
+    def has_unsaved(self, doc: DocumentWriter) -> bool:
+        """Whether it is time for ``save`` and ``sync``."""
+        return self.has_long_log or (self.is_in_file and any(it.has_unsaved(doc) for it in self.indexes.values()))
+
+    @property
+    def has_long_log(self) -> bool:
+        return self.is_in_file and self.database.unsynced_commits >= UNSYNCED_COMMITS_MAX
+
+    def save(self, doc: DocumentWriter) -> None:
+        """Commit to its file, with the work that is left. ``doc`` must have no open transaction."""
+        self.guarded(lambda: self._commit(doc, is_thorough=True) if self.is_in_file else None)
+
+    def _commit(self, doc: DocumentWriter, is_thorough: bool = False) -> None:
+        for index in self.indexes.values() if self.is_in_file else ():
+            index.write_notes(doc, is_thorough)
+        self.database.commit()
+
+    def sync(self) -> None:
+        """Checkpoint SQLite's write-ahead log after ``save``. This waits for the disk, and blocks queries meanwhile."""
+        from crdt.tables.mirror_database import Failure
+
+        with self.lock, suppress(Failure):  # a query has begun the next transaction; the log waits for the next time
+            if self._database is not None:
+                self._database.unsynced_commits = 0
+                self._database.drop_snapshots()
+                self._database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+
+    def drop_unused(self) -> bool:
+        """Delete the rows that an earlier process has left, and no index uses. Returns False if it is damaged."""
+        from crdt.tables.mirror_database import Failure
+
+        with self.lock:
+            try:
+                for name in self.database.names():
+                    if name not in self.indexes or self.indexes[name].table is None:
+                        self.database.drop(name)
+            except (Failure, UnicodeDecodeError, AttributeError):  # a damaged name need not be a text
+                return False
+            return True

@@ -1,0 +1,148 @@
+"""The SQLite database of a mirror. It has a ``MirrorTable`` for each index, and two tables that those share.
+
+    unfit    the ids of the records that do not fit their model
+    notes    what is needed to continue after a restart, each after its checksum
+
+All changes are one transaction until ``commit``. The methods raise ``Failure``.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import zlib
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+Failure = sqlite3.Error
+SHRINKING = "PRAGMA auto_vacuum = FULL"  # a commit returns the space of deleted rows. It must precede the first write
+
+UNFIT = '"mirror:unfit"'
+NOTES = '"mirror:notes"'
+_SCHEMA = (
+    f"CREATE TABLE IF NOT EXISTS {NOTES} (name, part, value, PRIMARY KEY (name, part))",
+    f"CREATE TABLE IF NOT EXISTS {UNFIT} (name, id, length, PRIMARY KEY (name, id)) WITHOUT ROWID",
+    f'CREATE INDEX IF NOT EXISTS "mirror:unfit:position" ON {UNFIT} (name, length, id)',
+)
+
+
+class Connection(sqlite3.Connection):
+    """A connection that closes when it is collected, since a document has no ``close``."""
+
+    def __init__(self, path: str = ":memory:", **options: Any) -> None:
+        super().__init__(path, isolation_level=None, check_same_thread=False, **options)
+
+    def __del__(self) -> None:
+        try:
+            self.close()
+        except sqlite3.ProgrammingError:  # it could not be opened
+            return
+
+
+class Snapshot:
+    """A connection that sees the database as it was at one moment. One statement at a time uses it."""
+
+    def __init__(self, connection: Connection, version: object) -> None:
+        self.connection = connection
+        self.version = version
+        self.views: dict[str, str] = {}  # the definitions of its temporary views, by name
+
+
+class MirrorDatabase:
+    """``connect_reader`` opens another connection to its file. Without that, it is in memory."""
+
+    def __init__(self, connection: Connection, connect_reader: Callable[[], Connection] | None = None) -> None:
+        self.connection = connection
+        self.execute = connection.execute
+        self.unsynced_commits = 0
+        self._connect_reader = connect_reader
+        self._version = object()  # is replaced by each write
+        self._spare: list[Snapshot] = []  # of this version, and not in use
+        self.execute(SHRINKING)
+        for statement in _SCHEMA:
+            self.execute(statement)
+
+    def write(self, statement: str, rows: Sequence[Sequence[Any]] | None = None) -> None:
+        """Run a statement that changes the database: once, or for each of ``rows``."""
+        if rows is not None and not rows:
+            return
+        if not self.connection.in_transaction:
+            self._version = object()
+            self.drop_snapshots()
+            self.execute("BEGIN")
+        if rows is None:
+            self.execute(statement)
+        else:
+            self.connection.executemany(statement, rows)
+
+    def commit(self) -> None:
+        if self.connection.in_transaction:
+            self.execute("COMMIT")
+            self.unsynced_commits += 1
+
+    def close(self) -> None:
+        self._version = object()
+        self.drop_snapshots()
+        self.connection.close()
+
+    # -- notes ---------------------------------------------------------------------------------------------------------
+
+    def notes(self, name: str) -> dict[str, bytes]:
+        """Return the notes of the table ``name``, by part."""
+        select = f"SELECT part, ifnull(CAST(value AS BLOB), x'') FROM {NOTES} WHERE name = ?"
+        notes = {}
+        for part, stored in self.execute(select, (name,)).fetchall():
+            if stored != _with_checksum(stored[4:]):
+                raise sqlite3.DatabaseError(f"its note {part!r} is damaged")
+            notes[part] = stored[4:]
+        return notes
+
+    def put_notes(self, name: str, notes: Mapping[str, bytes]) -> None:
+        rows = [(name, part, _with_checksum(value)) for part, value in notes.items()]
+        self.write(f"INSERT OR REPLACE INTO {NOTES} VALUES (?, ?, ?)", rows)
+
+    def names(self, prefix: str = "") -> list[str]:
+        """The tables with notes whose names begin with ``prefix``, the most recently written one first."""
+        select = f"SELECT name FROM {NOTES} WHERE name >= ? AND name < ? GROUP BY name ORDER BY max(rowid) DESC"
+        return [name for (name,) in self.execute(select, (prefix, prefix + "~"))]
+
+    def drop(self, name: str) -> None:
+        """Delete the table ``name``, if there is one."""
+        self.write(f"DROP TABLE IF EXISTS {quoted(name)}")
+        for shared in (NOTES, UNFIT):
+            self.write(f"DELETE FROM {shared} WHERE name = ?", [(name,)])
+
+    # -- snapshots -----------------------------------------------------------------------------------------------------
+
+    def snapshot(self) -> Snapshot:
+        """Return the committed state. Its reader and the users of this connection never wait for each other."""
+        if self._spare:
+            return self._spare.pop()
+        if self._connect_reader is None:
+            # SQLite keeps only one version of a database in memory, so the reader needs a copy.
+            reader = Connection(cached_statements=0)
+            self.connection.backup(reader)
+        else:
+            reader = self._connect_reader()
+            reader.execute("BEGIN")
+            reader.execute("PRAGMA schema_version").fetchall()  # the first read decides what a transaction sees
+        return Snapshot(reader, self._version)
+
+    def give_back(self, snapshot: Snapshot) -> None:
+        """Keep a snapshot for the next statement, unless it is out of date."""
+        if snapshot.version is self._version:
+            self._spare.append(snapshot)
+        else:
+            snapshot.connection.close()
+
+    def drop_snapshots(self) -> None:
+        while self._spare:
+            self._spare.pop().connection.close()
+
+
+def quoted(name: str) -> str:
+    """Return ``name`` as an identifier in SQL."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+def _with_checksum(value: bytes) -> bytes:
+    return zlib.crc32(value).to_bytes(4) + value

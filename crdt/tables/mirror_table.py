@@ -1,0 +1,374 @@
+"""The rows of one index in the mirror: one for each record that fits the model.
+
+    id, length     the id, and its size in bytes. Together they sort like positions in blocks
+    cN, dN, aN     the cell, the detail and the amount of the indexed field N (``cells``)
+    cN             the cell of each other field, once SQL has read the table
+
+It is a table with rowids, since older versions of SQLite build no automatic index for a join on any other.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from operator import attrgetter, itemgetter
+from typing import Any, NamedTuple, TypeAlias
+
+import msgspec
+
+from crdt.core.blocks import position_of
+from crdt.tables.cells import IN_CELL, NO_KEY, UNHASHABLE, Cell, Key, cells_of, indexed_cells_of
+from crdt.tables.mirror_database import UNFIT, MirrorDatabase, quoted
+from crdt.tables.model import PlainModel
+from crdt.tables.sql_tables import Column, columns_of
+
+ROWS_TOGETHER = 64  # fetched by one statement of a walk downwards
+ANALYSED_ROWS = 400  # of each SQLite index, for the statistics of its planner; SQLite's manual suggests this number
+
+Row: TypeAlias = tuple[Any, ...]
+_FIRST_DETAIL = 3  # its place in a row
+_id_of = itemgetter(0)
+
+
+class Summary(msgspec.Struct, array_like=True):
+    """The fields that have columns, and running counts of the rows, so that a query need not scan them."""
+
+    indexed: tuple[str, ...]
+    kinds: list[dict[str, int]]  # the number of values of each kind, for each indexed field
+    has_all_columns: bool = False
+    valid: int = 0
+    invalid: int = 0
+    analysed: int = 0  # ``valid`` when SQLite's statistics were made
+
+
+class Span(NamedTuple):
+    """The rows with ``low <= key < high`` in an indexed column, or with the key ``only``. None is no limit."""
+
+    column: int
+    low: Key | None = None
+    high: Key | None = None
+    only: Key | None = None
+
+    @property
+    def sql_index(self) -> str:
+        return f"opaque{self.column}" if self.only is not None and self.only.is_opaque else f"by{self.column}"
+
+    def condition(self) -> tuple[str, Sequence[Cell]]:
+        """Return its SQL and the parameters of that."""
+        cell = f"c{self.column}"
+        detail = f"d{self.column}"
+        if self.only is not None and self.only.is_opaque:
+            return f"{detail} = ? AND {_is_opaque(self.column)}", [self.only.detail]
+        if self.only is not None:
+            return f"{cell} IS ? AND {detail} = ?", self.only
+        limits = [(operator, key) for operator, key in ((">=", self.low), ("<", self.high)) if key is not None]
+        terms = [f"({cell}, {detail}) {operator} (?, ?)" for operator, _ in limits]
+        return " AND ".join(terms) or "1", [part for _, key in limits for part in key]
+
+
+class MirrorTable:
+    """The table ``name``, which ``summary`` describes. Its methods raise ``Failure``."""
+
+    def __init__(self, database: MirrorDatabase, name: str, model: PlainModel, summary: Summary) -> None:
+        self.database = database
+        self.name = name
+        self.summary = summary
+        self.uncommitted = 0  # how many rows have changed since the last commit
+        self._model = model
+        self._table = quoted(name)
+        by_name = {column.name: column for column in columns_of(model)}
+        self.indexed = [by_name.pop(field) for field in summary.indexed]
+        self._others = [*by_name.values()]
+
+    @classmethod
+    def create(cls, database: MirrorDatabase, name: str, model: PlainModel, indexed: Sequence[str]) -> MirrorTable:
+        """Return an empty table, which replaces any with that name."""
+        table = cls(database, name, model, Summary(tuple(indexed), [{} for _ in indexed]))
+        columns = "".join(f", c{at} {column.type}, d{at}, a{at}" for at, column in enumerate(table.indexed))
+        database.drop(name)
+        database.write(f"CREATE TABLE {table._table} (id TEXT NOT NULL, length{columns})")
+        database.write(f"CREATE UNIQUE INDEX {table._index('id')} ON {table._table} (id)")
+        database.write(f"CREATE INDEX {table._index('position')} ON {table._table} (length, id)")
+        for at in range(len(indexed)):
+            database.write(f"CREATE INDEX {table._index(f'by{at}')} ON {table._table} (c{at}, d{at}, id)")
+            opaque = table._index(f"opaque{at}")
+            database.write(f"CREATE INDEX {opaque} ON {table._table} (d{at}, id) WHERE {_is_opaque(at)}")
+        return table
+
+    def _index(self, name: str) -> str:
+        return quoted(f"{self.name}:{name}")
+
+    # -- for SQL -------------------------------------------------------------------------------------------------------
+
+    def add_other_columns(self) -> None:
+        """Add a column for each field that is not indexed. It is NULL in the present rows until they are replaced."""
+        for at, column in enumerate(self._others, len(self.indexed)):
+            self.database.write(f"ALTER TABLE {self._table} ADD COLUMN c{at} {column.type}")
+        self.summary.has_all_columns = True
+        self.uncommitted += 1
+
+    def select_all(self) -> str:
+        """Return a statement that selects the id, and then the fields in the order of the model."""
+        places = {column.name: at for at, column in enumerate((*self.indexed, *self._others))}
+        cells = [f"c{places[column.name]}" for column in columns_of(self._model)]
+        return f"SELECT {', '.join(['id', *cells])} FROM main.{self._table}"
+
+    def analyse(self) -> None:
+        """Renew the statistics by which SQLite plans a join, if the number of rows has doubled or halved."""
+        summary = self.summary
+        if not summary.analysed // 2 <= summary.valid <= 2 * summary.analysed:
+            self.database.execute(f"PRAGMA analysis_limit = {ANALYSED_ROWS}")
+            self.database.write(f"ANALYZE {self._table}")
+            summary.analysed = summary.valid
+            self.uncommitted += 1
+
+    # -- writing -------------------------------------------------------------------------------------------------------
+
+    def rows_of(self, ids: Sequence[str], records: Sequence[Any], plains: Sequence[Any]) -> list[Row]:
+        """Return the rows of records that fit the model. ``plains`` are their stored values."""
+        if not ids:
+            return []
+        columns: list[Sequence[Any]] = [ids, _lengths(ids)]
+        for column in self.indexed:
+            columns += indexed_cells_of(self._values(column, records, plains), column.type)
+        for column in self._others if self.summary.has_all_columns else ():
+            columns.append(cells_of(self._values(column, records, plains), column.type))
+        return [*zip(*columns, strict=True)]
+
+    def _values(self, column: Column, records: Sequence[Any], plains: Sequence[Any]) -> list[Any]:
+        if column.stored_key is not None:
+            return [self._model.normalised(plain).get(column.stored_key) for plain in plains]
+        if "." in column.name:  # `attrgetter` would split it
+            return [getattr(record, column.name) for record in records]
+        return [*map(attrgetter(column.name), records)]
+
+    def stored_rows(self, ids: Sequence[str]) -> list[Row]:
+        return self.database.execute(f"SELECT * FROM {self._table} WHERE id IN ({_marks(ids)})", ids).fetchall()
+
+    def stored_unfit(self, ids: Sequence[str]) -> list[str]:
+        if not self.summary.invalid:
+            return []
+        select = f"SELECT id FROM {UNFIT} WHERE name = ? AND id IN ({_marks(ids)})"
+        return [*map(_id_of, self.database.execute(select, (self.name, *ids)))]
+
+    def replace(self, ids: Sequence[str], rows: list[Row], unfit: list[str]) -> int:
+        """Make ``rows`` and ``unfit`` all that it has for ``ids``. Returns the number of changes."""
+        changes = self._replace_rows(self.stored_rows(ids), rows) + self._replace_unfit(self.stored_unfit(ids), unfit)
+        self.uncommitted += changes
+        return changes
+
+    def _replace_rows(self, stored: list[Row], rows: list[Row]) -> int:
+        before = dict(zip(map(_id_of, stored), stored, strict=True))
+        inserted = [row for row in rows if row[0] not in before] if before else rows
+        replaced = []
+        updated = []
+        for row in rows if before else ():
+            old = before.pop(row[0], None)
+            if old is not None and not _is_same(old, row):  # most edits change no indexed field
+                replaced.append(old)
+                updated.append(row)
+        deleted = [*before.values()]
+
+        write = self.database.write
+        write(f"DELETE FROM {self._table} WHERE id = ?", [row[:1] for row in deleted])
+        if updated:  # in place, so that an edit does not reorder the result of a statement without ORDER BY
+            write(f"UPDATE {self._table} SET {self._assignments()} WHERE id = ?", [(*it[1:], it[0]) for it in updated])
+        if inserted:
+            write(f"INSERT INTO {self._table} VALUES ({_marks(inserted[0])})", inserted)
+        self._count(deleted + replaced, -1)
+        self._count(inserted + updated, 1)
+        return len(deleted) + len(updated) + len(inserted)
+
+    def _assignments(self) -> str:
+        names = ["length", *(f"{part}{at}" for at in range(len(self.indexed)) for part in "cda")]
+        if self.summary.has_all_columns:
+            names += [f"c{at}" for at, _ in enumerate(self._others, len(self.indexed))]
+        return ", ".join(f"{name} = ?" for name in names)
+
+    def _count(self, rows: list[Row], step: int) -> None:
+        """Update the summary. ``step`` is 1 for new rows, and -1 for former ones."""
+        self.summary.valid += step * len(rows)
+        for at, kinds in enumerate(self.summary.kinds if rows else ()):
+            for detail, count in Counter(map(itemgetter(_FIRST_DETAIL + 3 * at), rows)).items():
+                if type(detail) is not str or not detail:
+                    raise sqlite3.DatabaseError("one of its rows is damaged")
+                total = kinds.pop(detail[0], 0) + step * count
+                if total:
+                    kinds[detail[0]] = total
+
+    def _replace_unfit(self, stored: list[str], unfit: list[str]) -> int:
+        if not stored and not unfit:
+            return 0
+        deleted = sorted({*stored} - {*unfit})
+        inserted = sorted({*unfit} - {*stored})
+        self.database.write(f"DELETE FROM {UNFIT} WHERE name = ? AND id = ?", [(self.name, id) for id in deleted])
+        rows = [(self.name, id, length) for id, length in zip(inserted, _lengths(inserted), strict=True)]
+        self.database.write(f"INSERT INTO {UNFIT} VALUES (?, ?, ?)", rows)
+        self.summary.invalid += len(inserted) - len(deleted)
+        return len(inserted) + len(deleted)
+
+    # -- reading by keys. Each method walks the first span, and tests the others ---------------------------------------
+
+    def count(self, spans: Sequence[Span], limit: int | None = None) -> int:
+        """The number of rows that are in all ``spans``, up to ``limit``."""
+        select, parameters = self._statement("count(*)" if limit is None else "1", spans)
+        if limit is not None:
+            select = f"SELECT count(*) FROM ({select} LIMIT ?)"
+            parameters.append(limit)
+        (count,) = self.database.execute(select, parameters).fetchone()
+        return int(count)
+
+    def kinds(self, spans: Sequence[Span], column: int) -> set[str]:
+        """The kinds of the values in ``column``, in the rows that are in all ``spans``."""
+        return {*map(_id_of, self._select(f"DISTINCT substr(d{column}, 1, 1)", spans))}
+
+    def ids(self, spans: Sequence[Span], column: int | None = None, is_descending: bool = False) -> Iterator[str]:
+        """The ids that are in all ``spans``, ordered by ``column`` and then by id."""
+        direction = " DESC" * is_descending
+        order = f"id{direction}" if column is None else f"c{column}{direction}, d{column}{direction}, id"
+        return map(_id_of, self._select("id", spans, f"ORDER BY {order}"))
+
+    def amounts(self, spans: Sequence[Span], column: int) -> list[tuple[str, Any]]:
+        """The id and the amount of each row in all ``spans``, by id."""
+        amount = f"CASE a{column} WHEN '{IN_CELL}' THEN c{column} ELSE a{column} END"
+        return self._select(f"id, {amount}", spans, "ORDER BY id").fetchall()
+
+    def walk(self, span: Span | None, others: Sequence[Span], is_descending: bool) -> Iterator[Row]:
+        """The rows of ``span`` by key, or all by id, without sorting. Each is an id, and whether it is in ``others``.
+
+        Equal keys are ordered by id.
+        """
+        condition, parameters = _conjunction(others)
+        wanted = f"id, {condition}"
+        if span is None or span.only is not None:
+            is_reversed = is_descending and span is None
+            return self._select(wanted, [span] if span else [], "ORDER BY id" + " DESC" * is_reversed, parameters)
+        if is_descending:
+            return self._walk_down(span, wanted, parameters)
+        return self._select(wanted, [span], f"ORDER BY c{span.column}, d{span.column}, id", parameters)
+
+    def _walk_down(self, span: Span, wanted: str, parameters: list[Cell]) -> Iterator[Row]:
+        """Walk keys downwards and ids upwards. With one statement, SQLite would first sort all rows of a key."""
+        at = span.column
+        downwards = f"ORDER BY c{at} DESC, d{at} DESC, id DESC LIMIT {ROWS_TOGETHER}"
+        while rows := self._select(f"{wanted}, c{at}, d{at}", [span], downwards, parameters).fetchall():
+            *whole, (lowest, _) = [(Key(*key), list(group)) for key, group in groupby(rows, itemgetter(2, 3))]
+            for _, group in whole:
+                yield from reversed(group)
+            if lowest == NO_KEY:
+                break
+            yield from self._select(wanted, [Span(at, only=lowest)], "ORDER BY id", parameters)
+            span = span._replace(high=lowest)
+        if span.low is None:  # no comparison matches NULL
+            yield from self._select(wanted, [Span(at, only=NO_KEY)], "ORDER BY id", parameters)
+
+    def _select(self, wanted: str, spans: Sequence[Span], rest: str = "", first: Sequence[Cell] = ()) -> sqlite3.Cursor:
+        select, parameters = self._statement(wanted, spans)
+        return self.database.execute(f"{select} {rest}", [*first, *parameters])
+
+    def _statement(self, wanted: str, spans: Sequence[Span]) -> tuple[str, list[Cell]]:
+        condition, parameters = _conjunction(spans)
+        source = f"INDEXED BY {self._index(spans[0].sql_index)} WHERE {condition}" if spans else ""
+        return f"SELECT {wanted} FROM {self._table} {source}", parameters
+
+    def invalid_ids(self) -> Iterator[str]:
+        select = f"SELECT id FROM {UNFIT} WHERE name = ? ORDER BY id"
+        return map(_id_of, self.database.execute(select, (self.name,)) if self.summary.invalid else ())
+
+    # -- reading by positions ------------------------------------------------------------------------------------------
+
+    def _sources(self) -> list[tuple[str, tuple[str, ...]]]:
+        """The places that have its ids, each as the beginning of a statement, and the parameters of that."""
+        valid = (f"SELECT id FROM {self._table} WHERE 1", ())
+        return [valid, (f"SELECT id FROM {UNFIT} WHERE name = ?", (self.name,))] if self.summary.invalid else [valid]
+
+    def last_position(self) -> bytes:
+        last = b""
+        for select, parameters in self._sources():
+            for (id,) in self.database.execute(f"{select} ORDER BY length DESC, id DESC LIMIT 1", parameters):
+                last = max(last, position_of(id))
+        return last
+
+    def ids_between(self, start: bytes, end: bytes, limit: int) -> list[str]:
+        """The first ids from the position ``start`` to before ``end``, valid or not."""
+        rest = "AND (length, id) >= (?, ?) AND (length, id) < (?, ?) ORDER BY length, id LIMIT ?"
+        limits = (*_length_and_id(start), *_length_and_id(end), limit)
+        ids = []
+        for select, parameters in self._sources():
+            ids += map(_id_of, self.database.execute(f"{select} {rest}", (*parameters, *limits)))
+        return sorted(ids, key=position_of)[:limit] if self.summary.invalid else ids
+
+    # -- checking ------------------------------------------------------------------------------------------------------
+
+    def extreme_ids(self) -> list[str]:
+        """The ids with the lowest and the highest value of each indexed field. A changed rule often shows there."""
+        return [
+            id
+            for at in range(len(self.indexed))
+            for direction in ("ASC", "DESC")
+            for (id,) in self._select("id", [Span(at)], f"ORDER BY c{at} {direction} LIMIT 1")
+        ]
+
+    def is_sound(self, ids: Sequence[str]) -> bool:
+        """Whether each of ``ids`` is either unfit, or has a row that is found through each SQLite index.
+
+        Then their keys are intact, and so ``replace`` can correct all else in them without harming the summary.
+        """
+
+        def is_in(index: str, condition: str) -> str:
+            source = f"{self._table} INDEXED BY {self._index(index)}"
+            return f"EXISTS (SELECT 1 FROM {source} WHERE {condition} AND id = stored.id AND +rowid = stored.rowid)"
+
+        tests = [is_in("id", "1"), is_in("position", "length = stored.length")]
+        for at in range(len(self.indexed)):
+            tests.append(is_in(f"by{at}", f"c{at} IS stored.c{at} AND d{at} = stored.d{at}"))
+            is_found = is_in(f"opaque{at}", f"d{at} = stored.d{at} AND {_is_opaque(at)}")
+            tests.append(f"(NOT {_is_opaque(at)} OR {is_found})")
+        tests.append(f"rowid IN (SELECT rowid FROM {self._table} WHERE id IN ({_marks(ids)}))")
+        select = f"SELECT id FROM {self._table} AS stored NOT INDEXED WHERE {' AND '.join(tests)}"
+        found = [*map(_id_of, self.database.execute(select, ids)), *self.stored_unfit(ids)]
+        return Counter(found) == Counter(ids)
+
+
+def _is_opaque(column: int) -> str:
+    return f"d{column} >= '{UNHASHABLE}'"
+
+
+def _conjunction(spans: Sequence[Span]) -> tuple[str, list[Cell]]:
+    conditions = [span.condition() for span in spans]
+    parameters = [parameter for _, given in conditions for parameter in given]
+    return " AND ".join(text for text, _ in conditions) or "1", parameters
+
+
+def _is_same(stored: Row, row: Row) -> bool:
+    """Whether two rows are equal. The amounts 1 and 1.0 are not, since their sums differ."""
+    return stored == row and [type(cell) is float for cell in stored] == [type(cell) is float for cell in row]
+
+
+def _lengths(ids: Sequence[str]) -> list[int]:
+    return [*map(len, map(str.encode, ids))]
+
+
+def _length_and_id(position: bytes) -> tuple[int, str]:
+    """Return the limit of a range of positions as it sorts among the rows.
+
+    That is the MessagePack of an id, which a zero byte may follow; or else it lies before or after all ids.
+    """
+    match position[:1]:
+        case b"":
+            return 0, ""
+        case b"\xd9":
+            return position[1], position[2:].decode()
+        case b"\xda":
+            return int.from_bytes(position[1:3]), position[3:].decode()
+        case first if b"\xa0" <= first < b"\xc0":
+            return position[0] - 0xA0, position[1:].decode()
+        case first:
+            return (0 if first < b"\xa0" else 1 << 32), ""
+
+
+def _marks(values: Sequence[Any]) -> str:
+    """Return a placeholder for each of ``values``."""
+    return ", ".join("?" * len(values))

@@ -1,0 +1,318 @@
+"""Runs the SQL statements of one space, each in a thread, on a snapshot of the mirror.
+
+A snapshot is taken in the turn of the loop in which the last stale record of the statement's tables was read, and
+while no transaction is open. So it shows one state of the space, with all writes that were committed before the call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from crdt.core.errors import InvalidValue
+from crdt.tables.cells import Cell, cell_of
+from crdt.tables.index import Index
+from crdt.tables.rows import Rows
+from crdt.tables.sql_tables import TableModel, columns_of
+from mesh.base.errors import Closed, TransactionSpansAwait
+from mesh.base.reader import Readers
+from mesh.state.base.services import Services
+from mesh.state.disk.fork_gate import GATE
+from mesh.state.disk.index_files import IndexFiles
+from mesh.state.replica.model.state import SpaceState
+from mesh.state.replica.table_models import TableModels
+from mesh.state.replica.writing.writer import LogWriter
+from mesh.transport.base import SECOND, StorageFault, Thread
+
+# These load SQLite, which a program that only opens a table does not need yet.
+if TYPE_CHECKING:
+    from crdt.tables.mirror_database import Snapshot
+    from crdt.tables.sql_results import SqlResult
+    from crdt.tables.statement import Checked
+
+T = TypeVar("T")
+
+THREADS_MAX = 4  # statements of one space that run at once; further ones wait
+CHECKED_MAX = 256  # statements that need not be compiled twice at their next use
+STEP_NS = 100  # what a step of SQLite counts for in the simulator, whose clock stands still while a thread works
+
+
+class Maintenance(Protocol):
+    """What statements need of ``Indexes``."""
+
+    def open(self, index: Index) -> None: ...
+    def wake(self) -> None: ...
+    def discard(self) -> None: ...
+    async def catch_up(self, indexes: Sequence[Index]) -> None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A statement. ``models`` returns the tables that it may read, by key."""
+
+    text: str
+    parameters: tuple[Cell, ...]
+    models: Callable[[], Mapping[str, TableModel]]
+
+    @classmethod
+    def of(cls, text: str, parameters: Sequence[Any], models: Callable[[], Mapping[str, TableModel]]) -> Request:
+        """Convert the parameters like columns. Raises ``InvalidValue``."""
+        from crdt.tables.statement import STATEMENT_BYTES_MAX
+
+        if not isinstance(text, str):
+            raise InvalidValue(f"a statement must be a string, got {type(text).__name__}")
+        if len(text.encode(errors="replace")) > STATEMENT_BYTES_MAX:
+            raise InvalidValue(f"the statement exceeds {STATEMENT_BYTES_MAX:,} bytes: pass large values as parameters")
+        return cls(text, tuple(map(cell_of, parameters)), models)
+
+
+class _Job:
+    """Work on a thread. It has one of the ``THREADS_MAX`` slots until that thread is done, even without a caller."""
+
+    def __init__(self) -> None:
+        self.outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        self.snapshot: Snapshot | None = None
+        self.is_interrupted = False
+        self.is_late = False
+
+    def interrupt(self, error: Exception | None = None) -> None:
+        """Stop its statement, and raise ``error`` in the caller at once."""
+        self.is_interrupted = True  # for a statement that has not begun, on which SQLite's call has no effect
+        if self.snapshot is not None:
+            self.snapshot.connection.interrupt()
+        if error is not None and not self.outcome.done():
+            self.outcome.set_exception(error)
+
+
+class Statements:
+    """The statements and the ``live`` queries of one space."""
+
+    def __init__(
+        self, services: Services, state: SpaceState, writer: LogWriter, indexes: Maintenance, files: IndexFiles | None
+    ) -> None:
+        self.models = TableModels(services.env, files)
+        self.live = Readers[Any](writer.check_home)
+        self._env = services.env
+        self._timeout_s = services.config.sql_timeout_s
+        self._state = state
+        self._writer = writer
+        self._indexes = indexes
+        self._slots = asyncio.Semaphore(THREADS_MAX)
+        self._jobs: list[_Job] = []
+        self._checked: dict[object, Checked] = {}
+
+    def note_model(self, key: str, given: TableModel, *, is_own: bool) -> None:
+        """Record the model with which the program or a client has opened a table."""
+        if self.models.note(key, given, is_own=is_own):
+            self._on_change(key)
+
+    def _on_change(self, key: str) -> None:
+        if not self._env.elsewhere():
+            for query in self.live:
+                query._on_change(key)
+
+    def end_live(self, error: Exception | None) -> None:
+        if error is None:
+            self.live.end()
+        else:
+            self.live.fail(error)
+
+    def close(self) -> None:
+        """End the live queries, and interrupt the statements."""
+        self.live.end()
+        for job in self._jobs:
+            job.interrupt(Closed(f"space {self._state.title!r}"))
+
+    # -- one statement -------------------------------------------------------------------------------------------------
+
+    async def run(self, request: Request, on_snapshot: Callable[[Sequence[str]], None] | None = None) -> SqlResult:
+        """Return its result. ``on_snapshot`` gets the keys of its tables, at the moment that the result shows."""
+        from crdt.tables.statement import Damaged
+
+        try:
+            return await self._run(request, on_snapshot)
+        except Damaged:
+            self._writer.check_home()
+            self._indexes.discard()
+        try:
+            return await self._run(request, on_snapshot)
+        except Damaged as damage:
+            raise StorageFault(f"new indexes of space {self._state.title!r} are damaged too: {damage}") from None
+
+    async def _run(self, request: Request, on_snapshot: Callable[[Sequence[str]], None] | None) -> SqlResult:
+        from crdt.tables.sql_results import SqlResult
+
+        self._require_committed()
+        models = dict(request.models())
+        checked = await self._check(request, models)
+        tables = {key: models[key] for key in checked.tables}
+        indexes = await self._take_slot_when_ready(tables)
+        try:
+            left_out = {index.key: self._count_unfit(index, tables[index.key]) for index in indexes}
+            snapshot, views = self._snapshot(indexes)
+        except BaseException:
+            self._slots.release()
+            raise
+        if on_snapshot is not None:
+            for index in indexes:
+                index.on_change = partial(self._on_change, index.key)
+            on_snapshot(checked.tables)
+        job = _Job()
+        job.snapshot = snapshot
+        work = partial(self._execute, job, views, checked, request.parameters)
+        columns, rows = await self._in_thread(job, work, indexes[0].mirror.give_back if indexes else None)
+        return SqlResult(columns, rows, left_out)
+
+    def _require_committed(self) -> None:
+        """Raise unless the space is open, and all its writes are committed."""
+        self._writer.check_home()
+        doc = self._state.doc
+        if doc.on_access is not None:
+            doc.on_access()  # rolls back the transaction of another task, which has awaited
+        if doc.is_in_transaction:
+            raise TransactionSpansAwait(self._state.title)
+
+    async def _check(self, request: Request, models: Mapping[str, TableModel]) -> Checked:
+        from crdt.tables.statement import check
+
+        identity = (request.text, len(request.parameters), *((key, given.model) for key, given in models.items()))
+        checked = self._checked.pop(identity, None)
+        if checked is None:
+            fields = {key: tuple(column.name for column in columns_of(given.model)) for key, given in models.items()}
+            await self._take_slot()
+            checked = await self._in_thread(_Job(), partial(check, request.text, len(request.parameters), fields))
+        self._checked[identity] = checked
+        if len(self._checked) > CHECKED_MAX:
+            del self._checked[next(iter(self._checked))]
+        return checked
+
+    async def _take_slot(self) -> None:
+        try:
+            async with asyncio.timeout(2 * self._timeout_s):  # each running statement ends within half of this
+                await self._slots.acquire()
+        except TimeoutError:
+            raise InvalidValue(
+                f"the statement has waited {2 * self._timeout_s:g} s for other statements: run fewer at once"
+            ) from None
+
+    async def _take_slot_when_ready(self, tables: Mapping[str, TableModel]) -> list[Index]:
+        """Take a slot, at a moment when the indexes of ``tables`` need only a few steps. Returns those."""
+        while True:
+            indexes = self._open(tables)
+            await self._indexes.catch_up(indexes)
+            await self._take_slot()
+            try:
+                indexes = self._open(tables)  # further models of a table may have displaced one meanwhile
+                behind = [index for index in indexes if index.is_far_behind]
+                if not behind:
+                    return indexes
+                behind[0].fill_step(self._state.doc)  # raises the fault that has stopped the background work, if any
+            except BaseException:
+                self._slots.release()
+                raise
+            self._slots.release()
+
+    def _open(self, tables: Mapping[str, TableModel]) -> list[Index]:
+        self._require_committed()
+        indexes = [Rows(self._state.doc, key, given.model, given.index).index() for key, given in tables.items()]
+        for index in indexes:
+            index.require_all_columns()
+            self._indexes.open(index)
+        return indexes
+
+    def _count_unfit(self, index: Index, given: TableModel) -> int:
+        """Return how many records do not fit the model. It logs them, or raises for a strict table."""
+        count = index.count_invalid(self._state.doc)
+        if count and given.is_strict:
+            for id, error in index.invalid(self._state.doc, limit=1).items():
+                raise error.detached(index.key, id)
+        elif count:
+            index.unfit.report()
+        return count
+
+    def _snapshot(self, indexes: list[Index]) -> tuple[Snapshot, dict[str, str]]:
+        """Return the present state of ``indexes``, and a view for each."""
+        from crdt.tables.mirror_database import Connection, Snapshot
+        from crdt.tables.statement import view
+
+        if not indexes:
+            return Snapshot(Connection(), None), {}
+        doc = self._state.doc
+        mirror = indexes[0].mirror
+
+        def take() -> tuple[Snapshot, dict[str, str]]:
+            views = {}
+            for index in indexes:
+                fields = [column.name for column in columns_of(index.model)]
+                views[index.key] = view(index.key, fields, index.complete(doc).select_all())
+            return mirror.snapshot(doc), views
+
+        taken = mirror.guarded(take)
+        if mirror.has_long_log:
+            self._indexes.wake()
+        return taken
+
+    # -- its thread ----------------------------------------------------------------------------------------------------
+
+    async def _in_thread(self, job: _Job, work: Callable[[], T], keep: Callable[[Snapshot], None] | None = None) -> T:
+        """Run ``work`` in the slot that the caller has taken. After a success, ``keep`` gets the job's snapshot."""
+
+        def gated() -> T:
+            with GATE:
+                return work()
+
+        def done(outcome: T | BaseException) -> None:
+            timer.cancel()
+            self._jobs.remove(job)
+            self._slots.release()
+            snapshot = job.snapshot
+            job.snapshot = None
+            if snapshot is not None:
+                is_usable = not isinstance(outcome, BaseException) and not job.is_interrupted
+                keep(snapshot) if keep is not None and is_usable else snapshot.connection.close()
+            if job.outcome.done():
+                return
+            if isinstance(outcome, BaseException):
+                job.outcome.set_exception(self._too_slow() if job.is_late else outcome)
+            else:
+                job.outcome.set_result(outcome)
+
+        deadline_ns = self._env.mono() + int(self._timeout_s * SECOND)
+        timer = self._env.call_at(deadline_ns, lambda: job.interrupt(self._too_slow()))
+        self._jobs.append(job)
+        try:
+            self._writer.check_open()
+            self._env.offload(gated, done, Thread.SPARE)
+        except Exception as refusal:  # noqa: BLE001 - the caller gets it below
+            done(refusal)
+        try:
+            result: T = await job.outcome
+        except asyncio.CancelledError:
+            job.interrupt()
+            raise
+        return result
+
+    def _execute(self, job: _Job, views: dict[str, str], checked: Checked, parameters: Sequence[Cell]) -> Any:
+        from crdt.tables.statement import PROGRESS_STEPS, run
+
+        began_ns = self._env.mono()
+        steps = 0
+
+        def must_end() -> bool:
+            nonlocal steps
+            steps += PROGRESS_STEPS
+            job.is_late = self._env.mono() == began_ns and steps * STEP_NS > self._timeout_s * SECOND
+            GATE.let_fork()  # SQLite holds none of its global locks during this call
+            return job.is_late or job.is_interrupted
+
+        assert job.snapshot is not None
+        return run(job.snapshot, views, checked, parameters, must_end)
+
+    def _too_slow(self) -> InvalidValue:
+        return InvalidValue(
+            f"the statement was interrupted after {self._timeout_s:g} s: index the columns that it joins and filters "
+            "by, or raise `sql_timeout_s`"
+        )

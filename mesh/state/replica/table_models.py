@@ -1,0 +1,91 @@
+"""The models through which SQL reads the tables of a space."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+
+from crdt.core.errors import InvalidValue
+from crdt.tables.model import Model
+from crdt.tables.outline import outline_of
+from crdt.tables.outlined_model import outlined_model
+from crdt.tables.sql_tables import TableModel
+from mesh.base.callbacks import log
+from mesh.state.disk.index_files import IndexFiles
+from mesh.transport.base import Env, Timer
+
+REMEMBERED_MAX = 1024  # tables; beyond that, the one that was given a model first is forgotten
+
+_Stored = dict[str, tuple[bytes, tuple[str, ...]]]  # an outline and its indexed fields, by the key of the table
+
+
+class TableModels:
+    """The program's ``own`` models, and the outline that the node was last given for each table.
+
+    The outlines outlive a restart, so that a command can read a table before any program or client has opened it.
+    """
+
+    def __init__(self, env: Env, files: IndexFiles | None) -> None:
+        self.own: dict[str, TableModel] = {}
+        self._env = env
+        self._files = files
+        self._given: dict[str, TableModel] = {}  # in this run
+        self._stored: _Stored | None = None  # read at the first use
+        self._timer: Timer | None = None  # for ``save``
+
+    def note(self, key: str, given: TableModel, *, is_own: bool) -> bool:
+        """Record the latest model of a table. Returns whether it differs from the one before."""
+        latest = self.own if is_own else self._given
+        if latest.get(key) == given:
+            return False
+        latest[key] = given
+        self._given[key] = given
+        if len(self._given) > REMEMBERED_MAX:
+            del self._given[next(iter(self._given))]
+        if self._files is not None and self._timer is None and not self._env.elsewhere():
+            self._timer = self._env.call_at(self._env.mono(), self.save)
+        return True
+
+    def defaults(self) -> dict[str, TableModel]:
+        """Return a model for each known table. The program's own comes first, then the latest outline."""
+        models = {}
+        for key, (outline, index) in self._read().items():
+            if key not in self.own and key not in self._given:
+                with suppress(InvalidValue):  # a later release has written it
+                    model = outlined_model(outline)
+                    models[key] = TableModel(model, tuple(name for name in index if name in model.columns))
+        return models | self._given | self.own
+
+    def _read(self) -> _Stored:
+        if self._stored is None:
+            self._stored = {}
+            if self._files is not None:
+                with suppress(msgspec.DecodeError):
+                    self._stored = msgspec.msgpack.decode(self._files.read_models(), type=_Stored)
+        return self._stored
+
+    def save(self) -> None:
+        """Store the outlines, if they have changed."""
+        self._timer = None
+        if self._files is None:
+            return
+        stored = self._read() | {key: (_outline(given), given.index) for key, given in self._given.items()}
+        if stored != self._stored:
+            self._stored = dict([*stored.items()][-REMEMBERED_MAX:])
+            try:
+                self._files.write_models(msgspec.msgpack.encode(self._stored))
+            except OSError as failure:
+                log.info("after a restart, SQL will know a table only once it is opened again: %s", failure)
+
+    def close(self, *, saves: bool) -> None:
+        """Stop using the file."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if saves:
+            self.save()
+        self._files = None
+
+
+def _outline(given: TableModel) -> bytes:
+    return (outline_of(given.model) if isinstance(given.model, Model) else given.model.outline).encode()

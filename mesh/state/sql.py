@@ -1,0 +1,101 @@
+"""``space.live()``: the rows of a statement, now and whenever they differ."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, TypeVar
+
+from crdt.tables.sql_results import SqlResult, shaped_rows
+from mesh.base.errors import Closed, SpaceDropped
+from mesh.base.reader import Reader
+from mesh.base.state_config import TURN_NS_MAX
+from mesh.state.replica.replica import Replica
+from mesh.state.replica.statements import Request
+from mesh.transport.base import MILLISECOND, SECOND
+
+T = TypeVar("T")
+
+PAUSE_NS_MIN = 20 * MILLISECOND  # between two runs of a live query, so that a burst of writes shares one
+PAUSE_NS_MAX = SECOND
+SHAPED_TOGETHER = 256  # rows between two looks at the clock
+
+
+async def shaped(replica: Replica, returns: Any, result: SqlResult) -> list[Any]:
+    """Return the rows as dicts or as instances of ``returns``. A large result takes many turns of the loop."""
+    env = replica.services.env
+    rows: list[Any] = []
+    began_ns = env.mono()
+    for at in range(0, len(result.rows) or 1, SHAPED_TOGETHER):  # also without rows, to report a wrong class
+        if env.mono() - began_ns >= TURN_NS_MAX:
+            await asyncio.sleep(0)
+            began_ns = env.mono()
+        rows += shaped_rows(result.columns, result.rows[at : at + SHAPED_TOGETHER], returns)
+    return rows
+
+
+class LiveQuery(Reader[T]):
+    """An async iterator of the rows of a statement: those of now, and then each result that differs from the last.
+
+    The statement runs only when you ask for the next result, so a slow reader skips the results in between. After each
+    run it rests for as long as that took, from 20 ms up to a second. An error of a run is raised, and the next call
+    tries again.
+    """
+
+    def __init__(self, replica: Replica, request: Request, convert: Callable[[SqlResult], Awaitable[T]]) -> None:
+        self._statements = replica.indexes.statements
+        super().__init__(self._statements.live)
+        self._env = replica.services.env
+        self._request = request
+        self._convert = convert
+        self._tables: Sequence[str] = ()  # the keys of those that the statement reads
+        self._is_due = True  # one of them may have changed since the last run
+        self._rests_until_ns = 0
+        self._last: SqlResult | None = None
+        self._turn = asyncio.Lock()  # so that tasks which share it get the results in their order
+
+    def _on_change(self, key: str) -> None:
+        if key in self._tables:
+            self._is_due = True
+            self._filled.set()
+
+    def _on_snapshot(self, tables: Sequence[str]) -> None:
+        self._tables = tables
+        self._is_due = False
+
+    def _next(self) -> Any:
+        """Return something if it is time for a run."""
+        return True if self._is_due and not self._is_ended else None
+
+    async def __anext__(self) -> T:
+        async with self._turn:
+            while True:
+                await super().__anext__()
+                if (rest_ns := self._rests_until_ns - self._env.mono()) > 0:
+                    await self._env.sleep(rest_ns / SECOND)
+                    continue
+                try:
+                    result = await self._run()
+                    if result is None or self._is_unchanged(result):
+                        continue
+                    item = await self._convert(result)
+                except BaseException:
+                    self._is_due = True  # also after a cancellation, or this change would be lost
+                    raise
+                self._last = result
+                return item
+
+    async def _run(self) -> SqlResult | None:
+        """Return the present result, or None if the iterator has ended meanwhile."""
+        began_ns = self._env.mono()
+        try:
+            result = await self._statements.run(self._request, self._on_snapshot)
+        except (Closed, SpaceDropped):
+            self.end()
+            return None
+        now_ns = self._env.mono()
+        self._rests_until_ns = now_ns + min(max(PAUSE_NS_MIN, now_ns - began_ns), PAUSE_NS_MAX)
+        return None if self._is_ended else result
+
+    def _is_unchanged(self, result: SqlResult) -> bool:
+        return self._last is not None and (result.columns, result.rows) == (self._last.columns, self._last.rows)
