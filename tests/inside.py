@@ -254,3 +254,13 @@ def of_peer(part: Any) -> list[Any]:
     """The peers that take places of the program's handlers, or of its streams."""
     capacities = part.for_program if isinstance(part.for_program, tuple) else [part.for_program]
     return [peer for capacity in capacities for peer in capacity._of_peer]
+
+
+def sql(space: Any, statement: str, **options: Any) -> Any:
+    """Run a statement as a control request does."""
+    return space._sql(statement, **options)
+
+
+def running_statements(space: Any) -> int:
+    """How many statements have a thread and a snapshot."""
+    return sum(job.snapshot is not None for job in space._replica.indexes.statements._jobs)

@@ -350,6 +350,9 @@ class Env(Protocol):
         starve the event loop or the disk's thread.
         """
 
+    def adapt_sql(self, connection: Any) -> None:
+        """Give SQLite's functions on ``connection`` this clock and these random numbers. Call it on any thread."""
+
     def spawn(self, task: Coroutine[Any, Any, None], name: str) -> Timer:
         """Run the coroutine ``task`` in the background. ``cancel`` on the result stops it. Exceptions are reported."""
 

@@ -4,6 +4,8 @@
   describes a model to a node that lacks its class, and ``outlined_model`` reads that.
 - ``reading``, ``writing`` and ``edits`` connect plain values with the document. ``versions`` prepares a save or a
   revert, and ``authors`` finds who wrote a field.
-- ``query`` defines what a query means, and ``index`` answers it quickly. ``unfit`` logs what it leaves out.
+- ``query`` defines what a query means, and ``lookup`` answers it quickly. ``unfit`` logs what it leaves out.
+- ``index`` keeps a ``mirror_table`` equal to the records. It holds ``cells``, in the SQLite database of the ``mirror``.
+- ``statement`` runs SQL over that, with the columns of ``sql_tables``, and ``sql_results`` converts its rows.
 - ``rows`` joins these into a table of plain values. Programs use ``table``, and get a ``change`` from it.
 """

@@ -295,9 +295,17 @@ class Index:
         return Lookup(table, query, read)
 
     def _answer(self, doc: DocumentWriter, question: Callable[[MirrorTable], T]) -> T:
+        def answer() -> T:
+            table = self._caught_up(doc)
+            try:
+                return question(table)
+            except BaseException:
+                table.close_cursors()
+                raise
+
         if doc.on_access is not None:
             doc.on_access()
-        return self.mirror.guarded(lambda: question(self._caught_up(doc)))
+        return self.mirror.guarded(answer)
 
     # -- statements ----------------------------------------------------------------------------------------------------
 

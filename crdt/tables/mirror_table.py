@@ -11,10 +11,11 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from itertools import groupby
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, groupby
 from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple, TypeAlias
+from weakref import WeakSet
 
 import msgspec
 
@@ -77,6 +78,7 @@ class MirrorTable:
         self.summary = summary
         self.uncommitted = 0  # how many rows have changed since the last commit
         self._model = model
+        self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
         self._table = quoted(name)
         by_name = {column.name: column for column in columns_of(model)}
         self.indexed = [by_name.pop(field) for field in summary.indexed]
@@ -246,27 +248,34 @@ class MirrorTable:
             is_reversed = is_descending and span is None
             return self._select(wanted, [span] if span else [], "ORDER BY id" + " DESC" * is_reversed, parameters)
         if is_descending:
-            return self._walk_down(span, wanted, parameters)
+            return chain.from_iterable(self._walk_down(span, wanted, parameters))
         return self._select(wanted, [span], f"ORDER BY c{span.column}, d{span.column}, id", parameters)
 
-    def _walk_down(self, span: Span, wanted: str, parameters: list[Cell]) -> Iterator[Row]:
+    def _walk_down(self, span: Span, wanted: str, parameters: list[Cell]) -> Iterator[Iterable[Row]]:
         """Walk keys downwards and ids upwards. With one statement, SQLite would first sort all rows of a key."""
         at = span.column
         downwards = f"ORDER BY c{at} DESC, d{at} DESC, id DESC LIMIT {ROWS_TOGETHER}"
         while rows := self._select(f"{wanted}, c{at}, d{at}", [span], downwards, parameters).fetchall():
             *whole, (lowest, _) = [(Key(*key), list(group)) for key, group in groupby(rows, itemgetter(2, 3))]
             for _, group in whole:
-                yield from reversed(group)
+                yield reversed(group)
             if lowest == NO_KEY:
                 break
-            yield from self._select(wanted, [Span(at, only=lowest)], "ORDER BY id", parameters)
+            yield self._select(wanted, [Span(at, only=lowest)], "ORDER BY id", parameters)
             span = span._replace(high=lowest)
         if span.low is None:  # no comparison matches NULL
-            yield from self._select(wanted, [Span(at, only=NO_KEY)], "ORDER BY id", parameters)
+            yield self._select(wanted, [Span(at, only=NO_KEY)], "ORDER BY id", parameters)
 
     def _select(self, wanted: str, spans: Sequence[Span], rest: str = "", first: Sequence[Cell] = ()) -> sqlite3.Cursor:
         select, parameters = self._statement(wanted, spans)
-        return self.database.execute(f"{select} {rest}", [*first, *parameters])
+        cursor = self.database.execute(f"{select} {rest}", [*first, *parameters])
+        self._cursors.add(cursor)
+        return cursor
+
+    def close_cursors(self) -> None:
+        """End the reads of a query that has failed. Its traceback keeps them open, and so no table could be dropped."""
+        for cursor in self._cursors:
+            cursor.close()
 
     def _statement(self, wanted: str, spans: Sequence[Span]) -> tuple[str, list[Cell]]:
         condition, parameters = _conjunction(spans)

@@ -14,6 +14,7 @@ from crdt.tables.cells import Cell
 from crdt.tables.model import stored_form
 from crdt.tables.shape import without_none
 from crdt.tables.sql_tables import ID_COLUMN
+from crdt.typed.conversion import Mismatch
 from crdt.typed.converter import converter_of
 from crdt.typed.forms import Form
 from crdt.typed.hints import type_name
@@ -38,7 +39,8 @@ def shaped_rows(columns: Sequence[str], rows: Sequence[Sequence[Cell]], returns:
     try:
         return [*map(build, rows)]
     except Exception as error:  # a validator of the application raises anything
-        raise InvalidValue(f"a row does not fit {type_name(returns)}: {describe(error)}") from error
+        reason = str(error) if isinstance(error, Mismatch) else describe(error)
+        raise InvalidValue(f"a row does not fit {type_name(returns)}: {reason}") from error
 
 
 def _builder(columns: Sequence[str], returns: Any) -> Callable[[Sequence[Cell]], Any]:

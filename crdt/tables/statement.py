@@ -57,6 +57,7 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
     named = [key for key in fields if key not in obstacles and _may_name(text, key)]
     read: dict[str, None] = {}
     with closing(Connection(cached_statements=0)) as empty:
+        empty.text_factory = lambda raw: raw.decode(errors="replace")  # the compiled form shows literal bytes as text
         stubs = {f"stub:{number}": key for number, key in enumerate(named)}
         for stub, key in stubs.items():
             empty.execute(f"CREATE TABLE {quoted(stub)} (cell)")

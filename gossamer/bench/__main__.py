@@ -39,6 +39,7 @@ BENCHES = {
     "relay": "what one hop more costs, and thirty nodes in one process",
     "crdt": "values without a network, beside Yjs (pycrdt) and Loro",
     "tables": "typed records among 10,000 and 100,000, beside a plain map",
+    "sql": "joins and groups over 100,000 records, beside SQLite",
     "size": "frames and bytes among 10, 100 and 1,000 simulated nodes",
     "sim": "the simulator's speed, beside a heap and the stock loop",
 }

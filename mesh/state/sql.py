@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from crdt.tables.sql_results import SqlResult, shaped_rows
 from mesh.base.errors import Closed, SpaceDropped
@@ -34,7 +34,7 @@ async def shaped(replica: Replica, returns: Any, result: SqlResult) -> list[Any]
     return rows
 
 
-class LiveQuery(Reader[T]):
+class LiveQuery(Reader[T], Generic[T]):
     """An async iterator of the rows of a statement: those of now, and then each result that differs from the last.
 
     The statement runs only when you ask for the next result, so a slow reader skips the results in between. After each

@@ -25,6 +25,7 @@ from sim.machine.machine import Process
 from sim.machine.mdns import SimMdns
 from sim.machine.network import Network
 from sim.machine.scout import SimScout
+from sim.machine.sqlite_functions import simulate_functions
 from sim.machine.storage import Fate, SimStorage
 
 T = TypeVar("T")
@@ -162,6 +163,9 @@ class SimEnv:
 
     def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
         return function(*arguments)
+
+    def adapt_sql(self, connection: Any) -> None:
+        simulate_functions(connection)
 
     def spawn(self, task: Coroutine[Any, Any, None], name: str) -> SpawnedTask:
         return self._spawn(task, name, self.process.context.copy())

@@ -20,11 +20,11 @@ from weakref import WeakSet
 
 from sim.machine.ambient import REPLACEMENTS
 from sim.machine.machine import Process
+from sim.machine.sqlite_functions import simulate_functions
 from sim.process.files import wait_for_disk
 from sim.process.open_files import close_later
 from sim.process.paths import locate, note_use, warn_if_shared
 from sim.process.scheduler import Scheduler
-from sim.process.sqlite_functions import simulate_functions
 from sim.process.stand_ins import Function, stand_in
 
 FIRST_PAUSE_S = 0.001  # between two tries, as in SQLite's busy handler

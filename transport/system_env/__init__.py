@@ -269,6 +269,9 @@ class SystemEnv:
         """Call ``function``, in a separate process if ``size`` is at least ``HELPED_BYTES``."""
         return function(*arguments) if size < HELPED_BYTES else self._worker_process.call(function, *arguments)
 
+    def adapt_sql(self, connection: Any) -> None:
+        """SQLite already uses those of the system."""
+
     def spawn(self, task: Coroutine[Any, Any, None], name: str) -> Timer:
         """Start a background task. Its exception goes to the loop's exception handler, under ``name``."""
         made = start_later(task, name, self._loop)

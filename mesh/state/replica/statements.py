@@ -309,6 +309,7 @@ class Statements:
             return job.is_late or job.is_interrupted
 
         assert job.snapshot is not None
+        self._env.adapt_sql(job.snapshot.connection)
         return run(job.snapshot, views, checked, parameters, must_end)
 
     def _too_slow(self) -> InvalidValue:

@@ -19,6 +19,7 @@ from tests.mesh.cli.fake import eventually
 from tests.mesh.state.test_large_tables import (
     CONFIG,
     Sale,
+    mirrored_tables,
     node_in,
     require_no_spare_blocks,
     require_queries,
@@ -249,7 +250,8 @@ class TestForks:
             child = Child(sales)
         (file,) = [path for path in tmp_path.glob("indexes/*/*.db") if b"s99" in path.read_bytes()]
         with closing(sqlite3.connect(file)) as index, index:
-            index.execute("DELETE FROM records")
+            for name in mirrored_tables(index):
+                index.execute(f"DELETE FROM {name}")
         assert child.read() == [SALES]
         assert file.exists()
 

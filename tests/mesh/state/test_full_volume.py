@@ -317,7 +317,7 @@ class Word:
 @pytest.mark.slow
 async def test_an_index_leaves_the_last_space_to_the_records(small_disk):
     def index_bytes():
-        return sum(path.stat().st_size for path in small_disk.glob("a/indexes/*/*"))
+        return sum(path.stat().st_size for path in small_disk.glob("a/indexes/*/*.db*"))
 
     expected = {}
     async with node_in(small_disk / "a", config=CONFIG) as node:

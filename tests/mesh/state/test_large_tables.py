@@ -65,6 +65,12 @@ def require_queries(sales, expected):
     assert list(sales.select(order="-cents", limit=5)) == sorted(expected, key=lambda id: (-expected[id].cents, id))[:5]
 
 
+def mirrored_tables(database):
+    """The quoted names of the tables with rows, in a connection to a mirror."""
+    names = database.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND name LIKE 'mirror:%:%'")
+    return [f'"{name}"' for (name,) in names.fetchall()]
+
+
 def require_no_spare_blocks(space):
     state = state_of(space)
     stored = {key[-16:] for key, _ in state.disk.scan(records.BLOCKS, state.key, records.after_prefix(state.key))}
@@ -411,7 +417,7 @@ async def test_a_validator_that_depends_on_a_setting_hides_no_record(tmp_path, m
 
 async def test_a_row_that_no_sample_shows_to_be_wrong_is_corrected_in_the_background(tmp_path, model, monkeypatch):
     monkeypatch.setattr("mesh.state.replica.indexes.CHECK_AFTER_NS", 0)
-    monkeypatch.setattr("crdt.tables.index_database.IndexDatabase.samples", lambda *_: [])
+    monkeypatch.setattr("crdt.tables.index.Index.doubt", lambda *_: None)
     async with node_in(tmp_path / "data") as node:
         sales = node.table("sales", model().Sale)
         node.table("sales", Sale).update(some_sales(range(300), cents=5) | {"s77": Sale("a", 0)})
@@ -464,7 +470,8 @@ async def test_a_damaged_index_is_built_again(tmp_path, start):
         async with node_in(tmp_path) as node:
             require_queries(sales_in(node.space()), expected)
     with closing(sqlite3.connect(file)) as index:
-        assert index.execute("SELECT count(*) FROM records").fetchone() == (300,)
+        (name,) = mirrored_tables(index)
+        assert index.execute(f"SELECT count(*) FROM {name}").fetchone() == (300,)
 
 
 async def test_a_table_can_be_read_on_a_thread_and_after_the_stop(tmp_path):

@@ -21,6 +21,7 @@ from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.state.test_flipped_bits import reported_by
 from tests.mesh.state.test_large_tables import (
     CONFIG,
+    mirrored_tables,
     require_no_spare_blocks,
     sales_in,
     settled,
@@ -374,7 +375,8 @@ async def test_the_background_scrub_corrects_an_index_and_finds_a_damaged_record
         await node.store("own").put("key", "precious")
     (index,) = tmp_path.glob("indexes/*/*.db")
     with closing(sqlite3.connect(index)) as db, db:
-        db.execute("UPDATE records SET a1 = a1 + 64 WHERE id = 's7'")
+        (name,) = mirrored_tables(db)
+        db.execute(f"UPDATE {name} SET a1 = c1 + 64 WHERE id = 's7'")
     state = tmp_path / "state.db"
     state.write_bytes(state.read_bytes().replace(b"precious", b"previous"))
     async with node_in(tmp_path) as node:
