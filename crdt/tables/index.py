@@ -50,6 +50,7 @@ STEP_RECORDS = 128  # records that one step reads. That takes 2 ms, or 40 ms if 
 SAMPLES = 16  # ``doubt`` checks about this many rows across the ids
 STALE_MAX = 1024  # noted ids beyond which a local write updates the index, so that a bulk load cannot outrun it
 UNSAVED_MIN = 8192  # changed rows that are not yet worth a commit, unless the table has got new blocks
+UNSAVED_MAX = 65_536  # changed rows that are, however large the table. This bounds the time of a commit
 WRITTEN_MAX = 1024  # ids that a commit lists by themselves, instead of all for which the blocks are out of date
 
 Blocks = list[Sequence[Block]]  # of each map that the table reads
@@ -79,9 +80,11 @@ class Index:
         self._written: list[str] | None = None  # the ids of the rows that changed since those notes; None: too many
 
         self._name = f"{_prefix(key)}{_hash(_model_name(model))}"
-        while self._name in mirror.indexes:  # another class with the same name
+        self._enter_mirror()
+
+    def _enter_mirror(self) -> None:
+        while self.mirror.indexes.setdefault(self._name, self) is not self:  # another class has the same name
             self._name += "+"
-        mirror.indexes[self._name] = self
 
     def add_fields(self, fields: Collection[str]) -> None:
         for field in fields:
@@ -149,7 +152,8 @@ class Index:
     def keep_up(self, doc: DocumentWriter) -> None:
         """Take steps after a local write, while too many ids are waiting."""
         lock = self.mirror.lock
-        if len(self._stale) > STALE_MAX and doc._transaction is None and lock.acquire(blocking=False):
+        is_due = len(self._stale) > STALE_MAX and doc._transaction is None and not self.mirror.is_syncing
+        if is_due and lock.acquire(blocking=False):
             try:
                 while len(self._stale) > STALE_MAX:
                     self.step(doc)
@@ -205,6 +209,7 @@ class Index:
     def _new_table(self) -> MirrorTable:
         from crdt.tables.mirror_table import MirrorTable
 
+        self._enter_mirror()  # another thread may have dropped it since this query began
         database = self.mirror.database
         others = [name for name in database.names(_prefix(self.key)) if name != self._name]
         for name in others[MODELS_MAX - 1 :]:
@@ -217,13 +222,15 @@ class Index:
         self._is_all_stale = True
         return self.table
 
-    def _take_from(self, ranges: list[Positions], doc: DocumentWriter, table: MirrorTable) -> None:
-        """Note the first ids of the last range: those in the table, and those that only the index still has."""
+    def _take_from(self, ranges: list[Positions], doc: DocumentWriter, table: MirrorTable, steps: int = 8) -> None:
+        """Note ids for some steps from the last range: those in the table, and those that only the index still has."""
         start, end = ranges[-1]
-        stored = islice(stored_ids(doc, self.key, start, end), STEP_RECORDS)
-        ids = sorted({*stored, *table.ids_between(start, end, STEP_RECORDS)}, key=position_of)[:STEP_RECORDS]
-        self._stale.update(dict.fromkeys(ids))
-        if len(ids) < STEP_RECORDS:
+        count = steps * STEP_RECORDS
+        ids = list(islice(stored_ids(doc, self.key, start, end), count))
+        if mirrored := table.ids_between(start, end, count):
+            ids = sorted(dict.fromkeys(ids + mirrored), key=position_of)[:count]
+        self._stale.update(dict.fromkeys(reversed(ids)))  # steps take them from the end
+        if len(ids) < count:
             ranges.pop()
         else:
             ranges[-1] = (position_of(ids[-1]) + b"\0", end)
@@ -315,7 +322,9 @@ class Index:
 
     @property
     def is_far_behind(self) -> bool:
-        """Whether ``complete`` would take more than a few steps."""
+        """Whether ``complete`` would take more than a few steps. An index that was dropped has no work."""
+        if self.mirror.indexes.get(self._name) is not self:
+            return False
         if self.table is None or not self.table.summary.has_all_columns or self._lacks_fields:
             return True
         return self._is_all_stale or bool(self._stale_ranges or self._unfilled) or len(self._stale) > STALE_MAX
@@ -405,7 +414,8 @@ class Index:
             return False
         rows = self.table.summary.valid + self.table.summary.invalid
         has_shrunk = self.table.uncommitted > STEP_RECORDS + 2 * rows and not self.is_behind
-        return has_shrunk or self.table.uncommitted >= max(UNSAVED_MIN, rows // 2) or not self._has_saved_blocks(doc)
+        has_many = self.table.uncommitted >= min(max(UNSAVED_MIN, rows // 2), UNSAVED_MAX)
+        return has_shrunk or has_many or not self._has_saved_blocks(doc)
 
     def _has_saved_blocks(self, doc: DocumentWriter) -> bool:
         return self._saved_blocks is not None and all(map(is_, _blocks(doc, self.key), self._saved_blocks))
@@ -477,7 +487,7 @@ class Index:
                 table = self._prepared(doc)
                 if not table.is_sound(table.ids_between(*self._unchecked[-1], STEP_RECORDS)):
                     return False
-                self._take_from(self._unchecked, doc, table)
+                self._take_from(self._unchecked, doc, table, steps=1)
                 counted = table.summary.valid + table.summary.invalid
                 self._step(doc)
                 # A row that was missing may still be in the summary.

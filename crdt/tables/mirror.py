@@ -6,7 +6,7 @@ It begins in memory. A node moves it to a file once a table is large. If that fi
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from crdt.engine.writer import DocumentWriter
@@ -29,6 +29,8 @@ class Mirror:
     def __init__(self) -> None:
         self.indexes: dict[str, Index] = {}  # by the name of their table in the database
         self.lock = host.new_lock()  # a program may query on one of its threads while the node works on an index
+        self.is_syncing = False  # ``sync`` is queued or running, so work that can wait should not write
+        self._file_lock = host.new_lock()  # held while ``sync`` has a connection of its own
         self._database: MirrorDatabase | None = None
         self._on_failure: Callable[[Exception], None] | None = None  # called if its file fails; None while in memory
 
@@ -68,7 +70,8 @@ class Mirror:
             for index in self.indexes.values():
                 index.forget()
             if database is not None:
-                database.close()
+                with self._file_lock:
+                    database.close()
 
     def snapshot(self, doc: DocumentWriter) -> Snapshot:
         """Return the present rows, for a statement on another thread. ``doc`` must have no open transaction."""
@@ -90,7 +93,7 @@ class Mirror:
     def move_to(
         self,
         connection: Connection,
-        connect_reader: Callable[[], Connection],
+        connect_again: Callable[[str], Connection],
         on_failure: Callable[[Exception], None],
     ) -> None:
         """Continue in the file of ``connection``. If the mirror has rows, they replace those of the file.
@@ -103,7 +106,7 @@ class Mirror:
             if self._database is not None:
                 self._database.commit()
                 self._database.connection.backup(connection)
-            self._switch_to(MirrorDatabase(connection, connect_reader))
+            self._switch_to(MirrorDatabase(connection, connect_again))
             self._on_failure = on_failure
 
     def move_to_memory(self) -> None:
@@ -121,16 +124,19 @@ class Mirror:
                 self.close()
 
     def _switch_to(self, database: MirrorDatabase) -> None:
-        if self._database is not None:
-            self._database.close()
-        self._database = database
+        with self._file_lock:
+            if self._database is not None:
+                self._database.close()
+            self._database = database
         for index in self.indexes.values():
             if index.table is not None:
                 index.table.database = database
 
     def leave_file(self) -> None:
         """In a forked child: forget the parent's file without closing it. A query builds its index in memory."""
-        self.lock = host.new_lock()  # a thread of the parent may have held it
+        self.lock = host.new_lock()  # a thread of the parent may have held them
+        self._file_lock = host.new_lock()
+        self.is_syncing = False
         if self.is_in_file:
             self._database = None
             self.close()
@@ -153,9 +159,15 @@ class Mirror:
         self.database.commit()
 
     def sync(self) -> None:
-        """Checkpoint SQLite's write-ahead log after ``save``. This waits for the disk, and blocks queries meanwhile."""
+        """Checkpoint SQLite's write-ahead log after ``save``. This waits for the disk, so call it on a thread."""
         from crdt.tables.mirror_database import Failure
 
+        # The copying needs no lock, so queries continue. Only the emptying of the log makes them wait.
+        with self._file_lock, suppress(Failure):
+            database = self._database
+            if database is not None and database.connect_again is not None:
+                with closing(database.connect_again("rw")) as connection:
+                    connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
         with self.lock, suppress(Failure):  # a query has begun the next transaction; the log waits for the next time
             if self._database is not None:
                 self._database.unsynced_commits = 0

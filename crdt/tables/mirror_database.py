@@ -48,13 +48,13 @@ class Snapshot:
 
 
 class MirrorDatabase:
-    """``connect_reader`` opens another connection to its file. Without that, it is in memory."""
+    """``connect_again`` opens another connection to its file, in the mode "ro" or "rw". It is None in memory."""
 
-    def __init__(self, connection: Connection, connect_reader: Callable[[], Connection] | None = None) -> None:
+    def __init__(self, connection: Connection, connect_again: Callable[[str], Connection] | None = None) -> None:
         self.connection = connection
         self.execute = connection.execute
         self.unsynced_commits = 0
-        self._connect_reader = connect_reader
+        self.connect_again = connect_again
         self._version = object()  # is replaced by each write
         self._spare: list[Snapshot] = []  # of this version, and not in use
         self.execute(SHRINKING)
@@ -117,12 +117,12 @@ class MirrorDatabase:
         """Return the committed state. Its reader and the users of this connection never wait for each other."""
         if self._spare:
             return self._spare.pop()
-        if self._connect_reader is None:
+        if self.connect_again is None:
             # SQLite keeps only one version of a database in memory, so the reader needs a copy.
             reader = Connection(cached_statements=0)
             self.connection.backup(reader)
         else:
-            reader = self._connect_reader()
+            reader = self.connect_again("ro")
             reader.execute("BEGIN")
             reader.execute("PRAGMA schema_version").fetchall()  # the first read decides what a transaction sees
         return Snapshot(reader, self._version)

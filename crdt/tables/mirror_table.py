@@ -25,7 +25,8 @@ from crdt.tables.mirror_database import UNFIT, MirrorDatabase, quoted
 from crdt.tables.model import PlainModel
 from crdt.tables.sql_tables import Column, columns_of
 
-ROWS_TOGETHER = 64  # fetched by one statement of a walk downwards
+ROWS_TOGETHER = 64  # that one statement inserts, or fetches in a walk downwards
+PARAMETERS_MAX = 999  # of one statement, in SQLite before 3.32
 ANALYSED_ROWS = 400  # of each SQLite index, for the statistics of its planner; SQLite's manual suggests this number
 
 Row: TypeAlias = tuple[Any, ...]
@@ -80,6 +81,8 @@ class MirrorTable:
         self._model = model
         self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
         self._table = quoted(name)
+        # Each statement names its SQLite index. The statistics for SQL may date from a time when the table was tiny.
+        self._by_id = f"{self._table} INDEXED BY {self._index('id')}"
         by_name = {column.name: column for column in columns_of(model)}
         self.indexed = [by_name.pop(field) for field in summary.indexed]
         self._others = [*by_name.values()]
@@ -147,7 +150,7 @@ class MirrorTable:
         return [*map(attrgetter(column.name), records)]
 
     def stored_rows(self, ids: Sequence[str]) -> list[Row]:
-        return self.database.execute(f"SELECT * FROM {self._table} WHERE id IN ({_marks(ids)})", ids).fetchall()
+        return self.database.execute(f"SELECT * FROM {self._by_id} WHERE id IN ({_marks(ids)})", ids).fetchall()
 
     def stored_unfit(self, ids: Sequence[str]) -> list[str]:
         if not self.summary.invalid:
@@ -174,14 +177,24 @@ class MirrorTable:
         deleted = [*before.values()]
 
         write = self.database.write
-        write(f"DELETE FROM {self._table} WHERE id = ?", [row[:1] for row in deleted])
+        write(f"DELETE FROM {self._by_id} WHERE id = ?", [row[:1] for row in deleted])
         if updated:  # in place, so that an edit does not reorder the result of a statement without ORDER BY
-            write(f"UPDATE {self._table} SET {self._assignments()} WHERE id = ?", [(*it[1:], it[0]) for it in updated])
+            write(f"UPDATE {self._by_id} SET {self._assignments()} WHERE id = ?", [(*it[1:], it[0]) for it in updated])
         if inserted:
-            write(f"INSERT INTO {self._table} VALUES ({_marks(inserted[0])})", inserted)
+            self._insert(inserted)
         self._count(deleted + replaced, -1)
         self._count(inserted + updated, 1)
         return len(deleted) + len(updated) + len(inserted)
+
+    def _insert(self, rows: list[Row]) -> None:
+        """Insert many rows with each statement, since each run of one releases the GIL and opens all SQLite indexes."""
+        insert = f"INSERT OR FAIL INTO {self._table} VALUES "  # with FAIL, SQLite needs no journal to undo a statement
+        values = f"({_marks(rows[0])})"
+        size = max(1, min(ROWS_TOGETHER, PARAMETERS_MAX // len(rows[0])))
+        whole = len(rows) - len(rows) % size
+        groups = [[*chain.from_iterable(rows[at : at + size])] for at in range(0, whole, size)]
+        self.database.write(insert + ", ".join([values] * size), groups)
+        self.database.write(insert + values, rows[whole:])
 
     def _assignments(self) -> str:
         names = ["length", *(f"{part}{at}" for at in range(len(self.indexed)) for part in "cda")]
@@ -279,8 +292,8 @@ class MirrorTable:
 
     def _statement(self, wanted: str, spans: Sequence[Span]) -> tuple[str, list[Cell]]:
         condition, parameters = _conjunction(spans)
-        source = f"INDEXED BY {self._index(spans[0].sql_index)} WHERE {condition}" if spans else ""
-        return f"SELECT {wanted} FROM {self._table} {source}", parameters
+        index = self._index(spans[0].sql_index if spans else "id")
+        return f"SELECT {wanted} FROM {self._table} INDEXED BY {index} WHERE {condition}", parameters
 
     def invalid_ids(self) -> Iterator[str]:
         select = f"SELECT id FROM {UNFIT} WHERE name = ? ORDER BY id"
@@ -290,7 +303,7 @@ class MirrorTable:
 
     def _sources(self) -> list[tuple[str, tuple[str, ...]]]:
         """The places that have its ids, each as the beginning of a statement, and the parameters of that."""
-        valid = (f"SELECT id FROM {self._table} WHERE 1", ())
+        valid = (f"SELECT id FROM {self._table} INDEXED BY {self._index('position')} WHERE 1", ())
         return [valid, (f"SELECT id FROM {UNFIT} WHERE name = ?", (self.name,))] if self.summary.invalid else [valid]
 
     def last_position(self) -> bytes:
@@ -335,7 +348,7 @@ class MirrorTable:
             tests.append(is_in(f"by{at}", f"c{at} IS stored.c{at} AND d{at} = stored.d{at}"))
             is_found = is_in(f"opaque{at}", f"d{at} = stored.d{at} AND {_is_opaque(at)}")
             tests.append(f"(NOT {_is_opaque(at)} OR {is_found})")
-        tests.append(f"rowid IN (SELECT rowid FROM {self._table} WHERE id IN ({_marks(ids)}))")
+        tests.append(f"rowid IN (SELECT rowid FROM {self._by_id} WHERE id IN ({_marks(ids)}))")
         select = f"SELECT id FROM {self._table} AS stored NOT INDEXED WHERE {' AND '.join(tests)}"
         found = [*map(_id_of, self.database.execute(select, ids)), *self.stored_unfit(ids)]
         return Counter(found) == Counter(ids)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from crdt.tables.mirror_database import Connection
 
 FOLDER = "indexes"
-LOG_PAGES_MAX = 16_384  # 64 MiB; high, since SQLite would checkpoint on the event loop, and the node uses a thread
+LOG_PAGES_MAX = 65_536  # 256 MiB; high, since SQLite would checkpoint on the event loop, and the node uses a thread
 _SUFFIXES = ("", "-wal", "-shm")
 _FILES_OF_0_5 = "*/*-*.db*"  # one for each table and model
 
@@ -51,11 +51,11 @@ class IndexFiles:
         connection.execute(f"PRAGMA cache_size = {-max(cache_bytes >> 10, 64)}")
         return connection
 
-    def connect_reader(self) -> Connection:
-        """Open the mirror for one statement at a time."""
+    def connect_again(self, mode: str) -> Connection:
+        """Open the mirror for a statement with the ``mode`` "ro", or for a checkpoint with "rw"."""
         from crdt.tables.mirror_database import Connection
 
-        connection = Connection(f"{self.mirror.absolute().as_uri()}?mode=ro", uri=True, cached_statements=0)
+        connection = Connection(f"{self.mirror.absolute().as_uri()}?mode={mode}", uri=True, cached_statements=0)
         keep(connection)
         return connection
 

@@ -9,6 +9,7 @@ import asyncio
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -17,6 +18,7 @@ from crdt.tables import host
 from mesh.base.callbacks import log
 from mesh.base.state_config import TURN_NS_MAX
 from mesh.state.base.services import Services
+from mesh.state.disk.fork_gate import GATE
 from mesh.state.disk.index_files import IndexFiles
 from mesh.state.disk.volume import VolumeFull, directory_of, disk_space
 from mesh.state.replica.model.state import SpaceState
@@ -53,7 +55,6 @@ class Indexes:
         self._timer: Timer | None = None  # for the next turn of updates
         self._checking: Timer | None = None  # for the next step of a check
         self._rest_multiple = 0  # that check pauses this many times as long as its last step took
-        self._is_syncing = False  # a thread writes the log of the mirror into its file, and has its lock
         self._is_closed = False
         self._turned = asyncio.Event()  # wakes ``ready`` after each turn
 
@@ -65,6 +66,10 @@ class Indexes:
 
             self._statements = Statements(self._services, self._state, self._writer, self, self._files)
         return self._statements
+
+    @property
+    def _is_syncing(self) -> bool:
+        return self._mirror is not None and self._mirror.is_syncing
 
     @property
     def has_live_queries(self) -> bool:
@@ -148,8 +153,8 @@ class Indexes:
                 self._on_failure(VolumeFull("the disk is almost full"))
             elif has_unsaved:
                 mirror.save(doc)
-                self._is_syncing = True
-                env.offload(mirror.sync, self._on_synced, Thread.DISK)
+                mirror.is_syncing = True
+                env.offload(partial(_sync, mirror), partial(self._on_synced, mirror), Thread.DISK)
                 return
         for _ in range(STEPS_MAX):
             steps = [index.fill_step for index in wanted if index.is_far_behind]
@@ -161,8 +166,8 @@ class Indexes:
                 break
         self.wake(self._services.journal.give_way_ns(began))
 
-    def _on_synced(self, outcome: object) -> None:
-        self._is_syncing = False
+    def _on_synced(self, mirror: Mirror, outcome: object) -> None:
+        mirror.is_syncing = False
         self._turned.set()
         self.wake()
         if isinstance(outcome, BaseException):
@@ -179,7 +184,7 @@ class Indexes:
         cache_bytes = self._services.config.cache_bytes_max // CACHE_SHARE
         for is_last in (False, True):
             try:
-                mirror.move_to(files.connect(cache_bytes), files.connect_reader, self._on_failure)
+                mirror.move_to(files.connect(cache_bytes), files.connect_again, self._on_failure)
                 return
             except (Failure, OSError, UnicodeDecodeError) as failure:
                 files.remove_mirror()
@@ -319,3 +324,8 @@ class Indexes:
         self._turned.set()
         if self._statements is not None:
             self._statements.close()
+
+
+def _sync(mirror: Mirror) -> None:
+    with GATE:
+        mirror.sync()

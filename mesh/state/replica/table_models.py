@@ -13,9 +13,10 @@ from crdt.tables.outlined_model import outlined_model
 from crdt.tables.sql_tables import TableModel
 from mesh.base.callbacks import log
 from mesh.state.disk.index_files import IndexFiles
-from mesh.transport.base import Env, Timer
+from mesh.transport.base import SECOND, Env, Timer
 
 REMEMBERED_MAX = 1024  # tables; beyond that, the one that was given a model first is forgotten
+SAVE_EVERY_NS = SECOND  # at most; clients with two versions of a model may take turns
 
 _Stored = dict[str, tuple[bytes, tuple[str, ...]]]  # an outline and its indexed fields, by the key of the table
 
@@ -33,6 +34,7 @@ class TableModels:
         self._given: dict[str, TableModel] = {}  # in this run
         self._stored: _Stored | None = None  # read at the first use
         self._timer: Timer | None = None  # for ``save``
+        self._saved_ns = -SAVE_EVERY_NS  # when the file was last written
 
     def note(self, key: str, given: TableModel, *, is_own: bool) -> bool:
         """Record the latest model of a table. Returns whether it differs from the one before."""
@@ -44,7 +46,7 @@ class TableModels:
         if len(self._given) > REMEMBERED_MAX:
             del self._given[next(iter(self._given))]
         if self._files is not None and self._timer is None and not self._env.elsewhere():
-            self._timer = self._env.call_at(self._env.mono(), self.save)
+            self._timer = self._env.call_at(max(self._env.mono(), self._saved_ns + SAVE_EVERY_NS), self.save)
         return True
 
     def defaults(self) -> dict[str, TableModel]:
@@ -73,6 +75,7 @@ class TableModels:
         stored = self._read() | {key: (_outline(given), given.index) for key, given in self._given.items()}
         if stored != self._stored:
             self._stored = dict([*stored.items()][-REMEMBERED_MAX:])
+            self._saved_ns = self._env.mono()
             try:
                 self._files.write_models(msgspec.msgpack.encode(self._stored))
             except OSError as failure:
