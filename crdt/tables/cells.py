@@ -54,7 +54,7 @@ _KINDS = {
 IN_CELL = ""
 IN_RECORD = "?"
 
-_EXACT = NUMBER + "1"  # the detail of a number that equals its cell; a smaller one has "0", and a greater one "2"
+EXACT = NUMBER + "1"  # the detail of a number that equals its cell; a smaller one has "0", and a greater one "2"
 _INTEGER_END = 1 << 63
 _FLOAT_END = 1 << 53  # floats hold all integers below this
 _EXACT_DAYS = 20_000  # the seconds of shorter durations are distinct floats
@@ -119,7 +119,7 @@ def indexed_cells_of(values: Sequence[Any], affinity: Affinity) -> Sequence[Sequ
         keys = [key_of(value, affinity) for value in values]
         cells, details = zip(*keys, strict=True)
         return cells, details, [*map(_amount, values, cells)]
-    detail, amount = (TEXT, IN_RECORD) if classes == {str} else (_EXACT, IN_CELL)
+    detail, amount = (TEXT, IN_RECORD) if classes == {str} else (EXACT, IN_CELL)
     return values, [detail] * len(values), [amount] * len(values)
 
 
@@ -180,7 +180,7 @@ def _ordered_key(kind: str, value: Any, cell: Any, affinity: Affinity) -> Key:
     if affinity != "REAL" and isinstance(value, Decimal) and _FLOAT_END <= value.copy_abs() < _INTEGER_END:
         cell = int(value)  # the column may have integers between it and the nearest float
     if cell == value:
-        return Key(cell, _EXACT)
+        return Key(cell, EXACT)
     exact = Decimal(value)
     return Key(cell, f"{NUMBER}{0 if exact < Decimal.from_float(cell) else 2}{_digits(exact).hex()}")
 

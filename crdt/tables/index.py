@@ -271,7 +271,7 @@ class Index:
         return self._answer(doc, lambda table: self._lookup(doc, table, query).count())
 
     def values(self, doc: DocumentWriter, query: Query, field: str) -> list[Any]:
-        """The values of ``field`` in the records that match, in the order of their ids."""
+        """What a sum of ``field`` adds for the records that match, in its order."""
         return self._answer(doc, lambda table: self._lookup(doc, table, query).values(field))
 
     def count_invalid(self, doc: DocumentWriter) -> int:

@@ -84,17 +84,16 @@ class Lookup:
         return self._table.count(self._narrowest_first()) if self._spans else self._table.summary.valid
 
     def values(self, field: str) -> list[Any]:
-        """The values of ``field`` in the records that match, in the order of their ids."""
+        """The values of ``field`` in the records that match, in the order of their ids, or others with their sum."""
         column = self._columns.get(field)
-        if column is None or self._rest.conditions:
-            return [*self._values_by_id(field).values()]
-        amounts = self._table.amounts(self._narrowest_first(), column)
-        records = self._matching(id for id, amount in amounts if amount == IN_RECORD)
-        in_records = (getattr(record, field) for batch in records for record in batch.values())
-        return [
-            amount if type(amount) is not str else next(in_records) if amount == IN_RECORD else Decimal(amount)
-            for _, amount in amounts
-        ]
+        if column is not None and not self._rest.conditions:
+            spans = self._narrowest_first()
+            if (total := self._table.integer_sum(spans, column)) is not None:
+                return [total]
+            amounts = self._table.amounts(spans, column)
+            if IN_RECORD not in amounts:
+                return [Decimal(amount) if type(amount) is str else amount for amount in amounts]
+        return [*self._values_by_id(field).values()]
 
     def ids(self) -> list[str]:
         """The ids of the result, in its order."""
@@ -121,17 +120,22 @@ class Lookup:
         else:  # the rows of one key are in the order of their ids
             along = next((span for span in self._spans if span.only is not None and not is_descending), None)
         others = [span for span in self._spans if span is not along]
-        rows = self._table.walk(along, others, is_descending)
-        ids: list[str] = []
-        size = count
-        while True:
-            walked = list(islice(rows, size))
-            ids += self._matching_ids((row[0] for row in walked if row[1]), count - len(ids))
-            if len(ids) >= count or len(walked) < size:
-                return ids
-            size *= GROWTH
-            if any(self._table.count([span], size) < size for span in others):
-                return None
+        has_given_up = False
+
+        def candidates() -> Iterator[str]:
+            nonlocal has_given_up
+            limit = 0
+            for walked, row in enumerate(self._table.walk(along, others, is_descending)):
+                if walked == limit:
+                    limit = GROWTH * limit or FIRST_ROWS
+                    has_given_up = any(self._table.count([span], limit) < limit for span in others)
+                    if has_given_up:
+                        return
+                if row[1]:
+                    yield row[0]
+
+        ids = self._matching_ids(candidates(), count)
+        return None if has_given_up else ids
 
     # -- reading records -----------------------------------------------------------------------------------------------
 

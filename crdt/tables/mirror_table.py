@@ -20,7 +20,7 @@ from weakref import WeakSet
 import msgspec
 
 from crdt.core.blocks import position_of
-from crdt.tables.cells import IN_CELL, NO_KEY, UNHASHABLE, Cell, Key, cells_of, indexed_cells_of
+from crdt.tables.cells import EXACT, IN_CELL, NO_KEY, NONE, UNHASHABLE, Cell, Key, cells_of, indexed_cells_of
 from crdt.tables.mirror_database import UNFIT, MirrorDatabase, quoted
 from crdt.tables.model import PlainModel
 from crdt.tables.sql_tables import Column, columns_of
@@ -245,10 +245,24 @@ class MirrorTable:
         order = f"id{direction}" if column is None else f"c{column}{direction}, d{column}{direction}, id"
         return map(_id_of, self._select("id", spans, f"ORDER BY {order}"))
 
-    def amounts(self, spans: Sequence[Span], column: int) -> list[tuple[str, Any]]:
-        """The id and the amount of each row in all ``spans``, by id."""
+    def amounts(self, spans: Sequence[Span], column: int) -> list[Any]:
+        """The amounts of the rows in all ``spans``, by id, since a sum of floats depends on their order."""
         amount = f"CASE a{column} WHEN '{IN_CELL}' THEN c{column} ELSE a{column} END"
-        return self._select(f"id, {amount}", spans, "ORDER BY id").fetchall()
+        return [amount for (amount,) in self._select(amount, spans, "ORDER BY id")]
+
+    def integer_sum(self, spans: Sequence[Span], column: int) -> int | None:
+        """The sum of an integer column in the rows that are in all ``spans``, or None unless SQLite gets it exactly."""
+        if self.indexed[column].type != "INTEGER":
+            return None
+        # A cell that is not exactly its value makes the sum a float.
+        exact = f"CASE WHEN d{column} IN ('{EXACT}', '{NONE}') THEN c{column} ELSE 0.5 END"
+        try:
+            (total,) = self._select(f"sum({exact})", spans or [Span(column)]).fetchone()
+        except sqlite3.OperationalError as failure:
+            if failure.sqlite_errorcode != sqlite3.SQLITE_ERROR:  # that is the code of an overflow
+                raise
+            return None
+        return total if type(total) is int else None
 
     def walk(self, span: Span | None, others: Sequence[Span], is_descending: bool) -> Iterator[Row]:
         """The rows of ``span`` by key, or all by id, without sorting. Each is an id, and whether it is in ``others``.

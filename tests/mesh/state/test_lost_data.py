@@ -376,7 +376,7 @@ async def test_the_background_scrub_corrects_an_index_and_finds_a_damaged_record
     (index,) = tmp_path.glob("indexes/*/*.db")
     with closing(sqlite3.connect(index)) as db, db:
         (name,) = mirrored_tables(db)
-        db.execute(f"UPDATE {name} SET a1 = c1 + 64 WHERE id = 's7'")
+        db.execute(f"UPDATE {name} SET c1 = c1 + 64 WHERE id = 's7'")
     state = tmp_path / "state.db"
     state.write_bytes(state.read_bytes().replace(b"precious", b"previous"))
     async with node_in(tmp_path) as node:
