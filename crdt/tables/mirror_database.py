@@ -8,6 +8,7 @@ All changes are one transaction until ``commit``. The methods raise ``Failure``.
 
 from __future__ import annotations
 
+import marshal
 import sqlite3
 import zlib
 from collections.abc import Callable, Mapping, Sequence
@@ -15,6 +16,9 @@ from typing import Any
 
 Failure = sqlite3.Error
 SHRINKING = "PRAGMA auto_vacuum = FULL"  # a commit returns the space of deleted rows. It must precede the first write
+BACKLOG_BYTES_MAX = 4 << 20  # of writes that a copy in memory repeats; beyond that, a new copy is quicker
+
+Rows = Sequence[Sequence[Any]]
 
 UNFIT = '"mirror:unfit"'
 NOTES = '"mirror:notes"'
@@ -39,12 +43,61 @@ class Connection(sqlite3.Connection):
 
 
 class Snapshot:
-    """A connection that sees the database as it was at one moment. One statement at a time uses it."""
+    """A connection that sees the database as it was at one moment, after ``catch_up``. One thread at a time uses it."""
 
     def __init__(self, connection: Connection, version: object) -> None:
         self.connection = connection
         self.version = version
         self.views: dict[str, str] = {}  # the definitions of its temporary views, by name
+        self.backlog: list[bytes] = []  # the writes that a copy in memory lacks
+
+    def catch_up(self) -> None:
+        for packed in self.backlog:
+            _run(self.connection, *marshal.loads(packed))
+        self.backlog = []
+
+
+class _Copies:
+    """Snapshots of a database in memory, of which SQLite keeps only one version.
+
+    A copy takes time in proportion to the database. So the latest one is used again, and repeats the writes since.
+    """
+
+    def __init__(self) -> None:
+        self._latest: Snapshot | None = None
+        self._is_free = False
+        self._backlog: list[bytes] = []
+        self._backlog_bytes = 0
+
+    def note(self, statement: str, rows: Rows | None) -> None:
+        if self._latest is not None:
+            self._backlog.append(marshal.dumps((statement, rows)))
+            self._backlog_bytes += len(self._backlog[-1])
+            if self._backlog_bytes > BACKLOG_BYTES_MAX:
+                self.follow(None)
+
+    def take(self, original: Connection, version: object) -> Snapshot:
+        snapshot = self._latest if self._is_free else None
+        if snapshot is None:
+            snapshot = Snapshot(Connection(cached_statements=0), version)
+            original.backup(snapshot.connection)
+        else:
+            snapshot.version = version
+            snapshot.backlog = self._backlog
+        self.follow(snapshot)
+        return snapshot
+
+    def give_back(self, snapshot: Snapshot) -> bool:
+        """Keep the latest copy. Returns False for any other."""
+        self._is_free |= snapshot is self._latest
+        return snapshot is self._latest
+
+    def follow(self, snapshot: Snapshot | None) -> None:
+        """Collect the writes from now on for ``snapshot``, which is in use."""
+        self._latest = snapshot
+        self._is_free = False
+        self._backlog = []
+        self._backlog_bytes = 0
 
 
 class MirrorDatabase:
@@ -52,16 +105,17 @@ class MirrorDatabase:
 
     def __init__(self, connection: Connection, connect_again: Callable[[str], Connection] | None = None) -> None:
         self.connection = connection
+        self.connect_again = connect_again
         self.execute = connection.execute
         self.unsynced_commits = 0
-        self.connect_again = connect_again
         self._version = object()  # is replaced by each write
         self._spare: list[Snapshot] = []  # of this version, and not in use
+        self._copies = _Copies()
         self.execute(SHRINKING)
         for statement in _SCHEMA:
             self.execute(statement)
 
-    def write(self, statement: str, rows: Sequence[Sequence[Any]] | None = None) -> None:
+    def write(self, statement: str, rows: Rows | None = None) -> None:
         """Run a statement that changes the database: once, or for each of ``rows``."""
         if rows is not None and not rows:
             return
@@ -69,10 +123,8 @@ class MirrorDatabase:
             self._version = object()
             self.drop_snapshots()
             self.execute("BEGIN")
-        if rows is None:
-            self.execute(statement)
-        else:
-            self.connection.executemany(statement, rows)
+        _run(self.connection, statement, rows)
+        self._copies.note(statement, rows)
 
     def commit(self) -> None:
         if self.connection.in_transaction:
@@ -82,6 +134,7 @@ class MirrorDatabase:
     def close(self) -> None:
         self._version = object()
         self.drop_snapshots()
+        self._copies.follow(None)
         self.connection.close()
 
     # -- notes ---------------------------------------------------------------------------------------------------------
@@ -118,17 +171,16 @@ class MirrorDatabase:
         if self._spare:
             return self._spare.pop()
         if self.connect_again is None:
-            # SQLite keeps only one version of a database in memory, so the reader needs a copy.
-            reader = Connection(cached_statements=0)
-            self.connection.backup(reader)
-        else:
-            reader = self.connect_again("ro")
-            reader.execute("BEGIN")
-            reader.execute("PRAGMA schema_version").fetchall()  # the first read decides what a transaction sees
+            return self._copies.take(self.connection, self._version)
+        reader = self.connect_again("ro")
+        reader.execute("BEGIN")
+        reader.execute("PRAGMA schema_version").fetchall()  # the first read decides what a transaction sees
         return Snapshot(reader, self._version)
 
     def give_back(self, snapshot: Snapshot) -> None:
-        """Keep a snapshot for the next statement, unless it is out of date."""
+        """Keep a snapshot for the next statement, if that can use it."""
+        if self._copies.give_back(snapshot):
+            return
         if snapshot.version is self._version:
             self._spare.append(snapshot)
         else:
@@ -137,6 +189,13 @@ class MirrorDatabase:
     def drop_snapshots(self) -> None:
         while self._spare:
             self._spare.pop().connection.close()
+
+
+def _run(connection: Connection, statement: str, rows: Rows | None) -> None:
+    if rows is None:
+        connection.execute(statement)
+    else:
+        connection.executemany(statement, rows)
 
 
 def quoted(name: str) -> str:

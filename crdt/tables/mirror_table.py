@@ -124,7 +124,7 @@ class MirrorTable:
         """Renew the statistics by which SQLite plans a join, if the number of rows has doubled or halved."""
         summary = self.summary
         if not summary.analysed // 2 <= summary.valid <= 2 * summary.analysed:
-            self.database.execute(f"PRAGMA analysis_limit = {ANALYSED_ROWS}")
+            self.database.write(f"PRAGMA analysis_limit = {ANALYSED_ROWS}")
             self.database.write(f"ANALYZE {self._table}")
             summary.analysed = summary.valid
             self.uncommitted += 1

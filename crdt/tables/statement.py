@@ -32,6 +32,7 @@ NAMES_LISTED = 100  # in an error
 _READING = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}
 _UNSAFE_FUNCTIONS = {"load_extension", "fts3_tokenizer"}
 _TABLE_FUNCTIONS = ("json_each", "json_tree")
+_NO_LIMIT = (1 << 31) - 1  # SQLite lowers it to its own
 _SCHEMA_PAGE = 1  # the root of `sqlite_master`
 _DAMAGE = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 _READ_ONLY = "A statement is one SELECT, and cannot write"
@@ -99,7 +100,7 @@ def run(
     """
     connection = snapshot.connection
     try:
-        _set_views(snapshot, views)
+        _prepare(snapshot, views)
         _restrict(connection, checked.value_bytes_max, lambda _: None)
         connection.set_progress_handler(must_end, PROGRESS_STEPS)
         with closing(connection.execute(checked.text, parameters)) as cursor:
@@ -115,14 +116,16 @@ def run(
         connection.set_progress_handler(None, 0)
 
 
-def _set_views(snapshot: Snapshot, views: dict[str, str]) -> None:
+def _prepare(snapshot: Snapshot, views: dict[str, str]) -> None:
+    """Lift the restrictions of the last statement, bring the snapshot up to date, and define its views."""
     connection = snapshot.connection
     connection.set_authorizer(None)
-    connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX)
+    connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _NO_LIMIT)
+    connection.execute("PRAGMA query_only = OFF")
+    snapshot.catch_up()
     if not snapshot.views:
         _open_table_functions(connection)
     if snapshot.views != views:
-        connection.execute("PRAGMA query_only = OFF")
         for key in snapshot.views:
             connection.execute(f"DROP VIEW temp.{quoted(key)}")
         for definition in views.values():

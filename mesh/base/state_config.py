@@ -57,7 +57,7 @@ class StateConfig:
     # ones are merged off the loop.
     join_inline_bytes: int = 128 << 10
     # Bytes of memory for the parts of large tables and maps that were read lately, in all spaces. The least recently
-    # used are dropped first, and read from disk again. The indexes of each space may take an eighth of it more.
+    # used are dropped first, and read from disk again. The indexes of each space may take a quarter of it more.
     cache_bytes_max: int = 64 << 20
     # The largest snapshot that is accepted from a peer, in bytes, not counting the records of large tables and maps. A
     # node warns when its own is larger. The format allows 4 GiB.

@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -34,7 +35,7 @@ STEPS_MAX = 16  # in one turn; the limit on time does not work in the simulator,
 CHECK_AFTER_NS = 2 * SECOND  # keeps the check of a stored index from slowing the start of the program
 CHECK_REST_MULTIPLE = 2  # that check uses at most a third of a core
 CHECK_PAUSE_NS = 2 * MILLISECOND  # the shortest pause between two steps of a check
-CACHE_SHARE = 8  # SQLite's cache for the mirror of one space is `cache_bytes_max` divided by this
+CACHE_SHARE = 4  # SQLite's cache for the mirror of one space is `cache_bytes_max` divided by this
 
 host.provide(log.warning, threading.RLock)
 
@@ -52,6 +53,7 @@ class Indexes:
         self._may_use_file = self._files is not None  # until the file fails
         self._statements: Statements | None = None
         self._wanted: list[Sequence[Index]] = []  # by the statements that wait for them
+        self._is_turn_of_statements = False
         self._timer: Timer | None = None  # for the next turn of updates
         self._checking: Timer | None = None  # for the next step of a check
         self._rest_multiple = 0  # that check pauses this many times as long as its last step took
@@ -157,11 +159,15 @@ class Indexes:
                 env.offload(partial(_sync, mirror), partial(self._on_synced, mirror), Thread.DISK)
                 return
         for _ in range(STEPS_MAX):
-            steps = [index.fill_step for index in wanted if index.is_far_behind]
-            steps = steps or [index.step for index in maintained if index.is_behind]
-            if not steps:
+            # Statements and other queries take turns, or a `select` would have to do what a statement has put off.
+            self._is_turn_of_statements = not self._is_turn_of_statements
+            for_statements = (index.fill_step for index in wanted if index.is_far_behind)
+            for_others = (index.step for index in maintained if index.is_behind)
+            steps = (for_statements, for_others) if self._is_turn_of_statements else (for_others, for_statements)
+            step = next(chain(*steps), None)
+            if step is None:
                 return
-            steps[0](doc)
+            step(doc)
             if env.mono() - began >= TURN_NS_MAX:
                 break
         self.wake(self._services.journal.give_way_ns(began))

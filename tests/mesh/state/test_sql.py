@@ -3,11 +3,15 @@
 import asyncio
 import enum
 import multiprocessing
+import re
 import sqlite3
 from contextlib import closing
 from dataclasses import dataclass, field, make_dataclass, replace
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from itertools import count, islice
+from pathlib import Path
+from random import Random
 from typing import Annotated, NamedTuple
 from uuid import UUID
 
@@ -271,6 +275,25 @@ async def test_writes_queries_and_other_statements_continue_beside_an_endless_on
     await eventually(lambda: not inside.running_statements(any_node.space()))
 
 
+async def test_statements_that_overlap_each_see_the_writes_before_them(any_node, monkeypatch):
+    monkeypatch.setattr("crdt.tables.mirror_database.BACKLOG_BYTES_MAX", 2000)
+    sales = sales_in(any_node.space())
+    rng = Random(1)
+
+    async def write_and_read(number):
+        sales.update(some_sales(range(number * 100, number * 100 + rng.choice([1, 1, 40]))))
+        written = len(sales)
+        (total,) = await any_node.sql(TOTAL)
+        assert written <= total["n"] and [total] == total_of(dict(in_order_of_writing()[: total["n"]]))
+
+    def in_order_of_writing():
+        return sorted(sales.items(), key=lambda item: int(item[0][1:]))
+
+    numbers = count(1)
+    for _ in range(8):
+        await asyncio.gather(*map(write_and_read, islice(numbers, rng.choice([1, 1, 6]))))
+
+
 async def test_a_stop_interrupts_statements_and_ends_live_queries(any_node):
     live = any_node.live(TOTAL)
     await anext(live)
@@ -407,3 +430,12 @@ async def test_a_statement_that_meets_damage_is_answered_from_a_new_mirror(tmp_p
             *map(expected.get, sorted(expected))
         ]
     assert "indexes of the space 'main'" in caplog.text
+
+
+def test_the_guide_prints_what_it_shows(tmp_path, monkeypatch, capsys):
+    page = (Path(__file__).parents[3] / "docs/queries.md").read_text(encoding="utf-8")
+    program = "".join(re.findall(r"```python\n(.*?)```", page, flags=re.S))
+    monkeypatch.chdir(tmp_path)
+    local = program.replace('Node("desk",', 'Node("desk", listen="127.0.0.1:0", discovery=False,')
+    exec(local, {"__name__": __name__})
+    assert capsys.readouterr().out.splitlines() == re.findall(r"# -> (.*)", program)

@@ -20,7 +20,11 @@ from tests.mesh.state.test_large_tables import CONFIG, node_in, settled, state_o
 
 pytestmark = pytest.mark.usefixtures("small_blocks")
 
-SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200))]
+SEEDS = [
+    0,
+    pytest.param(1, marks=pytest.mark.slow),
+    *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200)),
+]
 START = datetime(2027, 1, 4, 22, tzinfo=UTC)
 TIMES = [(START + timedelta(hours=hours)).astimezone(timezone(timedelta(hours=-hours))) for hours in range(5)]
 TOWNS = [None, "", "Bonn", "bonn", "Köln", "7"]
