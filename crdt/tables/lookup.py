@@ -113,6 +113,7 @@ class Lookup:
         Returns None once a span is known to be shorter than the walk, since it is quicker then to sort that.
         """
         is_descending = self._query.is_descending
+        along: Span | None
         if column is not None:
             along = next((span for span in self._spans if span.column == column), Span(column))
             if along.only is not None and along.only.is_opaque:

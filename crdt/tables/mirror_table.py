@@ -331,7 +331,7 @@ class MirrorTable:
         """The first ids from the position ``start`` to before ``end``, valid or not."""
         rest = "AND (length, id) >= (?, ?) AND (length, id) < (?, ?) ORDER BY length, id LIMIT ?"
         limits = (*_length_and_id(start), *_length_and_id(end), limit)
-        ids = []
+        ids: list[str] = []
         for select, parameters in self._sources():
             ids += map(_id_of, self.database.execute(f"{select} {rest}", (*parameters, *limits)))
         return sorted(ids, key=position_of)[:limit] if self.summary.invalid else ids

@@ -166,7 +166,7 @@ def _column_names(cursor: sqlite3.Cursor) -> tuple[str, ...]:
 
 
 def _fetch(cursor: sqlite3.Cursor) -> list[tuple[Cell, ...]]:
-    rows = []
+    rows: list[tuple[Cell, ...]] = []
     size = 0
     for row in cursor:
         size += len(marshal.dumps(row))  # the quickest way to measure it

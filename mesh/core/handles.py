@@ -157,7 +157,8 @@ class SharedState:
     async def sql(self, statement: str, /, *parameters: Any, returns: type[T]) -> list[T]: ...
     async def sql(self, statement: str, /, *parameters: Any, returns: Any = None) -> list[Any]:
         """Run a ``SELECT`` over the tables of the space "main", and return its rows. See ``Space.sql``."""
-        return await self.space().sql(statement, *parameters, returns=returns)
+        rows: list[Any] = await self.space().sql(statement, *parameters, returns=returns)
+        return rows
 
     @overload
     def live(self, statement: str, /, *parameters: Any, returns: None = None) -> LiveQuery[list[dict[str, Any]]]: ...
