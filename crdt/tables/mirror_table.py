@@ -53,10 +53,6 @@ class Span(NamedTuple):
     high: Key | None = None
     only: Key | None = None
 
-    @property
-    def sql_index(self) -> str:
-        return f"opaque{self.column}" if self.only is not None and self.only.is_opaque else f"by{self.column}"
-
     def condition(self) -> tuple[str, Sequence[Cell]]:
         """Return its SQL and the parameters of that."""
         cell = f"c{self.column}"
@@ -81,11 +77,12 @@ class MirrorTable:
         self._model = model
         self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
         self._table = quoted(name)
-        # Each statement names its SQLite index. The statistics for SQL may date from a time when the table was tiny.
+        # Each search names its SQLite index. The statistics for SQL may date from a time when the table was tiny.
         self._by_id = f"{self._table} INDEXED BY {self._index('id')}"
         by_name = {column.name: column for column in columns_of(model)}
         self.indexed = [by_name.pop(field) for field in summary.indexed]
         self._others = [*by_name.values()]
+        self._untyped = [at for at, column in enumerate(self.indexed) if not column.type]  # others are seldom opaque
 
     @classmethod
     def create(cls, database: MirrorDatabase, name: str, model: PlainModel, indexed: Sequence[str]) -> MirrorTable:
@@ -98,6 +95,7 @@ class MirrorTable:
         database.write(f"CREATE INDEX {table._index('position')} ON {table._table} (length, id)")
         for at in range(len(indexed)):
             database.write(f"CREATE INDEX {table._index(f'by{at}')} ON {table._table} (c{at}, d{at}, id)")
+        for at in table._untyped:
             opaque = table._index(f"opaque{at}")
             database.write(f"CREATE INDEX {opaque} ON {table._table} (d{at}, id) WHERE {_is_opaque(at)}")
         return table
@@ -257,7 +255,7 @@ class MirrorTable:
         # A cell that is not exactly its value makes the sum a float.
         exact = f"CASE WHEN d{column} IN ('{EXACT}', '{NONE}') THEN c{column} ELSE 0.5 END"
         try:
-            (total,) = self._select(f"sum({exact})", spans or [Span(column)]).fetchone()
+            (total,) = self._select(f"sum({exact})", spans).fetchone()
         except sqlite3.OperationalError as failure:
             if failure.sqlite_errorcode != sqlite3.SQLITE_ERROR:  # that is the code of an overflow
                 raise
@@ -306,8 +304,17 @@ class MirrorTable:
 
     def _statement(self, wanted: str, spans: Sequence[Span]) -> tuple[str, list[Cell]]:
         condition, parameters = _conjunction(spans)
-        index = self._index(spans[0].sql_index if spans else "id")
-        return f"SELECT {wanted} FROM {self._table} INDEXED BY {index} WHERE {condition}", parameters
+        return f"SELECT {wanted} FROM {self._source(spans)} WHERE {condition}", parameters
+
+    def _source(self, spans: Sequence[Span]) -> str:
+        """The table, with the SQLite index for the first span. Without one it is scanned."""
+        if not spans:
+            return self._table
+        first = spans[0]
+        if first.only is None or not first.only.is_opaque:
+            return f"{self._table} INDEXED BY {self._index(f'by{first.column}')}"
+        has_index = first.column in self._untyped
+        return f"{self._table} INDEXED BY {self._index(f'opaque{first.column}')}" if has_index else self._table
 
     def invalid_ids(self) -> Iterator[str]:
         select = f"SELECT id FROM {UNFIT} WHERE name = ? ORDER BY id"
@@ -360,6 +367,7 @@ class MirrorTable:
         tests = [is_in("id", "1"), is_in("position", "length = stored.length")]
         for at in range(len(self.indexed)):
             tests.append(is_in(f"by{at}", f"c{at} IS stored.c{at} AND d{at} = stored.d{at}"))
+        for at in self._untyped:
             is_found = is_in(f"opaque{at}", f"d{at} = stored.d{at} AND {_is_opaque(at)}")
             tests.append(f"(NOT {_is_opaque(at)} OR {is_found})")
         tests.append(f"rowid IN (SELECT rowid FROM {self._by_id} WHERE id IN ({_marks(ids)}))")
