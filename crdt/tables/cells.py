@@ -21,7 +21,6 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
 from crdt.tables.model import stored_form
 from crdt.tables.query import NO_VALUE, UNORDERED, order_key, sort_key
 
@@ -136,7 +135,7 @@ def _are_cells(values: Sequence[Any], classes: set[type], affinity: Affinity) ->
 def _cell_in(value: Any, affinity: Affinity) -> Cell:
     try:
         cell = cell_of(value)
-    except InvalidValue:  # only a default or a validator can have made it
+    except ValueError:  # only a default or a validator can have made it
         return None
     return float(cell) if affinity == "REAL" and type(cell) is int else cell
 

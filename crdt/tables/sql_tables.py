@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import lru_cache
 from typing import NamedTuple
 
+from crdt.core.errors import InvalidValue
 from crdt.tables.cells import Affinity
 from crdt.tables.model import Model, PlainModel
 from crdt.tables.outline import TypeOutline, outline_of
@@ -44,7 +46,9 @@ def columns_of(model: PlainModel) -> list[Column]:
             for field in model.outline.type.fields
         ]
     assert isinstance(model, Model)
-    affinities = {field.name: _affinity(field.type) for field in outline_of(model).type.fields}
+    affinities = {}
+    with suppress(InvalidValue):  # an enum has a member that cannot be stored
+        affinities = {field.name: _affinity(field.type) for field in outline_of(model).type.fields}
     return [Column(name, affinities.get(name, "")) for name in model.forms]
 
 

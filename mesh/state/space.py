@@ -239,10 +239,10 @@ class Space(Objects):
         await self._replica.indexes.ready(None)
 
     @overload
-    async def sql(self, statement: str, /, *parameters: Any, returns: None = None) -> list[dict[str, Any]]: ...
+    async def sql(self, statement: str, *parameters: Any, returns: None = None) -> list[dict[str, Any]]: ...
     @overload
-    async def sql(self, statement: str, /, *parameters: Any, returns: type[T]) -> list[T]: ...
-    async def sql(self, statement: str, /, *parameters: Any, returns: Any = None) -> list[Any]:
+    async def sql(self, statement: str, *parameters: Any, returns: type[T]) -> list[T]: ...
+    async def sql(self, statement: str, *parameters: Any, returns: Any = None) -> list[Any]:
         """Run a ``SELECT`` in SQLite's dialect, and return its rows as dicts, or as instances of ``returns``.
 
         It can read the tables that this program has opened in this space, each as its latest ``table()`` describes it.
@@ -261,10 +261,10 @@ class Space(Objects):
         return await shaped(replica, returns, result)
 
     @overload
-    def live(self, statement: str, /, *parameters: Any, returns: None = None) -> LiveQuery[list[dict[str, Any]]]: ...
+    def live(self, statement: str, *parameters: Any, returns: None = None) -> LiveQuery[list[dict[str, Any]]]: ...
     @overload
-    def live(self, statement: str, /, *parameters: Any, returns: type[T]) -> LiveQuery[list[T]]: ...
-    def live(self, statement: str, /, *parameters: Any, returns: Any = None) -> LiveQuery[list[Any]]:
+    def live(self, statement: str, *parameters: Any, returns: type[T]) -> LiveQuery[list[T]]: ...
+    def live(self, statement: str, *parameters: Any, returns: Any = None) -> LiveQuery[list[Any]]:
         """Return an async iterator of the rows of ``sql``: those of now, and then each result that differs.
 
         The statement runs again after a local or remote change of a table that it reads. A slow reader skips the

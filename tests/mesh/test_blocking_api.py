@@ -119,6 +119,7 @@ OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
     "Multi": lambda node, _: node.multi_value(fresh()),
     "Flag": lambda node, _: node.flag(fresh()),
     "Set": lambda node, _: filled(node.set(fresh()), "add", "a"),
+    "LiveQuery": lambda node, _: node.live("SELECT 1"),
     "Table": lambda node, _: filled(node.table(fresh(), Card), "update", {"a": Card()}),
     "TableWatch": lambda node, _: watching_table(node),
     "ClientTable": lambda node, opened: filled(client_of(node, opened).table(fresh(), Card), "put", "a", Card()),
@@ -147,6 +148,7 @@ OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
 
 # A value for each required parameter, by its name.
 ARGUMENTS: dict[str, Any] = {
+    "statement": "SELECT 1",
     "model": Card,
     "id": "a",
     "record": Card(),

@@ -23,7 +23,7 @@ ARGUMENTS: dict[str, tuple[Any, ...]] = {
     "subscribe": ("orders",), "wait_for_members": (1,), "import_a2a": ("http://127.0.0.1:9",),
     "import_mcp": ("http://127.0.0.1:9",), "remote": ("x",), "sign_token": ("x",), "submit": ("x",), "task": ("x",),
     "backup": ("file",), "call_each": ("x", [1]), "kv": ("x",), "leader": ("x",), "lock": ("x",),
-    "table": ("cards", make_dataclass("Card", [])),
+    "table": ("cards", make_dataclass("Card", [])), "sql": ("SELECT 1",), "live": ("SELECT 1",),
 }  # fmt: skip
 HANDLES = {
     "bounded", "bounded_counter", "counter", "flag", "list", "map", "multi", "multi_value", "register", "set", "text",
@@ -40,6 +40,8 @@ SPACE_ARGUMENTS = {
     "delete": ("key",),
     "defaults": ({"a": 1},),
     "on_change": (print,),
+    "sql": ("SELECT 1",),
+    "live": ("SELECT 1",),
     "restore": (Document("a").export(),),
 }
 

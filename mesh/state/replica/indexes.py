@@ -66,7 +66,8 @@ class Indexes:
         if self._statements is None:
             from mesh.state.replica.statements import Statements
 
-            self._statements = Statements(self._services, self._state, self._writer, self, self._files)
+            files = None if self._is_closed else self._files  # a table can still be opened after the stop
+            self._statements = Statements(self._services, self._state, self._writer, self, files)
         return self._statements
 
     @property
@@ -104,9 +105,14 @@ class Indexes:
 
     async def ready(self, timeout_s: float | None) -> None:
         """Wait until no index is behind, or for ``timeout_s``: a query then does the rest."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._work_while(lambda: any(index.is_behind for index in self._maintained()))
+
+        def is_behind() -> bool:
+            return any(index.is_behind for index in self._maintained())
+
+        if is_behind():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await self._work_while(is_behind)
 
     async def catch_up(self, indexes: Sequence[Index]) -> None:
         """Wait until a statement can complete ``indexes`` without holding the loop. Raises ``StorageFault``."""

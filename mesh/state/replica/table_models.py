@@ -72,7 +72,12 @@ class TableModels:
         self._timer = None
         if self._files is None:
             return
-        stored = self._read() | {key: (_outline(given), given.index) for key, given in self._given.items()}
+        stored = dict(self._read())
+        for key, given in self._given.items():
+            try:
+                stored[key] = (_outline(given), given.index)
+            except (ValueError, OverflowError):  # a default, a limit or an enum has a value that cannot be stored
+                stored.pop(key, None)
         if stored != self._stored:
             self._stored = dict([*stored.items()][-REMEMBERED_MAX:])
             self._saved_ns = self._env.mono()

@@ -410,6 +410,24 @@ async def test_commands_read_a_table_through_the_model_of_an_earlier_run(tmp_pat
             await node.sql(TOTAL)
 
 
+@pytest.mark.parametrize(
+    "field", [("odd", int, 10**30), ("odd", enum.Enum("Odd", {"A": object()}) | None, None)], ids=["default", "enum"]
+)
+async def test_a_model_without_an_outline_works_in_its_own_program(tmp_path, field):
+    model = make_dataclass("Odd", [("cents", int), field])
+    async with node_in(tmp_path) as node:
+        node.table("sales", Sale)["a"] = Sale("a", 3)
+        assert node.table("sales", model, index="cents").count({"cents": 3}) == 1
+        assert await node.sql(TOTAL) == [{"n": 1, "cents": 3}]
+
+
+async def test_a_table_can_be_opened_for_the_first_time_after_the_stop(tmp_path):
+    async with node_in(tmp_path) as node:
+        space = node.space()
+        space.map("sales").map("a").update({"till": "a", "cents": 3})
+    assert sales_in(space).sum("cents") == 3
+
+
 async def test_a_statement_that_meets_damage_is_answered_from_a_new_mirror(tmp_path, small_blocks, caplog):
     expected = some_sales(range(300))
     async with node_in(tmp_path) as node:
