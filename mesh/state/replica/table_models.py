@@ -76,7 +76,7 @@ class TableModels:
         for key, given in self._given.items():
             try:
                 stored[key] = (_outline(given), given.index)
-            except (ValueError, OverflowError):  # a default, a limit or an enum has a value that cannot be stored
+            except (ValueError, OverflowError, TypeError):  # a default, a limit or an enum cannot be stored
                 stored.pop(key, None)
         if stored != self._stored:
             self._stored = dict([*stored.items()][-REMEMBERED_MAX:])
