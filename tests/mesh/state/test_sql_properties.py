@@ -16,7 +16,8 @@ import pytest
 from crdt.tables.index import mirror_of
 from gossamer.crdt import Counter
 from gossamer.sim import World, converged
-from tests.mesh.state.test_large_tables import CONFIG, node_in, settled, state_of
+from tests.mesh.cli.fake import eventually
+from tests.mesh.state.test_large_tables import CONFIG, node_in, state_of
 
 pytestmark = pytest.mark.usefixtures("small_blocks")
 
@@ -208,7 +209,8 @@ async def test_a_mirror_that_a_kill_has_left_gives_the_right_answers_with_any_st
                 for _ in range(rng.choice([1, 4, 20])):
                     write_something(rng, node.space())
                 if rng.random() < 0.4:
-                    await settled(node)
+                    await node.space().flush()
+                    await eventually(lambda: state_of(node.space()).base.is_free, 60)  # a compaction has ended
                 if life or rng.random() < 0.3:
                     await require_plain_results(node.space())
                 if list(data.glob("indexes/*/mirror.db")):
