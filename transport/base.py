@@ -264,6 +264,7 @@ class Thread(enum.Enum):
     DISK = "disk"  # commits and nothing else: every ``flush`` waits for them
     SHORT = "short"  # milliseconds: signatures
     LONG = "long"  # up to seconds: work that grows with the size of a space
+    SPARE = "spare"  # any thread that is idle, or a new one: SQL statements. The caller limits how many it starts
 
 
 Elsewhere = Literal["", "thread", "loop", "closed loop", "process"]  # why a caller may not use a node; "" if it may
@@ -348,6 +349,9 @@ class Env(Protocol):
         The function must be pure, and reads about ``size`` bytes. If that is large, it runs in a way that does not
         starve the event loop or the disk's thread.
         """
+
+    def adapt_sql(self, connection: Any) -> None:
+        """Give SQLite's functions on ``connection`` this clock and these random numbers. Call it on any thread."""
 
     def spawn(self, task: Coroutine[Any, Any, None], name: str) -> Timer:
         """Run the coroutine ``task`` in the background. ``cancel`` on the result stops it. Exceptions are reported."""

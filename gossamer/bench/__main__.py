@@ -39,6 +39,7 @@ BENCHES = {
     "relay": "what one hop more costs, and thirty nodes in one process",
     "crdt": "values without a network, beside Yjs (pycrdt) and Loro",
     "tables": "single records among 100,000; loads, scans and joins, beside SQLite and Loro",
+    "sql": "joins and groups over 100,000 records, beside SQLite",
     "size": "frames and bytes among 10, 100 and 1,000 simulated nodes",
     "sim": "the simulator's speed, beside a heap and the stock loop",
 }
