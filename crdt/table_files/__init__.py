@@ -1,6 +1,10 @@
-"""Tables as CSV, JSON and JSON Lines, as spreadsheets and other programs save them.
+"""Tables as CSV, JSON, JSON Lines and workbooks, as spreadsheets and other programs save them.
 
 ``reading`` makes records from a file, and ``writing`` makes a file from records. Both follow the ``columns`` of a
-model. ``decoding`` finds the text, and ``csv_rows`` and ``json_rows`` find its rows. ``cells`` reads their values, with
-``numbers``, ``times`` and ``json_values``. ``formulas`` protects texts, and ``problems`` collects what is refused.
+model, and work on a batch of rows at a time.
+
+A ``source`` is read in passes. ``decoding`` finds its text. ``json_rows`` finds the rows of a ``sheet`` there, and
+``grid`` does so for ``csv_rows`` and ``workbook_rows``. A ``column_reader`` reads the values, with ``cells``,
+``numbers``, ``times``, ``json_values`` and ``workbook_cells``. ``records`` checks them with the model, and ``ids`` and
+``totals`` find rows that would count twice. ``formulas`` protects texts, and ``problems`` collects what is refused.
 """

@@ -50,9 +50,12 @@ class Column:
 
 
 class Columns:
-    """The columns for a class of records, and the names by which a file may refer to them."""
+    """The columns for a class of records, and the names by which a file may refer to them.
 
-    def __init__(self, cls: Any) -> None:
+    ``ignores_signs``: only the letters and digits of a name count, so that "Temp (°C)" is ``temp_c``.
+    """
+
+    def __init__(self, cls: Any, *, ignores_signs: bool = False) -> None:
         root = converter_of(cls).root
         self.fields = [_column(root.cls, field) for field in root.fields if field.name]
         # A tag or a computed field is stored too, so an export without the model has it.
@@ -60,14 +63,15 @@ class Columns:
         columns = [*derived, *self.fields]
         self._exact = {name: column for column in columns for name in column.names}
         self._exact |= {column.key: column for column in columns}
-        self._loose: dict[str, Column | None] = {}  # by ``loosely(name)``; None if that is ambiguous
+        self._simplify = _letters_and_digits if ignores_signs else loosely
+        self._loose: dict[str, Column | None] = {}  # by the simplified name; None if that is ambiguous
         for name, column in self._exact.items():
-            is_unique = self._loose.get(loosely(name), column) is column
-            self._loose[loosely(name)] = column if is_unique else None
+            is_unique = self._loose.get(self._simplify(name), column) is column
+            self._loose[self._simplify(name)] = column if is_unique else None
 
     def find(self, name: str) -> Column | None:
         """The column that a file calls ``name``."""
-        return self._exact.get(name) or self._exact.get(name.strip()) or self._loose.get(loosely(name))
+        return self._exact.get(name) or self._exact.get(name.strip()) or self._loose.get(self._simplify(name))
 
     def names(self) -> Collection[str]:
         return self._exact.keys()
@@ -77,6 +81,11 @@ def loosely(name: str) -> str:
     """``name`` without case, spaces and joining marks, so that "Unit Price" equals "unit_price"."""
     folded = unicodedata.normalize("NFKC", name).casefold()
     return "".join(character for character in folded if character.isprintable() and character not in " _-.")
+
+
+def _letters_and_digits(name: str) -> str:
+    # The vowels of many scripts are marks.
+    return "".join(character for character in loosely(name) if unicodedata.category(character)[0] in "LMN")
 
 
 def id_column_beside(names: Collection[str]) -> str:

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import codecs
 import json
 import re
-from itertools import islice
+from collections.abc import Iterator
+from itertools import chain, islice
 
 from crdt.table_files.problems import BadFile, Problem, quoted
+from crdt.table_files.source import Source
 
 SAVE_AS_UTF_8 = 'save it as "CSV UTF-8"'
 OTHER_CODE_PAGE = f"{SAVE_AS_UTF_8}, or name its code page, as in --encoding cp1250"
 WORDS_SHOWN = 5
-WORKBOOK_MARKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")  # .xlsx and .ods; .xls
+HEAD_CHARS = 1 << 20  # in which the header is searched
+OVERLAP = 8  # of two blocks, so that a pattern is also found across their border
 
 # Accented letters, dashes, quotes and the euro sign in UTF-8. In Windows-1252 these bytes spell no word.
 _TYPICAL_UTF_8 = re.compile(rb"\xc3[\x80-\xbf]|\xe2[\x80\x82][\x80-\xbf]")
@@ -22,44 +26,96 @@ _FOREIGN_WORD = re.compile(r"[A-Za-z]{0,20}[^\x00-\x7f](?:\w|[^\x00-\x7f]){0,20}
 _GARBLED = re.compile(r"[A-Za-zÀ-ÿ][¡£¥¦¨ª¬¯³¶¸¹¼-¿†‡ˆ‰˜ƒ][A-Za-zß-ÿ]|[£¥¯][a-zß-ÿ]{3}|[a-z]{3}[³¹¿]|[À-ÖØ-öø-ÿ]{5}")
 
 
-def decode(content: bytes, notices: list[str], encoding: str | None = None) -> str:
-    """The text, without a byte-order mark. Adds to ``notices`` if it assumes the encoding. Raises ``BadFile``."""
-    if content.startswith(WORKBOOK_MARKS):
-        raise BadFile([Problem("this is a workbook or an archive, and no text file", SAVE_AS_UTF_8)])
-    is_given = encoding is not None
-    encoding = encoding or json.detect_encoding(content)
-    try:
-        return content.decode(encoding).lstrip("\ufeff")
-    except UnicodeDecodeError as wrong:
-        if is_given or encoding != "utf-8" or _is_partly_utf_8(content):
-            line = wrong.object[: wrong.start].decode(encoding, "replace").count("\n") + 1
-            name = encoding.removesuffix("-sig").upper()
-            problem = Problem(f"the file is {name}, but this line is not", "correct it, or save the file again", line)
-            raise BadFile([problem], unit="line") from None
-    return _windows_text(content, notices)
+class FileText:
+    """The text of a file, without a byte-order mark. Raises ``BadFile``, also while it is read.
+
+    Adds to ``notices`` if it assumes the encoding.
+    """
+
+    def __init__(self, source: Source, notices: list[str], encoding: str | None = None) -> None:
+        self._source = source
+        self._encoding = _with_byte_order(encoding, source) if encoding else _find_encoding(source, notices)
+        self.head = ""  # its beginning
+        for block in self.blocks():
+            self.head += block
+            if len(self.head) >= HEAD_CHARS:
+                break
+
+    def blocks(self, stage: str = "") -> Iterator[str]:
+        """Begin a pass."""
+        name = self._encoding.removesuffix("-sig").upper()
+        problem = Problem(f"the file is {name}, but this line is not", "correct it, or save the file again")
+        blocks = _decoded(self._source, self._encoding, problem, stage)
+        for block in blocks:
+            if first := block.lstrip("\ufeff"):
+                yield first
+                break
+        yield from blocks
 
 
-def _is_partly_utf_8(content: bytes) -> bool:
-    """Whether the file is damaged UTF-8, as after a cut. Reading it as Windows-1252 would garble its valid part."""
-    valid = content.decode("utf-8", "ignore")
-    invalid_bytes = len(content) - len(valid.encode())
-    valid_letters = len(valid) - len(valid.encode("ascii", "ignore"))
-    return valid_letters > invalid_bytes or _TYPICAL_UTF_8.search(content) is not None
+def _decoded(source: Source, encoding: str, problem: Problem, stage: str = "") -> Iterator[str]:
+    """Yield the text in blocks. For invalid bytes, raise ``BadFile`` with ``problem`` and their line."""
+    decoder = codecs.getincrementaldecoder(encoding)()
+    line = 1
+    for block in chain(source.blocks(stage), [b""]):
+        state = decoder.getstate()
+        try:
+            text = decoder.decode(block, final=not block)
+        except UnicodeDecodeError as wrong:
+            decoder.setstate(state)
+            rest = len(wrong.object) - wrong.start
+            line += decoder.decode(block[:-rest]).count("\n")
+            raise BadFile([problem._replace(row=line)], unit="line") from None
+        line += text.count("\n")
+        yield text
 
 
-def _windows_text(content: bytes, notices: list[str]) -> str:
-    try:
-        text = content.decode("cp1252")
-    except UnicodeDecodeError as wrong:
-        line = content.count(b"\n", 0, wrong.start) + 1
-        problem = Problem("the file is neither UTF-8, UTF-16 nor Windows-1252", OTHER_CODE_PAGE, line)
-        raise BadFile([problem], unit="line") from None
-    if garbled := _GARBLED.search(text):
-        line = text.count("\n", 0, garbled.start()) + 1
-        problem = Problem(f"it is not UTF-8, and in Windows-1252 it has {quoted(garbled[0])}", OTHER_CODE_PAGE, line)
-        raise BadFile([problem], unit="line")
+def _with_byte_order(encoding: str, source: Source) -> str:
+    """Python's decoders for a stream refuse UTF-16 and UTF-32 without a byte-order mark. Windows writes those."""
+    name = codecs.lookup(encoding).name
+    has_mark = source.head(4).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE))
+    return f"{name}-le" if name in ("utf-16", "utf-32") and not has_mark else encoding
+
+
+def _find_encoding(source: Source, notices: list[str]) -> str:
+    encoding = json.detect_encoding(source.head(4))
+    if encoding != "utf-8" or _is_utf_8(source):
+        return encoding
+    _check_windows_text(source, notices)
+    return "cp1252"
+
+
+def _is_utf_8(source: Source) -> bool:
+    """Whether the file is UTF-8, even if damaged, as after a cut. As Windows-1252, its valid part would be garbled."""
+    decoder = codecs.getincrementaldecoder("utf-8")("ignore")
+    invalid_bytes = 0
+    valid_letters = 0
+    is_typical = False
+    before = b""
+    for block in source.blocks():
+        valid = decoder.decode(block)
+        invalid_bytes += len(block) - len(valid.encode())
+        valid_letters += len(valid) - len(valid.encode("ascii", "ignore"))
+        is_typical = is_typical or (not block.isascii() and _TYPICAL_UTF_8.search(before + block) is not None)
+        before = block[-OVERLAP:]
+    return not invalid_bytes or valid_letters > invalid_bytes or is_typical
+
+
+def _check_windows_text(source: Source, notices: list[str]) -> None:
+    problem = Problem("the file is neither UTF-8, UTF-16 nor Windows-1252", OTHER_CODE_PAGE)
+    words: dict[str, str] = {}  # by their letters beyond ASCII
+    line = 1
+    before = ""
+    for block in _decoded(source, "cp1252", problem, "decoding"):
+        text = before + block
+        if garbled := _GARBLED.search(text):
+            line += text.count("\n", len(before), garbled.start())
+            found = f"it is not UTF-8, and in Windows-1252 it has {quoted(garbled[0])}"
+            raise BadFile([Problem(found, OTHER_CODE_PAGE, line)], unit="line")
+        if len(words) < WORDS_SHOWN and not block.isascii():
+            words |= {"".join(sorted(set(word) - _ASCII)): word for word in _FOREIGN_WORD.findall(block)}
+        line += block.count("\n")
+        before = text[-OVERLAP:]
     # Other code pages also have the same bytes for other letters. Only a person can see that, from examples.
-    words = {"".join(sorted(set(word) - _ASCII)): word for word in _FOREIGN_WORD.findall(text)}
     examples = ", ".join(map(quoted, islice(words.values(), WORDS_SHOWN)))
     notices.append(f"it is not UTF-8, and is read as Windows-1252; if {examples} is wrong, {OTHER_CODE_PAGE}")
-    return text

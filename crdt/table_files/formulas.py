@@ -11,6 +11,7 @@ tab or a line end. There, a sign counts only if a call or a reference follows, s
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 SHORTENED_NUMBER = re.compile(r"\d(?:[.,]\d+)?E\+\d\d\Z")
 
@@ -18,11 +19,19 @@ _NEEDS_APOSTROPHE = re.compile(rf"'*(?:[\t\r\n]|\s*[-=+@－＝＋＠]|\s*\Z|{SHO
 _INNER_FORMULA = r"""(?='*[ "]*(?:[=@]|[-+][^;\t\r\n]*[(|!]))"""
 _INNER_PLACE = re.compile(r"(?<=[;\t\r\n])" + _INNER_FORMULA)
 _INNER_APOSTROPHE = re.compile(r"(?<=[;\t\r\n])'" + _INNER_FORMULA)
+_SUSPECT = re.compile(r"\0\W|[;\t\r\n]|E\+")  # in texts that each follow a NUL
 
 
 def protected(text: str) -> str:
     text = _INNER_PLACE.sub("'", text)
     return "'" + text if _NEEDS_APOSTROPHE.match(text) else text
+
+
+def all_protected(texts: Sequence[str]) -> Sequence[str]:
+    """Like ``protected`` for each. One search shows for most columns that no text needs an apostrophe."""
+    if _SUSPECT.search("\0" + "\0".join(texts) + "\0") is None:
+        return texts
+    return [*map(protected, texts)]
 
 
 def unprotected(cell: str) -> str:

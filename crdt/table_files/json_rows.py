@@ -2,72 +2,154 @@
 
 from __future__ import annotations
 
+import io
 import json
 import re
 from collections.abc import Iterator
-from typing import Any
+from itertools import count
+from typing import Any, NoReturn
 
+from crdt.table_files.decoding import FileText
 from crdt.table_files.json_values import DECODER
 from crdt.table_files.problems import BadCell, BadFile, Problem, Problems
 from crdt.table_files.sheet import MISSING, Sheet, SheetRow
+from crdt.table_files.source import ROW_CHARS_MAX
 
 KEYS_MAX = 1000  # each row gets a cell for each key of the file
-CELLS_MAX = 1 << 27  # as many as the largest CSV file can fill; their rows take 1 GB
 FORM_REMEDY = "write an array of objects, or one object on each line"
 
 _BEGINNING = re.compile(r'\s*(\{\s*["}]|\[\s*[\]{])')
 _CONTENT = re.compile(r"\S")
 
 
-def is_json_file(text: str) -> bool:
+def is_json_file(text: FileText) -> bool:
     """Whether ``text`` begins like JSON. The title of a CSV file, such as "[Sales]", does not."""
-    return _BEGINNING.match(text) is not None
+    return _BEGINNING.match(text.head) is not None
 
 
-def read_json(text: str) -> Sheet:
+def read_json(text: FileText) -> Sheet:
     """Return a row for each object, and a column for each key. Raises ``BadFile``."""
-    text = text.replace("\r\n", "\n").replace("\r", "\n")  # for the numbers of lines; JSON has none in its strings
-    objects = list(_values(text))
-    problems = Problems("line")
-    match objects:
-        case [(_, list(items))]:  # the whole file is one array
-            objects = list(enumerate(items, 1))
-            problems = Problems("item")
+    is_array = _Scanner(text, "").peek() == "["
+
+    def values(stage: str) -> Iterator[tuple[int, Any, int]]:
+        scanner = _Scanner(text, stage)
+        return scanner.items() if is_array else scanner.lines()
+
+    problems = Problems("item" if is_array else "line")
     first_rows: dict[str, int] = {}
-    for number, value in objects:
+    number = 0
+    for number, value, _ in values("parsing"):
         if type(value) is not dict:
             problems.add(Problem("this is not an object", FORM_REMEDY, number))
-            continue
-        for key in value:
-            first_rows.setdefault(key, number)
-    if len(first_rows) > KEYS_MAX or (objects and not first_rows):
-        problems.add(Problem(f"the objects have {len(first_rows)} different keys", FORM_REMEDY))
-    elif len(objects) * len(first_rows) > CELLS_MAX:
-        problems.add(
-            Problem(f"{len(objects):,} objects with {len(first_rows)} different keys are too many", "split it")
-        )
+        elif not value.keys() <= first_rows.keys():
+            first_rows |= {key: number for key in value if key not in first_rows}
+            if len(first_rows) > KEYS_MAX:
+                problems.add(Problem(f"the objects have more than {KEYS_MAX} different keys", FORM_REMEDY))
+                break
+    if number and not first_rows:
+        problems.add(Problem("the objects have no keys", FORM_REMEDY))
     problems.check()
-    rows = [SheetRow(number, [value.get(key, MISSING) for key in first_rows]) for number, value in objects]
-    return Sheet([*first_rows], [*first_rows.values()], rows, problems)
+
+    def rows(stage: str) -> Iterator[SheetRow | Problem]:
+        for number, value, size in values(stage):
+            if type(value) is dict and value.keys() <= first_rows.keys():
+                yield SheetRow(number, [value.get(key, MISSING) for key in first_rows], size)
+            else:
+                yield Problem("the file has changed while it was read", "import it again", number)
+
+    return Sheet([*first_rows], [*first_rows.values()], rows, problems.unit, is_json=True)
 
 
-def _values(text: str) -> Iterator[tuple[int, Any]]:
-    """Each value at the top, with the line on which it begins."""
-    line = 1
-    start = 0
-    end = 0
-    while content := _CONTENT.search(text, end):
-        line += text.count("\n", start, content.start())
-        start = content.start()
-        try:
-            value, end = DECODER.raw_decode(text, start)
-        except json.JSONDecodeError as wrong:
-            problem = Problem(f"this is not JSON ({wrong.msg}: character {wrong.colno})", "correct it", wrong.lineno)
-        except BadCell as wrong:
-            problem = Problem(wrong.text, wrong.remedy, 0 if text[start] == "[" else line)
-        except (ValueError, RecursionError):
-            problem = Problem("a number is too long, or a value is nested too deeply", "correct it", line)
-        else:
-            yield line, value
-            continue
-        raise BadFile([problem], unit="line")
+class _Scanner:
+    """One pass through the values of a file. It holds little more than the current one. Raises ``BadFile``."""
+
+    def __init__(self, text: FileText, stage: str) -> None:
+        self._blocks = text.blocks(stage)
+        # For the numbers of lines. JSON has no line ends in its strings.
+        self._newlines = io.IncrementalNewlineDecoder(None, translate=True)
+        self._buffer = ""
+        self._at = 0  # the next character in the buffer
+        self._line = 1  # of that character
+        self._dropped = 0  # how many characters the first line of the buffer had before it
+
+    def lines(self) -> Iterator[tuple[int, Any, int]]:
+        """Each value at the top, with the line on which it begins, and its size."""
+        while self.peek():
+            yield self._line, *self._value()
+
+    def items(self) -> Iterator[tuple[int, Any, int]]:
+        """Each item of the array that the file consists of, with its number and its size."""
+        self._take("[")
+        for number in count(1) if self.peek() != "]" else ():
+            self.peek()
+            yield number, *self._value()
+            if not self._take(","):
+                break
+        if not self._take("]"):
+            self._refuse_syntax("Expecting ',' delimiter", self._at)
+        if self.peek():
+            raise BadFile([Problem("the file continues after its array", FORM_REMEDY, self._line)], unit="line")
+
+    def peek(self) -> str:
+        """Skip white space, and return the next character, if any."""
+        while not (content := _CONTENT.search(self._buffer, self._at)):
+            self._advance(len(self._buffer))
+            if not self._read_more():
+                return ""
+        self._advance(content.start())
+        return content[0]
+
+    def _take(self, character: str) -> bool:
+        is_next = self.peek() == character
+        self._at += is_next
+        return is_next
+
+    def _value(self) -> tuple[Any, int]:
+        while True:
+            try:
+                value, end = DECODER.raw_decode(self._buffer, self._at)
+            except json.JSONDecodeError as wrong:
+                # The end of the buffer may have cut a valid value.
+                offset = wrong.pos - self._at
+                if len(self._buffer) - self._at > ROW_CHARS_MAX or not self._read_more():
+                    self._refuse_syntax(wrong.msg, self._at + offset)
+                continue
+            except BadCell as wrong:
+                problem = Problem(wrong.text, wrong.remedy, self._line)
+            except (ValueError, RecursionError):
+                problem = Problem("a number is too long, or a value is nested too deeply", "correct it", self._line)
+            else:
+                size = end - self._at
+                self._advance(end)
+                return value, size
+            raise BadFile([problem], unit="line")
+
+    def _advance(self, end: int) -> None:
+        self._line += self._buffer.count("\n", self._at, end)
+        self._at = end
+
+    def _read_more(self) -> bool:
+        """Drop what is done, and at least double the rest, so that a long value is parsed only a few times."""
+        self._dropped = self._column(self._at)
+        parts = [self._buffer[self._at :]]
+        added = 0
+        for block in self._blocks:
+            parts.append(self._newlines.decode(block))
+            added += len(parts[-1])
+            if added > len(parts[0]):
+                break
+        self._buffer = "".join(parts)
+        self._at = 0
+        return added > 0
+
+    def _column(self, position: int) -> int:
+        """How many characters its line has before ``position``."""
+        line_end = self._buffer.rfind("\n", 0, position)
+        return self._dropped + position if line_end < 0 else position - line_end - 1
+
+    def _refuse_syntax(self, reason: str, position: int) -> NoReturn:
+        self._advance(position)
+        text = f"this is not JSON ({reason}: character {self._column(position) + 1})"
+        remedy = f"correct it; a row has at most {ROW_CHARS_MAX:,} characters"
+        is_long = len(self._buffer) > ROW_CHARS_MAX
+        raise BadFile([Problem(text, remedy if is_long else "correct it", self._line)], unit="line")

@@ -1,19 +1,23 @@
 """Reads numbers with a decimal point or a decimal comma, and with separators between thousands.
 
-"1,234" has two readings. Another cell of its column has to prove one, as "4,20" and "1,234,567" do.
+"1,234" has two readings. Another cell has to prove one, as "4,20" and "1,234,567" do. A proof in its own column comes
+first. Otherwise the other columns of numbers count, if they agree.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable
 from decimal import Decimal
 
 from crdt.core.value import INT_MAX, INT_MIN, Value
 from crdt.table_files.columns import Kind
 from crdt.table_files.problems import BadCell, quoted
 
+SAFE_DIGITS = 18  # always fit into 64 bits
+
+_FROM_DIGITS: dict[Kind, Callable[[str], Value]] = {"int": int, "number": int, "float": float, "decimal": str}
 _MARK_NAMES = {".": "point", ",": "comma"}
 _TYPOGRAPHY = str.maketrans("\u2212\u00a0\u202f\u2009\u2019", "-   '")
 _INFINITY = re.compile(r"[-+]?inf(inity)?", re.IGNORECASE)
@@ -34,28 +38,39 @@ _PATTERNS = {".": _pattern(".", ","), ",": _pattern(",", ".")}  # by the decimal
 
 
 class NumberReader:
-    """Reads the numbers of one column. ``cells`` has all its cells with their rows, to find the decimal mark."""
+    """Reads the numbers of one column, after ``survey`` has seen its cells."""
 
-    def __init__(self, kind: Kind, cells: Iterable[tuple[int, str]], unit: str) -> None:
+    def __init__(self, kind: Kind) -> None:
         self._kind = kind
-        self.mark = ""  # the decimal mark, if the column proves it
+        self.mark = ""  # the decimal mark, if the file proves it
         self.prefers_point = False  # without a proof, "1.234" is a fraction
         self.assumed = ""  # the first cell that was read by that preference
         self._proof = ""  # the cell that proved the mark, for error messages
         self._currency = ""  # the first one in the column
+
+    def survey(self, cells: Iterable[tuple[int, str]], unit: str) -> bool:
+        """Search further cells, each with its row, for a proof of the decimal mark. Returns whether there is one."""
         for row, cell in cells:
+            if cell.isdigit():
+                continue
             number, _ = _without_currency(cell.strip())
             readings = _readings(number)
             if len(readings) == 1:
                 (self.mark,) = readings
                 self._proof = f"{quoted(cell)} in {unit} {row}"
-                break
+                return True
+        return False
 
     def read(self, cell: str) -> Value:
         """Raises ``BadCell``."""
+        if len(cell) <= SAFE_DIGITS and cell.isdigit() and cell.isascii():
+            return _FROM_DIGITS[self._kind](cell)
         if self._kind != "int" and _INFINITY.fullmatch(cell):
             return cell if self._kind == "decimal" else float(cell)
-        number = self._reading(cell)
+        return self.convert(self._reading(cell), cell)
+
+    def convert(self, number: str, cell: str) -> Value:
+        """The value of ``number``, which is ``cell`` in Python's notation. Raises ``BadCell``."""
         if self._kind == "decimal":
             return number
         if self._kind == "int" or (self._kind == "number" and number.lstrip("+-").isdigit()):
@@ -89,6 +104,15 @@ class NumberReader:
         clear = whole if self._kind == "int" else f"{whole} or {number}0"
         remedy = f"write {clear}, or format the column without separators between thousands"
         raise BadCell(f"{quoted(cell)} can mean {whole}, or a number with three decimals", remedy)
+
+
+def share_marks(columns: Collection[NumberReader], *, prefers_point: bool) -> None:
+    """Give the columns without a proof the decimal mark of the others. Call it after their surveys."""
+    marks = {column.mark for column in columns if column.mark}
+    for column in columns:
+        column.prefers_point = prefers_point and "," not in marks
+        if len(marks) == 1:
+            (column.mark,) = marks
 
 
 def is_number(cell: str) -> bool:

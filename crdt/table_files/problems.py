@@ -52,10 +52,10 @@ class Problems:
     def __init__(self, unit: str) -> None:
         self.unit = unit
         self._shown: list[Problem] = []
-        self._count = 0
+        self.count = 0
 
     def add(self, problem: Problem) -> None:
-        self._count += 1
+        self.count += 1
         if len(self._shown) == PROBLEMS_SHOWN:
             return
         if sum(shown.column == problem.column for shown in self._shown) < PROBLEMS_SHOWN_OF_COLUMN:
@@ -63,8 +63,8 @@ class Problems:
 
     def check(self) -> None:
         """Raise ``BadFile`` if there is any."""
-        if self._count:
-            raise BadFile(sorted(self._shown, key=lambda problem: problem.row), self._count, self.unit)
+        if self.count:
+            raise BadFile(sorted(self._shown, key=lambda problem: problem.row), self.count, self.unit)
 
 
 def quoted(text: str) -> str:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import difflib
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, NamedTuple
 
 from crdt.table_files.columns import Column, Columns, id_column_beside, loosely
@@ -11,40 +13,97 @@ from crdt.table_files.problems import Problem, Problems, quoted
 
 MISSING: Any = object()  # the cell of a key that a JSON object lacks
 NAMES_SHOWN = 20
+BATCH_ROWS = 1024  # guess: enough to share the work for each column
+BATCH_CHARS = 1 << 20
 
 
 class SheetRow(NamedTuple):
     number: int
     cells: list[Any]  # one for each name of the sheet
+    size: int  # in characters
+
+
+class Batch(NamedTuple):
+    """Neighbouring rows, by columns. ``problems`` has those between them that do not match the header."""
+
+    numbers: Sequence[int]
+    columns: list[Sequence[Any]]
+    problems: list[Problem]
 
 
 @dataclass(frozen=True, slots=True)
 class Sheet:
-    """``separator`` is empty for JSON. ``name_rows`` has the row in which each name first appears."""
+    """``name_rows`` has the row in which each name first appears, and ``unit`` is the word for a row.
+
+    ``rows`` begins a pass through the file, and takes its stage for reports of progress. Only CSV has a ``separator``.
+    """
 
     names: list[str]
     name_rows: list[int]
-    rows: list[SheetRow]
-    problems: Problems
+    rows: Callable[[str], Iterator[SheetRow | Problem]]
+    unit: str = "row"
     separator: str = ""
+    is_json: bool = False
+
+    def batches(self, stage: str) -> Iterator[Batch]:
+        """Begin a pass."""
+        rows = self.rows(stage)
+        while taken := _next_rows(rows):
+            fitting = [row for row in taken if isinstance(row, SheetRow)]
+            columns: list[Sequence[Any]] = [*zip(*[row.cells for row in fitting], strict=True)]
+            problems = [row for row in taken if isinstance(row, Problem)]
+            yield Batch([row.number for row in fitting], columns or [()] * len(self.names), problems)
+
+
+def _next_rows(rows: Iterator[SheetRow | Problem]) -> list[SheetRow | Problem]:
+    taken = []
+    size = 0
+    for row in islice(rows, BATCH_ROWS):
+        taken.append(row)
+        size += row.size if isinstance(row, SheetRow) else 0
+        if size >= BATCH_CHARS:
+            break
+    return taken
+
+
+class ExpectedNames(NamedTuple):
+    """The names that a header may have: those of the fields, and that of the ids."""
+
+    columns: Columns
+    id_name: str | None
+
+    def is_known(self, name: str) -> bool:
+        return self.columns.find(name) is not None or self.is_id(name)
+
+    def is_id(self, name: str) -> bool:
+        return self.id_name is not None and loosely(name) == loosely(self.id_name)
+
+    def is_optional(self, name: str) -> bool:
+        """Whether the model has a value for a row that lacks this column."""
+        column = self.columns.find(name)
+        return column is not None and (column.allows_none or not column.is_required)
 
 
 class SheetHeader:
-    """Matches the names in a file with the fields of a model.
+    """Matches the names in a file with the fields of a model. ``is_partial``: it may lack required fields.
 
     Raises ``BadFile`` for names that are unknown, repeated or missing.
     """
 
-    def __init__(self, sheet: Sheet, columns: Columns, id_name: str | None) -> None:
+    def __init__(self, sheet: Sheet, expected: ExpectedNames, *, is_partial: bool) -> None:
         self._sheet = sheet
-        self._known = columns
-        self._id_name = id_name
-        self._problems = Problems(sheet.problems.unit)
+        self._known = expected.columns
+        self._problems = Problems(sheet.unit)
         self.columns: dict[int, Column] = {}  # by the index of their cell in a row
-        self.id_index = None if id_name is None else self._find_id(id_name)  # of the cell with the id
+        self.id_index: int | None = None  # of the cell with the id
+        if sheet.names and expected.id_name is not None:  # JSON without an object has no names
+            self.id_index = self._find_id(expected.id_name)
         for index, name in enumerate(sheet.names):
             self._add(index, name)
-        self._check_required()
+        self.id_column = None if self.id_index is None else self.columns.get(self.id_index)  # if the id is a field too
+        self.absent = [column for column in self._known.fields if column not in self.columns.values()]
+        if sheet.names and not is_partial:
+            self._check_required()
         self._problems.check()
 
     def _find_id(self, id_name: str) -> int | None:
@@ -81,10 +140,11 @@ class SheetHeader:
         return f"remove it, or rename it to one of: {_listed([*keys.values()])}"
 
     def _check_required(self) -> None:
-        for column in self._known.fields:
-            if column.is_required and column not in self.columns.values():
+        remedy = "add it, give the field a default, or change existing records with --update"
+        for column in self.absent:
+            if column.is_required:
                 text = f"there is no column for the field {quoted(column.key)}"
-                self._problems.add(Problem(text, "add it, or give the field a default", self._sheet.name_rows[0]))
+                self._problems.add(Problem(text, remedy, self._sheet.name_rows[0]))
 
 
 def _listed(names: list[str]) -> str:

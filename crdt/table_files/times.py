@@ -42,18 +42,22 @@ _DURATION = re.compile(r"(-?)(\d{1,9}):([0-5]\d):([0-5]\d)(?:[.,](\d{1,9}))?")
 
 
 class DateReader:
-    """Reads the dates of one column, or raises ``BadCell``. Its ``cells`` show whether the day comes first."""
+    """Reads the dates of one column, after ``survey`` has seen its cells. Raises ``BadCell``."""
 
-    def __init__(self, cells: Iterable[tuple[int, str]], unit: str) -> None:
+    def __init__(self) -> None:
         self._is_day_first: bool | None = None
         self._proof = ""  # the cell that proved the order, for error messages
+
+    def survey(self, cells: Iterable[tuple[int, str]], unit: str) -> bool:
+        """Search further cells, each with its row, for a proof of the order. Returns whether there is one."""
         for row, cell in cells:
             found = _OPEN_ORDER.fullmatch(cell.strip())
             readings = _readings(found) if found else {}
             if len(readings) == 1:
                 (self._is_day_first,) = readings
                 self._proof = f"{quoted(cell)} in {unit} {row}"
-                break
+                return True
+        return False
 
     def read_date(self, cell: str) -> str:
         day, clock = self._split(cell)

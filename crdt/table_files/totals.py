@@ -3,39 +3,68 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from decimal import Decimal
 
-from crdt.table_files.numbers import NumberReader
+from crdt.table_files.column_reader import ColumnReader
 from crdt.table_files.problems import BadCell
-from crdt.table_files.sheet import SheetRow
+from crdt.table_files.sheet import MISSING, Sheet
+
+EXPONENT_MAX = 308  # as for a float
 
 _LABEL = re.compile(r"\W*(grand |sub)?(tota|sum|somm|gesamt|razem|celkem|yhteensä|итого|合计|合計)", re.IGNORECASE)
 
 
-def column_of_total(rows: list[SheetRow], numbers: Mapping[int, NumberReader], id_index: int | None) -> int | None:
-    """The index of a cell in the last row that is the sum of its column, if that row also differs from a record.
+def column_of_total(
+    sheet: Sheet, last: Sequence[str], amounts: Mapping[int, ColumnReader], id_index: int | None
+) -> int | None:
+    """The index of a cell in the ``last`` row that is the sum of its column, if that row also differs from a record.
 
-    The sum alone proves nothing, as in 1, 2, 3.
+    The sum alone proves nothing, as in 1, 2, 3. ``amounts`` has the columns of numbers, by their index.
     """
-    if len(rows) < 3:
-        return None
-    *records, last = (row.cells for row in rows)
     has_label = any(_LABEL.match(cell) for cell in last)
-    has_gap = any(not cell.strip() and all(cells[at].strip() for cells in records) for at, cell in enumerate(last))
     has_id = id_index is not None and last[id_index].strip()
-    if has_label or (has_gap and not has_id):
-        for index, column in numbers.items():
-            with suppress(BadCell, ArithmeticError):
-                amounts = [_amount(column, cells[index]) for cells in records]
-                total = _amount(column, last[index])
-                # A spreadsheet adds the exact values, and saves them rounded.
-                rounding = len(amounts) * Decimal("0.005") if has_label else 0
-                if total and sum(map(bool, amounts)) > 1 and abs(sum(amounts) - total) <= rounding:
-                    return index
-    return None
+    # For each cell that the last row lacks, the number of rows that lack it.
+    gaps = {index: 0 for index, cell in enumerate(last) if not cell.strip() and not has_id}
+    if not amounts or not (has_label or gaps):
+        return None
+    sums = {index: _Sum(reader) for index, reader in amounts.items()}
+    for batch in sheet.batches("adding"):
+        for index in gaps:
+            gaps[index] += sum(not cell.strip() for cell in batch.columns[index])
+        if not has_label and min(gaps.values()) > 1:
+            return None
+        for index, column in sums.items():
+            column.add(batch.numbers, batch.columns[index])
+    return next((index for index, column in sums.items() if column.ends_with_total(may_round=has_label)), None)
 
 
-def _amount(column: NumberReader, cell: str) -> Decimal:
-    return Decimal(str(column.read(cell.strip()))) if cell.strip() else Decimal(0)
+class _Sum:
+    """Adds up the cells of a column, except the last."""
+
+    def __init__(self, reader: ColumnReader) -> None:
+        self._reader = reader
+        self._above = Decimal(0)
+        self._last = Decimal(0)
+        self._rows = 0
+        self._amounts = 0  # that are not zero
+        self._is_readable = True
+
+    def add(self, rows: Sequence[int], cells: Sequence[str]) -> None:
+        for value in self._reader.read_all(rows, cells):
+            is_empty = value is None or value is MISSING
+            amount = Decimal("nan" if type(value) is BadCell else 0 if is_empty else str(value))
+            # Arithmetic raises for an infinite amount, and for one with a huge exponent.
+            if not amount.is_finite() or amount.adjusted() > EXPONENT_MAX:
+                self._is_readable = False
+                return
+            self._above += self._last
+            self._last = amount
+            self._rows += 1
+            self._amounts += bool(amount)
+
+    def ends_with_total(self, *, may_round: bool) -> bool:
+        # A spreadsheet adds the exact values, and saves them rounded.
+        rounding = (self._rows - 1) * Decimal("0.005") if may_round else 0
+        is_sum = abs(self._above - self._last) <= rounding
+        return self._is_readable and bool(self._last) and self._amounts > 2 and is_sum

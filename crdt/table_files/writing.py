@@ -7,11 +7,12 @@ import csv
 import io
 import re
 from collections.abc import Iterable, Sequence
+from types import NoneType
 
 from crdt.core.value import Value
 from crdt.table_files.cells import is_json
 from crdt.table_files.columns import Column
-from crdt.table_files.formulas import protected
+from crdt.table_files.formulas import all_protected, protected
 from crdt.table_files.json_values import tagged, to_json
 
 BYTE_ORDER_MARK = "\ufeff"  # without it, Excel reads UTF-8 in the code page of its machine
@@ -30,11 +31,9 @@ class CsvWriter:
     def header(self) -> str:
         return BYTE_ORDER_MARK + _lines([map(protected, (self._id_name, *self._keys))])
 
-    def rows(self, records: Iterable[tuple[str, dict[str, Value]]]) -> str:
-        return _lines(self._cells(id, plain) for id, plain in records)
-
-    def _cells(self, id: str, plain: dict[str, Value]) -> list[str]:
-        return [protected(id), *(_cell(plain.get(key), self._columns.get(key)) for key in self._keys)]
+    def rows(self, ids: Sequence[str], plains: Sequence[dict[str, Value]]) -> str:
+        columns = [_cells([plain.get(key) for plain in plains], self._columns.get(key)) for key in self._keys]
+        return _lines(zip(all_protected(ids), *columns, strict=True))
 
 
 class JsonLinesWriter:
@@ -46,7 +45,8 @@ class JsonLinesWriter:
     def header(self) -> str:
         return ""
 
-    def rows(self, records: Iterable[tuple[str, dict[str, Value]]]) -> str:
+    def rows(self, ids: Sequence[str], plains: Sequence[dict[str, Value]]) -> str:
+        records = zip(ids, plains, strict=True)
         return "".join(to_json(tagged({self._id_name: id, **plain})) + "\n" for id, plain in records)
 
 
@@ -56,13 +56,26 @@ def _lines(rows: Iterable[Iterable[str]]) -> str:
     return text.getvalue()
 
 
+def _cells(values: list[Value], column: Column | None) -> Iterable[str]:
+    """The cells of one column."""
+    classes = set(map(type, values))
+    if classes == {int}:
+        return map(str, values)
+    is_any = column is not None and column.kind == "any"
+    if classes == {str} and not is_any and all_protected(values) is values:
+        return values
+    if classes <= {str, bool, NoneType}:  # among these, equal values have equal cells, unlike 1 and True
+        return map({value: _cell(value, column) for value in set(values)}.__getitem__, values)
+    return [_cell(value, column) for value in values]
+
+
 def _cell(value: Value, column: Column | None) -> str:
     kind = None if column is None else column.kind
     if value is None:
         return ""
     if type(value) is bytes and kind in (None, "bytes"):
         value = base64.b64encode(value).decode()
-    if type(value) is float and kind != "any":
+    if type(value) is int or (type(value) is float and kind != "any"):
         value = repr(value)
     elif type(value) is not str or (kind == "any" and is_json(value)):
         value = to_json(tagged(value))

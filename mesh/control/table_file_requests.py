@@ -1,24 +1,27 @@
 """The control requests that export and import a table. They carry plain records, since only the command has the model.
 
-Both work in short turns, between which the node serves its peers.
+All work in short turns, between which the node serves its peers. An import waits in a spool until it is complete.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
+import zlib
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
 from contextlib import nullcontext
-from typing import Any, TypeVar
+from functools import partial
+from itertools import islice
+from typing import Any, ClassVar, Generic, TypeVar
 
 import msgspec
 
 from crdt import Document, InvalidValue
 from crdt.core.marks import TABLE_MARKS
-from crdt.core.value import check_key
+from crdt.core.value import Value, check_key
 from crdt.export.capture import estimate_entries
+from crdt.tables.flat import plain_records
 from crdt.tables.outlined_model import outlined_model
-from crdt.tables.reading import ABSENT, StoredRecord, ids_in
+from crdt.tables.reading import ABSENT, ids_in
 from crdt.tables.rows import Rows
 from crdt.types.map import MapStore
 from mesh.base.error_values import EXPECTED
@@ -32,18 +35,35 @@ from mesh.core.control_request import ControlExchange, ControlStream, Name, NotS
 from mesh.core.extension import Context, Extension
 from mesh.core.node import CoreNode
 from mesh.state.space import Space
+from mesh.transport.base import Thread
+from mesh.transport.offload import offloaded
+from mesh.transport.spool import Bytes, Spool
+from mesh.transport.system.mapped_pages import drop_pages
 from mesh.trust.policy import space_need
 
 T = TypeVar("T")
 
-IMPORT_BYTES_MAX = 1 << 30  # of packed records, which repeat the names and defaults that a file states once or never
+SPOOL_BYTES_MAX = 1 << 30  # compressed; 40 million rows of seven short fields. A node without a disk keeps it in memory
+LENGTH_BYTES = 4  # before each part in the spool
+BATCH_RECORDS_MAX = 256  # guess: even if a batch is suddenly ten times as slow as the last, it takes under 0.1 s
 REFUSALS_MAX = 20
 REPORT_INTERVAL_S = 0.2
 TABLES_SHOWN = 20
 
 log = escaping_logger("gossamer.clients")
 
-_decode_record = msgspec.msgpack.Decoder(tuple[str | None, dict[str, Any]]).decode
+
+class _Row(msgspec.Struct, array_like=True):
+    """A record of an import. Without an ``id`` it gets a new one. Only an update has the fields ``to_write``."""
+
+    id: str | None
+    plain: dict[str, Any]
+    to_write: tuple[str, ...] = ()
+
+
+_decode_row = msgspec.msgpack.Decoder(_Row).decode
+_decode_part = msgspec.msgpack.Decoder(list[bytes]).decode
+_encode = msgspec.msgpack.Encoder().encode
 
 
 class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
@@ -69,25 +89,14 @@ class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
             with space._frozen() as doc:
                 fields = await self._fields(doc, clock) if self.list_fields else []
                 yield {"ids": estimate_entries(doc, self.table), "fields": fields}
-                part: list[bytes] = []
-                size = 0
-                async for id in _in_turns(ids_in(doc, self.table), clock):
-                    if (plain := StoredRecord(doc, self.table, id).value) is ABSENT:
-                        continue
-                    part.append(msgspec.msgpack.encode((id, plain)))
-                    size += len(part[-1])
-                    if size >= PART_BYTES:
-                        yield part
-                        part = []
-                        size = 0
-                yield part
+                async for part in _packed_records(doc, self.table, ids_in(doc, self.table), clock):
+                    yield part
         require_whole(node, self.space, self.table)
 
     async def _fields(self, doc: Document, clock: Callable[[], float]) -> list[str]:
         fields: set[str] = set()
-        async for id in _in_turns(ids_in(doc, self.table), clock):
-            if type(plain := StoredRecord(doc, self.table, id).value) is dict:
-                fields.update(plain)
+        async for ids in _in_turns(ids_in(doc, self.table), clock):
+            fields.update(*[plain for plain in plain_records(doc, self.table, ids) if type(plain) is dict])
         return sorted(fields)
 
     def _check_exists(self, doc: Document) -> None:
@@ -101,12 +110,32 @@ class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
         raise NotSo(f"the space {self.space!r} has no table {self.table!r}; {remedy}")
 
 
+class LookUpRecords(ControlStream, frozen=True, tag="table-look-up"):
+    """The records among ``ids``, for the command to check an update with. An item is a part as in an export."""
+
+    table: Key
+    ids: list[str]
+    space: Name = "main"
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        if not node._has_space(self.space):
+            return
+        clock = Process.of(node).context.clock
+        async with node._borrow(self.space) as space:
+            await space._ready_once()
+            async for part in _packed_records(space._doc, self.table, map(check_key, self.ids), clock):
+                yield part
+
+
 class ImportTable(ControlExchange, frozen=True, tag="table-import"):
-    """Store the records that follow. An item is a list of packed pairs of an id and a record; None asks for a new id.
+    """Store the records that follow. An item is a list of packed ``_Row``s. Without their end, nothing is written.
 
     Answers with a ``stage`` report how many records are ``done``. The last answer has the numbers of those ``added``
     and ``replaced``, once they are durable. Or it has the index and reason of those ``refused``, and none is written.
+    If the file has ``absent_fields``, it also lists those that are ``reset`` from another value in some record.
     """
+
+    is_update: ClassVar[bool] = False
 
     table: Key
     outline: bytes
@@ -114,13 +143,15 @@ class ImportTable(ControlExchange, frozen=True, tag="table-import"):
     dry_run: bool = False
     confirm: Level | OnDisks | None = None
     timeout: Seconds = 10.0
+    absent_fields: tuple[str, ...] = ()
 
     async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
         imports = Imports.of(node)
         context = imports.context
-        job = _Import(self, context, await _received(items))
         node._protect(self.space)
         context.rights.require(space_need(self.space, "write"), context.id)
+        job = _Import(self, context)
+        await job.receive(items)
         # A refusal or a dry run must not create the space.
         async with node._borrow(self.space) if node._has_space(self.space) else nullcontext() as space:
             if space is not None:
@@ -137,48 +168,88 @@ class ImportTable(ControlExchange, frozen=True, tag="table-import"):
                     await asyncio.wait([writing], timeout=REPORT_INTERVAL_S)
                 if (failure := writing.result()) is not None:
                     raise failure
-        yield {"added": job.total - job.replaced, "replaced": job.replaced}
+        reset = {"reset": [key for key in self.absent_fields if key in job.reset]} if self.absent_fields else {}
+        yield {"added": job.total - job.replaced, "replaced": job.replaced, **reset}
+
+
+class UpdateTable(ImportTable, frozen=True, tag="table-update"):
+    """Like an import, but a record that exists gets only the fields ``to_write``.
+
+    It is a request of its own, because a node of 0.5 would ignore a new option, and replace the records.
+    """
+
+    is_update = True
 
 
 class _Import:
     """The records of one request, and how far they are."""
 
-    def __init__(self, request: ImportTable, context: Context, packed: deque[bytes]) -> None:
+    def __init__(self, request: ImportTable, context: Context) -> None:
         self._request = request
         self._context = context
         self._model = outlined_model(request.outline)
-        self._packed = packed  # those that are not written yet
-        self.total = len(packed)
+        self._spooled: Bytes = b""
+        self.total = 0
         self.replaced = 0
         self.written = 0
+        self.reset: set[str] = set()
         self.refused: list[tuple[int, str]] = []
 
+    async def receive(self, parts: AsyncIterator[list[bytes]]) -> None:
+        spool = self._context._env.spool()
+        size = 0
+        async for part in parts:
+            self.total += len(part)
+            size += await self._context.offload(partial(_append, spool, part))
+            if size > SPOOL_BYTES_MAX:
+                text = f"even compressed, the records have more than {SPOOL_BYTES_MAX >> 30} GiB"
+                raise NotSo(f"{text}; nothing was written. Split the file")
+        self._spooled = await offloaded(self._context._env, spool.finish, Thread.LONG)
+
     async def check(self, doc: Document) -> AsyncIterator[int]:
-        """Fills ``refused`` and ``replaced``. After each turn it yields how many are checked."""
-        rows = Rows(doc, self._request.table, self._model)
-        deadline = self._context.clock() + TURN_S
-        for index, raw in enumerate(self._packed):
-            id, plain = _decode_record(raw)
+        """Fills ``refused``, ``replaced`` and ``reset``. From time to time it yields how many are checked."""
+        table = Rows(doc, self._request.table, self._model)
+        clock = self._context.clock
+        next_report = clock() + REPORT_INTERVAL_S
+        done = 0
+        async for rows in _in_turns(_rows_in(self._spooled), clock):
+            self._try_out(table, rows, done)
+            if len(self.refused) >= REFUSALS_MAX:
+                del self.refused[REFUSALS_MAX:]
+                return
+            if not self.refused:
+                self._compare(doc, rows)
+            done += len(rows)
+            if clock() >= next_report:
+                yield done
+                next_report = clock() + REPORT_INTERVAL_S
+
+    def _try_out(self, table: Rows, rows: list[_Row], first_index: int) -> None:
+        are_small = table.are_rows([row.plain for row in rows])
+        for index, row in enumerate(rows, first_index):
             try:
-                rows.try_out("new" if id is None else check_key(id), plain)
+                id = "new" if row.id is None else check_key(row.id)
+                if not are_small:
+                    table.try_out(id, row.plain)
             except InvalidValue as wrong:
                 wrong.path = wrong.path[1:]  # without the id
                 self.refused.append((index, str(wrong)))
-                if len(self.refused) == REFUSALS_MAX:
-                    return
-            else:
-                self.replaced += id is not None and rows.get(id) is not ABSENT
-            if self._context.clock() >= deadline:
-                yield index
-                await asyncio.sleep(0)
-                deadline = self._context.clock() + TURN_S
+
+    def _compare(self, doc: Document, rows: list[_Row]) -> None:
+        plains = {row.id: row.plain for row in rows if row.id is not None}
+        for plain, stored in zip(plains.values(), plain_records(doc, self._request.table, [*plains]), strict=True):
+            self.replaced += stored is not ABSENT
+            for key in self._request.absent_fields if type(stored) is dict else ():
+                if key in stored and stored[key] != plain.get(key):
+                    self.reset.add(key)
 
     async def write(self) -> None:
         request = self._request
         async with self._context.node._borrow(request.space) as space:
+            batches = _Batches(_rows_in(self._spooled), self._context.clock)
             try:
-                while self._packed:
-                    self._write_for_one_turn(space)
+                while not batches.is_done:
+                    self._write_for_one_turn(space, batches)
                     await space.flush()
                     await asyncio.sleep(0)  # there is nothing to flush if these records were unchanged
             except EXPECTED as error:
@@ -187,19 +258,23 @@ class _Import:
                 raise NotSo(text) from error
             await confirm_write(space, request.confirm, request.timeout)
 
-    def _write_for_one_turn(self, space: Space) -> None:
-        rows = Rows(space._doc, self._request.table, self._model)
-        deadline = self._context.clock() + TURN_S
+    def _write_for_one_turn(self, space: Space, batches: _Batches[_Row]) -> None:
+        table = Rows(space._doc, self._request.table, self._model)
         with space._doc.bulk():
-            while self._packed:
-                id, plain = _decode_record(self._packed.popleft())
-                if id is None:
-                    rows.add(plain)
-                else:
-                    rows.put(id, plain)
-                self.written += 1
-                if self._context.clock() >= deadline:
-                    return
+            for rows in batches.for_one_turn():
+                self.written += len(rows)
+                whole = [row for row in rows if not self._update(table, row)] if self._request.is_update else rows
+                table.update({table.new_id() if row.id is None else row.id: row.plain for row in whole})
+
+    def _update(self, table: Rows, row: _Row) -> bool:
+        """Write the named fields of ``row`` to its record. Returns False if there is none."""
+        stored = ABSENT if row.id is None else table.get(row.id)
+        if row.id is None or type(stored) is not dict:
+            return False
+        # A field that is not stored must not count as unchanged, even if the file states its default.
+        base = {key: value for key, value in self._model.normalised(stored).items() if key in stored}
+        table.save(row.id, base, base | {key: value for key, value in row.plain.items() if key in row.to_write})
+        return True
 
 
 class Imports(Extension):
@@ -243,22 +318,68 @@ class Imports(Extension):
             await asyncio.wait(self._running, timeout=grace_s)
 
 
-async def _received(parts: AsyncIterator[list[bytes]]) -> deque[bytes]:
-    packed: deque[bytes] = deque()
+def _append(spool: Spool, part: list[bytes]) -> int:
+    """Add a part to the spool, and return how many bytes it takes there. Records repeat their names, so they shrink."""
+    raw = zlib.compress(_encode(part), 1)
+    spool.write([len(raw).to_bytes(LENGTH_BYTES), raw])
+    return LENGTH_BYTES + len(raw)
+
+
+def _rows_in(spooled: Bytes) -> Iterator[_Row]:
+    end = 0
+    while end < len(spooled):
+        start = end + LENGTH_BYTES
+        end = start + int.from_bytes(spooled[end:start])
+        part = _decode_part(zlib.decompress(spooled[start:end]))
+        drop_pages(spooled)
+        yield from map(_decode_row, part)
+
+
+async def _packed_records(
+    doc: Document, key: str, ids: Iterable[str], clock: Callable[[], float]
+) -> AsyncIterator[list[bytes]]:
+    """The records among ``ids`` in parts, each a list of packed pairs of an id and a record."""
+    part: list[bytes] = []
     size = 0
-    async for part in parts:
-        packed += part
-        size += sum(map(len, part))
-        if size > IMPORT_BYTES_MAX:
-            raise NotSo(f"the records have more than {IMPORT_BYTES_MAX >> 30} GiB; nothing was written. Split the file")
-    return packed
+    async for batch in _in_turns(ids, clock):
+        pairs: Iterable[tuple[str, Value]] = zip(batch, plain_records(doc, key, batch), strict=True)
+        for raw in [_encode((id, plain)) for id, plain in pairs if plain is not ABSENT]:
+            part.append(raw)
+            size += len(raw)
+            if size >= PART_BYTES:
+                yield part
+                part = []
+                size = 0
+    yield part
 
 
-async def _in_turns(items: Iterable[T], clock: Callable[[], float]) -> AsyncIterator[T]:
-    """Yields ``items``, and lets the loop run whenever the caller has worked on them for a turn."""
-    deadline = clock() + TURN_S
-    for item in items:
-        yield item
-        if clock() >= deadline:
-            await asyncio.sleep(0)
-            deadline = clock() + TURN_S
+async def _in_turns(items: Iterable[T], clock: Callable[[], float]) -> AsyncIterator[list[T]]:
+    """Yields ``items`` in batches, and lets the loop run whenever the caller has worked on them for a turn."""
+    batches = _Batches(items, clock)
+    while not batches.is_done:
+        for batch in batches.for_one_turn():
+            yield batch
+        await asyncio.sleep(0)
+
+
+class _Batches(Generic[T]):
+    """The cost of a record differs a hundredfold between tables. So batches grow from one item while they are quick."""
+
+    def __init__(self, items: Iterable[T], clock: Callable[[], float]) -> None:
+        self._items = iter(items)
+        self._clock = clock
+        self._size = 1
+        self.is_done = False
+
+    def for_one_turn(self) -> Iterator[list[T]]:
+        began = self._clock()
+        deadline = began + TURN_S
+        while batch := [*islice(self._items, self._size)]:
+            yield batch
+            now = self._clock()
+            is_quick = now - began < TURN_S / 2
+            self._size = min(2 * self._size, BATCH_RECORDS_MAX) if is_quick else max(self._size // 2, 1)
+            if now >= deadline:
+                return
+            began = now
+        self.is_done = True

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack
 
@@ -15,11 +16,10 @@ from mesh.cli.input.group import Command
 from mesh.cli.input.options import PathName, add_join_options, client_of, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
 from mesh.cli.output.progress import ProgressLine
-from mesh.control.errors import ConnectionLost, ControlError, Misused
+from mesh.control.errors import ControlError, Misused
 
 if TYPE_CHECKING:
     from crdt.table_files.problems import BadFile
-    from crdt.table_files.reading import ImportedTable
 
 table = click.Group("table", help="Import or export the records of a table, as CSV or JSON.")
 table.command_class = Command
@@ -31,38 +31,58 @@ table.command_class = Command
 @click.option("--model", metavar="MODULE:CLASS", required=True, help="The class of the records, such as app:Sale.")
 @click.option("--id", "id_name", metavar="COLUMN", help="The column with the ids. Without it, each row gets a new id.")
 @click.option("--encoding", metavar="NAME", help="The code page of FILE, such as cp1250, if it is not Windows-1252.")
+@click.option("--sheet", metavar="NAME", help="The sheet to read, if FILE is a workbook with several.")
+@click.option("--update", is_flag=True, help="In records that exist, write only the columns of FILE. Needs --id.")
 @click.option("--dry-run", is_flag=True, help="Only check FILE, and print what would change.")
 @write_options
 def import_(
-    name: str, file: Path, model: str, id_name: str | None, encoding: str | None, dry_run: bool, **done: Unpack[Done]
+    name: str,
+    file: Path,
+    model: str,
+    id_name: str | None,
+    encoding: str | None,
+    sheet: str | None,
+    update: bool,
+    dry_run: bool,
+    **done: Unpack[Done],
 ) -> None:
     """Store the rows of FILE in the table NAME: all of them, or none.
 
-    FILE is CSV, a JSON array of objects, or JSON Lines, with at most 256 MiB and 1,048,576 rows. It may be - for
-    standard input. It is read as UTF-8 or UTF-16, or else as Windows-1252.
+    FILE is CSV, a JSON array of objects, JSON Lines, or with the extra xlsx an Excel workbook. It may be - for standard
+    input, and may have millions of rows. Text is read as UTF-8 or UTF-16, or else as Windows-1252.
 
     A row replaces the whole record with its id, and other records stay. Without --id, a second run adds all rows again.
     Once the node has begun to write, it finishes without this command. Only its own failure leaves a part of the rows.
 
-    In CSV, commas, semicolons, tabs or | separate the cells. The header names the fields, in any case, and with spaces
-    for underscores. Rows above it and empty rows are left out. An empty cell is None if the field allows that, or else
-    its default, or else an empty text. Lists and nested records are JSON, and bytes are Base64.
+    A field without a column is reset to its default, and the command names it. With --update it keeps its value, and
+    only new records need all required fields.
 
-    1,234 and 03/04/2026 are refused, unless another cell of their column proves the reading. So is 1.234, except as a
-    fraction in a file with commas between its cells and no decimal comma. In 03.04.2026 the day comes first. One
-    currency sign for a whole column is left out. A last row "Total" with the sum is refused; remove other totals.
+    In CSV, commas, semicolons, tabs or | separate the cells. The header names the fields, in any case, and with any
+    spaces and signs, so "Temp (C)" is temp_c. Rows above it, empty rows, and the row numbers of pandas and R are left
+    out. Lists and nested records are JSON, and bytes are Base64.
 
-    The JSON has the keys space, table, added, replaced, durable and confirmed.
+    An empty cell is None if the field allows that, or else its default, or else an empty text. A row may lack its last
+    cells if they allow None or have a default. NA, N/A, NaN and NULL are None, unless the field can hold that text.
+
+    03/04/2026 is refused, unless another cell of its column proves the order. In 03.04.2026 the day comes first. 1,234
+    is refused, unless another number in the file proves the decimal mark. So is 1.234, except as a fraction in a file
+    with commas between its cells and no decimal comma. One currency sign for a whole column is left out. A last row
+    "Total" with the sum is refused; remove other totals.
+
+    The JSON has the keys space, table, added, replaced, reset, durable and confirmed.
     """
     from crdt.core.marks import is_reserved
     from crdt.table_files.problems import BadFile
-    from crdt.table_files.reading import FILE_BYTES_MAX, read_table
+    from crdt.table_files.reading import open_table
     from crdt.tables.model import model_of
     from crdt.tables.outline import outline_of
     from mesh.cli.input.models import load_model
+    from mesh.cli.input.table_upload import TableUpload, look_up, seekable
 
     if not name or is_reserved(name):
         raise click.BadParameter("it is empty, or reserved for gossamer", param_hint="NAME")
+    if update and id_name is None:
+        raise click.UsageError("--update needs --id, to find the records")
     try:
         b"a".decode(encoding or "utf-8", "ignore")
     except (LookupError, ValueError):
@@ -71,71 +91,38 @@ def import_(
     source = "standard input" if str(file) == "-" else str(file)
     request: dict[str, Any] = {"table": name, "outline": outline_of(model_of(cls)).encode(), "dry_run": dry_run}
     request |= {"space": done["space"], "confirm": confirmation_of(done), "timeout": done["timeout"]}
-    with click.open_file(str(file), "rb") as stream, client_of(done["data"], done["mesh"]) as client:
-        raw = stream.read(FILE_BYTES_MAX + 1)
+    with client_of(done["data"], done["mesh"]) as client:
         try:
-            with closing(ProgressLine(unit="rows")) as progress:
-                content = read_table(
-                    raw,
+            with (
+                closing(ProgressLine()) as progress,
+                seekable(file) as stream,
+                open_table(
+                    stream,
                     cls,
                     id_name,
                     file_name=file.name,
                     encoding=encoding,
-                    progress=lambda *counts: progress("reading", *counts),
-                )
-            for notice in content.notices:
-                complain(f"{source}: {notice}")
-            counts = _send(client, request, content)
+                    sheet_name=sheet,
+                    look_up=partial(look_up, client, done["space"], name) if update else None,
+                    progress=progress,
+                ) as content,
+            ):
+                counts = TableUpload(content, source, progress, is_update=update).send(client, request)
         except BadFile as refused:
             raise _report(refused, source) from None
+        except OSError as failed:
+            if failed.filename is not None:
+                raise
+            remedy = "nothing was written; check FILE, and the free space for temporary files (TMPDIR)"
+            raise ControlError(f"{source}: {failed.strerror or failed}", remedy) from None
     confirmed = None if dry_run else level_of(done)
     report = {"space": done["space"], "table": name, **counts, "durable": not dry_run, "confirmed": confirmed}
     would = "would be " if dry_run else ""
-    Output(json=done["as_json"]).value(report, f"{counts['added']} {would}added, {counts['replaced']} {would}replaced")
-
-
-def _send(client: Any, request: dict[str, Any], content: ImportedTable) -> dict[str, int]:
-    """The numbers of added and replaced records. Raises ``BadFile`` for those that the node refuses."""
-    from crdt.table_files.problems import BadFile, Problem
-
-    answer: dict[str, Any] = {}
-    try:
-        with closing(ProgressLine(unit="rows")) as progress:
-            for answer in client.exchange("table-import", _parts(content), **request):
-                if "stage" in answer:
-                    progress(answer["stage"], answer["done"], len(content.entries))
-    except KeyboardInterrupt:
-        if answer.get("stage") == "writing":
-            complain("the node has begun to write, and finishes the import")
-        elif not request["dry_run"]:
-            complain("the node writes all rows or none", "check the table before you import again")
-        raise
-    except ConnectionLost as lost:
-        if request["dry_run"]:
-            raise
-        remedy = "it may have some or all of the rows. With --id, import again; without it, check the table first"
-        raise ConnectionLost(lost.text, remedy) from None
-    if refused := answer.get("refused"):
-        problems = [Problem(text, "make it smaller", content.entries[index].row) for index, text in refused]
-        raise BadFile(problems, len(problems), content.unit)
-    return answer
-
-
-def _parts(content: ImportedTable) -> Iterator[list[bytes]]:
-    from msgspec.msgpack import encode
-
-    from mesh.control.session import PART_BYTES
-
-    part: list[bytes] = []
-    size = 0
-    for entry in content.entries:
-        part.append(encode((entry.id, entry.plain)))
-        size += len(part[-1])
-        if size >= PART_BYTES:
-            yield part
-            part = []
-            size = 0
-    yield part
+    if counts["reset"]:
+        text = f"fields without a column {would or 'were '}reset to their defaults: {', '.join(counts['reset'])}"
+        complain(text, "--update keeps such fields")
+    summary = f"{counts['added']} {would}added, {counts['replaced']} {would}{'updated' if update else 'replaced'}"
+    Output(json=done["as_json"]).value(report, summary)
 
 
 def _report(refused: BadFile, source: str) -> Misused:

@@ -36,12 +36,25 @@ class TableFile:
 
     def print(self, part: list[bytes]) -> None:
         """``part`` has packed pairs of an id and a record."""
-        self._write(self._writer.rows(self._fitting(part)))
+        stored = dict(map(unpack, part))
+        plains = self._converted(stored)
+        if plains is None:
+            plains = dict(self._fitting(stored))
+        self._write(self._writer.rows([*plains], [*plains.values()]))
 
-    def _fitting(self, part: list[bytes]) -> Iterator[tuple[str, Value]]:
-        for id, stored in map(unpack, part):
+    def _converted(self, stored: dict[str, Value]) -> dict[str, Value] | None:
+        """All records as the model has them, or None if they have to be converted one by one."""
+        records = None if self._model is None else self._model.records([*stored.values()])
+        plains = None if self._model is None or records is None else self._model.checked_all(records)
+        if plains is None:
+            return None
+        self.unknown_fields |= set().union(*stored.values()) - self._known
+        return dict(zip(stored, plains, strict=True))
+
+    def _fitting(self, stored: dict[str, Value]) -> Iterator[tuple[str, Value]]:
+        for id, record in stored.items():
             try:
-                yield id, self._plain(stored)
+                yield id, self._plain(record)
             except InvalidValue as wrong:
                 self.misfits += 1
                 if self.misfits <= PROBLEMS_SHOWN:

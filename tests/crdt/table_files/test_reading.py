@@ -10,10 +10,9 @@ from typing import Annotated, Any, Literal
 import msgspec
 import pytest
 
-from crdt.table_files.json_rows import read_json
 from crdt.table_files.problems import BadFile
-from crdt.table_files.reading import read_table
 from crdt.tables.model import model_of
+from tests.crdt.table_files.support import read_table
 from tests.crdt.table_files.test_round_trip import Level, Line, Payment
 
 
@@ -63,7 +62,10 @@ def column(annotation: Any, *cells: str) -> list[Any]:
         (bool, ["WAHR", "no", "1"], [True, False, True]),
         (Level, ["high", "-1"], [Level.HIGH, Level.LOW]),
         (str, ["007", "'t Hooft", "'=1", "=1", ""], ["007", "'t Hooft", "=1", "=1", ""]),
-        (str | None, ["", "'"], [None, ""]),
+        (str | None, ["", "'", "NA"], [None, "", "NA"]),
+        (float | None, ["NA", " n/a", "#N/A", "NaN", "NULL", "1"], [None] * 5 + [1]),
+        (date | None, ["NA", "NaT"], [None, None]),
+        (Literal["EU", "NA"] | None, ["NA", "NULL"], ["NA", None]),
         (list[Decimal], ["[0.10000000000000000001]"], [[Decimal("0.10000000000000000001")]]),
     ],
 )
@@ -126,7 +128,22 @@ def test_a_cell_is_refused_with_its_place(annotation: Any, cells: list[str], tex
         (b"no,name\n4.01E+12,tea", "no", "row 2, column 'no': '4.01E+12' has lost digits"),
         (b"Name\nname,remark\ntea,x", None, "row 2, column 'remark': the model has no such field"),
         (b"no,name\n,tea", "no", "row 2, column 'no': the id is missing"),
-        (b"name,count\ntea", None, "row 2: it has only 1 of the header's 2 cells"),
+        (b"name,count\ntea", None, "row 2: the file ends before the last cell"),
+        (b"count,name\n1\n", None, "row 2: it has only 1 of the header's 2 cells"),
+        (b"name,count,lines\ntea,1,\nSource: the till\n", None, "row 3: it has only 1 of the header's 3 cells"),
+        (b"name,count\ntea,NA", None, "'NA' is not a number: fill in a value, or let the field be None"),
+        (
+            b",name\n2,tea\n5,rum",
+            None,
+            "row 2: '2' is in column A, which has no name: name the column, or remove it; if",
+        ),
+        (b"count,name\n1,tea,green\n2,rum,white", None, "row 2: it has 3 cells"),
+        (b"name,Name?\ntea,rum", None, "column 'Name?': an earlier column has the same meaning"),
+        (b"name,count (kg)\ntea,1", None, "column 'count (kg)': the model has no such field"),
+        (b'[{"name": "a"}]\n[{"name": "b"}]', None, "line 2: the file continues after its array"),
+        (b'[{"name": "a"}\n {"name": "b"}]', None, "line 2: this is not JSON (Expecting ',' delimiter: character 2)"),
+        (b'[{"name": "a"},]', None, "line 1: this is not JSON"),
+        (b'[{"name": "a"}', None, "line 1: this is not JSON"),
         (b"count,name\n4,20,", None, "row 2: it has 3 cells"),
         (b"name,,count\ntea,x,1", None, "row 2: 'x' is in column B, which has no name"),
         (b"name\ntea\nname\nrum", None, "row 3: it repeats the header"),
@@ -152,10 +169,9 @@ def test_a_file_is_refused(content: bytes, id_name: str | None, text: str) -> No
     assert text in str(refused.value)
 
 
-def test_a_small_file_with_many_keys_and_objects_is_refused_before_it_fills_the_memory() -> None:
-    wide = msgspec.json.encode({f"key{number}": 1 for number in range(1000)})
-    with pytest.raises(BadFile, match="too many"):
-        read_json(wide.decode() + "\n{}" * 140_000)
+def test_objects_with_ever_new_keys_are_refused_before_they_fill_the_memory() -> None:
+    with pytest.raises(BadFile, match="more than 1000 different keys"):
+        read_table(b"".join(b'{"key%d": 1}\n' % number for number in range(2000)), Item)
 
 
 def test_one_wrong_column_does_not_hide_another_problem() -> None:
@@ -163,13 +179,6 @@ def test_one_wrong_column_does_not_hide_another_problem() -> None:
         read_table(b"name,count,lines\n" + b"tea,x,\n" * 100 + b"tea,1,x\n", Item)
     assert refused.value.count == 101
     assert [problem.row for problem in refused.value.shown] == [2, 3, 4, 5, 6, 102]
-
-
-@pytest.mark.parametrize(("limit", "text"), [("FILE_BYTES_MAX", "MiB"), ("ROWS_MAX", "more than 1 rows")])
-def test_a_file_beyond_a_limit_is_refused(limit: str, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(f"crdt.table_files.reading.{limit}", 1)
-    with pytest.raises(BadFile, match=text):
-        read_table(b"name\ntea\nrum", Item)
 
 
 @pytest.mark.parametrize(
@@ -186,10 +195,20 @@ def test_an_assumption_has_a_notice(content: bytes, notice: str) -> None:
     assert notice in shown
 
 
-def test_a_decimal_comma_in_another_column_makes_a_point_ambiguous() -> None:
-    cls = msgspec.defstruct("Record", [("net", float), ("tax", float)])
+@pytest.mark.parametrize(
+    ("row", "net"),
+    [(b'1.234,"0,5",1', 1234), (b'"1,234",0.5,1', 1234), (b'"1,234","0,5",1', 1.234), (b"2.000,1.5,1", 2)],
+)
+def test_another_column_proves_the_decimal_mark(row: bytes, net: float) -> None:
+    cls = msgspec.defstruct("Record", [("net", float), ("tax", float), ("tip", float)])
+    assert read_table(b"net,tax,tip\n" + row, cls).entries[0].plain["net"] == net
+
+
+@pytest.mark.parametrize("row", [b'1.234,"0,5",0.5', b'"1,234","0,5",0.5', b'"1,234",1,1'])
+def test_columns_that_disagree_prove_no_decimal_mark(row: bytes) -> None:
+    cls = msgspec.defstruct("Record", [("net", float), ("tax", float), ("tip", float)])
     with pytest.raises(BadFile, match="can mean 1234, or"):
-        read_table(b'net,tax\n1.234,"0,5"', cls)
+        read_table(b"net,tax,tip\n" + row, cls)
 
 
 def test_a_single_column_keeps_its_commas() -> None:
@@ -273,3 +292,56 @@ def test_a_row_with_an_id_is_a_record_and_a_rounded_total_is_none() -> None:
 def test_two_joined_files_are_refused() -> None:
     with pytest.raises(BadFile, match=r"row 1:.*row 3.*header"):
         texts_of(b"text,amount\ntea,1\ntext,amount,day\nmilk,2,")
+
+
+@dataclass
+class Day:
+    temp_c: float | None
+    visitors: int = 0
+    note: str = ""
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "Temp (°C),Visitors #,Note:\n1.5,20,\n2.5,0,\n",
+        "Visitors,2026\ntemp [C],visitors\n1.5,20\n2.5,0\n",
+        '{"Temp (C)": 1.5, "Visitors": 20}\n{"Temp (C)": 2.5}',
+        '"","temp_c","visitors"\n"1",1.5,20\n"2",2.5,0\n',
+        '"temp_c","visitors"\n"1",1.5,20\n"2",2.5,0\n',
+        "temp_c,visitors,note\n1.5,20\n2.5,0",
+        "temp_c,visitors\n1.5,20\n2.5\n",
+        "Note:,by hand,Visitors:,20\ntemp_c,visitors\n1.5,20\n2.5,0\n",
+    ],
+    ids=["units", "units below a title", "units in JSON", "write.csv", "write.table", "short", "one short", "a title"],
+)
+def test_the_forms_of_published_files_are_read(content: str) -> None:
+    entries = read_table(content.encode(), Day).entries
+    assert [model_of(Day).record(entry.plain) for entry in entries] == [Day(1.5, 20), Day(2.5)]
+
+
+@pytest.mark.parametrize(
+    ("content", "notice"),
+    [
+        (b"temp_c,visitors\n1,2\n3\n4\n", "count as empty: 2, such as row 3"),
+        (b"temp_c\nNA", "column 'temp_c': 'NA' is read as None"),
+        (b",temp_c\n1,5", "only numbers the rows"),
+    ],
+)
+def test_what_a_published_file_leaves_open_has_one_notice(content: bytes, notice: str) -> None:
+    (shown,) = read_table(content, Day).notices
+    assert notice in shown
+
+
+def test_the_row_names_of_r_can_be_the_ids() -> None:
+    entries = read_table(b'"","temp_c"\n"Oslo",1\n"Rome",2\n', Day, "").entries
+    assert [(entry.id, entry.plain["temp_c"]) for entry in entries] == [("Oslo", 1), ("Rome", 2)]
+
+
+def test_a_column_of_ids_does_not_become_a_field_by_ignoring_its_signs() -> None:
+    (entry,) = read_table(b"Visitors #,temp_c\n7,1", Day, "Visitors #").entries
+    assert (entry.id, entry.plain["visitors"]) == ("7", 0)
+
+
+def test_utf_16_without_a_mark_is_read_if_it_is_named() -> None:
+    assert texts_of("text;amount\né;1".encode("utf-16-le"), encoding="utf-16") == ["é"]

@@ -22,9 +22,9 @@ from hypothesis import strategies as st
 
 from crdt import Counter, Text
 from crdt.table_files.columns import Columns, id_column_beside
-from crdt.table_files.reading import read_table
 from crdt.table_files.writing import CsvWriter, JsonLinesWriter
 from crdt.tables.model import model_of
+from tests.crdt.table_files.support import read_table
 
 
 class Payment(Enum):
@@ -99,8 +99,8 @@ def exported(cls: type, records: dict[str, Any], format: str, *, has_model: bool
     id_name = id_column_beside(columns.names())
     names = columns.fields if has_model else [column.key for column in columns.fields]
     writer = CsvWriter(id_name, names) if format == "csv" else JsonLinesWriter(id_name)
-    plains = [(id, model_of(cls).checked(record, {})) for id, record in records.items()]
-    return (writer.header() + writer.rows(plains)).encode()
+    plains = [model_of(cls).checked(record, {}) for record in records.values()]
+    return (writer.header() + writer.rows([*records], plains)).encode()
 
 
 def imported(cls: type, content: bytes, id_name: str = "id") -> dict[str | None, Any]:

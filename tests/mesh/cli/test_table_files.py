@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+import os
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -17,11 +18,10 @@ import msgspec
 import pytest
 
 from crdt import Counter, Text
-from crdt.table_files.reading import FILE_BYTES_MAX, ROWS_MAX
 from crdt.tables.model import model_of
 from crdt.tables.outline import outline_of
 from gossamer import Node
-from mesh.cli.commands.tables import import_
+from mesh.control import requests
 from mesh.control.connection import Client
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.test_commands import gossamer
@@ -77,7 +77,7 @@ async def test_an_import_with_ids_can_be_repeated(capsys: Capture) -> None:
         sales["other"] = other = Sale("rum", Decimal(1))
         assert await load(SAVED, "--id", "no", "--json") == 0
         report = {"space": "main", "table": "sales", "added": 0, "replaced": 2, "durable": True, "confirmed": None}
-        assert json.loads(capsys.readouterr().out) == report
+        assert json.loads(capsys.readouterr().out) == report | {"reset": ["note"]}
         assert dict(sales) == {**SALES, "other": other}
 
 
@@ -224,5 +224,156 @@ async def test_a_table_may_exceed_the_backlog_and_the_window(capsys: Capture, mo
         assert ids == sorted(set(ids))
 
 
-def test_the_help_states_the_limits() -> None:
-    assert f"{FILE_BYTES_MAX >> 20} MiB and {ROWS_MAX:,} rows" in str(import_.help)
+async def test_a_bad_last_row_writes_none_of_the_rows_that_were_sent(
+    capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("crdt.table_files.sheet.BATCH_ROWS", 2)
+    monkeypatch.setattr("mesh.cli.input.table_upload.PART_BYTES", 1)
+    rows = b"no,item,unit_price\n" + b"".join(b"%d,tea,1\n" % number for number in range(40))
+    async with serving():
+        assert await load(rows + b"0,rum,1\n", "--id", "no") == 2
+        assert "row 42, column 'no': row 2 has the id '0' too" in capsys.readouterr().err
+    async with Node(data="data", **LOCAL) as node:
+        assert not node.table("sales", Sale)
+
+
+async def test_an_import_beyond_the_spool_writes_nothing(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.control.table_file_requests.SPOOL_BYTES_MAX", 10)
+    async with serving() as node:
+        assert await load(SAVED, "--id", "no") == 1
+        assert "nothing was written. Split the file" in capsys.readouterr().err
+        assert not node.table("sales", Sale)
+
+
+async def test_an_import_is_read_back_from_a_spool_on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.transport.file_spool.MEMORY_BYTES_MAX", 0)
+    monkeypatch.setattr("mesh.cli.input.table_upload.PART_BYTES", 1)
+    async with serving() as node:
+        assert await load(SAVED, "--id", "no") == 0
+        assert dict(node.table("sales", Sale)) == SALES
+
+
+@pytest.mark.posix
+async def test_a_named_pipe_is_imported() -> None:
+    os.mkfifo("pipe")
+    async with serving() as node:
+        writing = asyncio.create_task(asyncio.to_thread(Path("pipe").write_bytes, SAVED))
+        assert await gossamer("table", "import", "sales", "pipe", *MODEL, "--id", "no") == 0
+        await writing
+        assert dict(node.table("sales", Sale)) == SALES
+
+
+async def test_an_endless_pipe_is_refused(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.cli.input.table_upload.PIPE_BYTES_MAX", 10)
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(SAVED)))
+    async with serving():
+        assert await gossamer("table", "import", "sales", "-", *MODEL) == 2
+        assert "split it" in capsys.readouterr().err
+
+
+async def test_the_fields_that_an_import_resets_are_named(capsys: Capture) -> None:
+    prices = b"no,item,unit_price\n007,tea,5\n"
+    async with serving() as node:
+        node.table("sales", Sale).update(SALES)
+        assert await load(prices, "--id", "no", "--dry-run") == 0
+        assert "would be reset to their defaults: votes, tags — --update" in capsys.readouterr().err
+        assert await load(prices, "--id", "no") == 0
+        assert "were reset to their defaults: votes, tags — --update" in capsys.readouterr().err
+        assert await load(prices, "--id", "no") == 0
+        assert capsys.readouterr() == ("0 added, 1 replaced\n", "")
+
+
+async def test_an_update_writes_only_the_columns_of_the_file(capsys: Capture) -> None:
+    async with serving() as node:
+        sales = node.table("sales", Sale)
+        sales.update(SALES)
+        assert await load(b"no,unit_price\n007,5\n", "--id", "no", "--update", "--dry-run") == 0
+        assert capsys.readouterr() == ("0 would be added, 1 would be updated\n", "")
+        assert dict(sales) == SALES
+        assert await load(b"no,unit_price\n007,5\n", "--id", "no", "--update") == 0
+        assert sales["007"] == Sale("Café", Decimal(5), 3, tags={"a"})
+        lines = b'{"no": "007", "votes": 9}\n{"no": "009", "item": "rum", "unit_price": 1}'
+        assert await load(lines, "--id", "no", "--update") == 0
+        assert capsys.readouterr().out.endswith("1 added, 1 updated\n")
+        assert dict(sales) == SALES | {"007": Sale("Café", Decimal(5), 9, tags={"a"}), "009": Sale("rum", Decimal(1))}
+        assert await load(b"no,votes\n007,\n", "--id", "no", "--update") == 0
+        assert sales["007"].votes == 0
+
+
+async def test_an_update_with_an_unknown_id_and_too_few_columns_writes_nothing(capsys: Capture) -> None:
+    async with serving() as node:
+        node.table("sales", Sale).update(SALES)
+        assert await load(b"no,unit_price\n007,5\n070,5\n", "--id", "no", "--update") == 2
+        assert "row 3, column 'no': no record with this id has the field 'item'" in capsys.readouterr().err
+        assert await load(b"unit_price\n5\n", "--update") == 2
+        assert "needs --id" in capsys.readouterr().err
+        assert dict(node.table("sales", Sale)) == SALES
+
+
+@dataclass
+class Stay:
+    first: int
+    last: int
+    nights: int = 0
+    guests: int = 1
+
+    def __post_init__(self) -> None:
+        if self.last < self.first:
+            raise ValueError("it ends before it begins")
+        self.nights = self.last - self.first
+
+
+async def test_an_update_is_checked_with_the_stored_fields(capsys: Capture) -> None:
+    words = ("--id", "no", "--update", "--model", f"{__name__}:Stay")
+    async with serving() as node:
+        stays = node.map("sales")
+        stays["a"] = {"first": 3, "last": 5, "nights": 2, "of_a_later_version": 1}
+        assert await load(b"no,last\na,2\n", *words) == 2
+        assert "row 2: it ends before it begins" in capsys.readouterr().err
+        assert await load(b"no,last\na,7\n", *words) == 0
+        assert stays.value["a"] == {"first": 3, "last": 7, "nights": 4, "of_a_later_version": 1}
+        assert await load(b"no,guests\na,1\n", *words) == 0
+        assert stays.value["a"]["guests"] == 1
+
+
+async def test_an_update_keeps_what_was_written_since_the_command_read_the_record() -> None:
+    outline = outline_of(model_of(Sale)).encode()
+    stale = model_of(Sale).checked(Sale("old", Decimal(5)), {})
+    parts = [[msgspec.msgpack.encode(("007", stale, ["unit_price"]))]]
+    async with serving() as node:
+        node.table("sales", Sale).update(SALES)
+        await asyncio.to_thread(
+            list, Client(Path("data")).exchange("table-update", parts, table="sales", outline=outline)
+        )
+        assert node.table("sales", Sale)["007"] == Sale("Café", Decimal(5), 3, tags={"a"})
+
+
+async def test_a_node_that_knows_no_update_replaces_nothing(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    requests_in = requests.requests_in
+    new = ("table-update", "table-look-up")
+    monkeypatch.setattr(
+        requests,
+        "requests_in",
+        lambda modules: {tag: kind for tag, kind in requests_in(modules).items() if tag not in new},
+    )
+    async with serving() as node:
+        node.table("sales", Sale).update(SALES)
+        assert await load(b"no,item,unit_price\n007,tea,5\n", "--id", "no", "--update") == 1
+        assert "restart the node" in capsys.readouterr().err
+        assert dict(node.table("sales", Sale)) == SALES
+
+
+@dataclass
+class Flat:
+    item: str
+    count: int = 1
+
+
+async def test_an_export_of_flat_records_has_the_defaults_of_the_model(capsys: Capture) -> None:
+    async with serving() as node:
+        node.map("flat")["a"] = {"item": "=tea", "till": 2}
+        node.map("flat")["b"] = {"item": "rum", "count": -3}
+        assert await gossamer("table", "export", "flat", "--model", f"{__name__}:Flat") == 0
+        out, err = capsys.readouterr()
+        assert out == "\ufeffid,item,count\r\na,'=tea,1\r\nb,rum,-3\r\n"
+        assert "left out: till" in err

@@ -1,0 +1,199 @@
+"""Finds the header and the records in rows of text cells, as a CSV file or a workbook has them.
+
+The names that the model expects decide which row is the header.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+from typing import NamedTuple, TypeAlias
+
+from crdt.table_files.formulas import unprotected
+from crdt.table_files.problems import BadFile, Problem, quoted
+from crdt.table_files.sheet import ExpectedNames, Sheet, SheetRow
+
+GridRow: TypeAlias = tuple[int, list[str] | None]  # its number and its cells; None if its quotes do not match
+
+TITLE_ROWS_MAX = 50  # guess: more than the heading of a bank statement
+
+
+@dataclass(frozen=True, slots=True)
+class Grid:
+    """``rows`` begins a pass through all rows, and takes its stage. The other fields apply only to CSV."""
+
+    rows: Callable[[str], Iterator[GridRow]]
+    separator: str = ""
+    has_line_end: Callable[[], bool] = lambda: True  # whether the last row has one; known after a pass
+    has_quoted_one: bool = False  # a row begins with "1" in quotes, as the first one does if R has numbered them
+
+
+class HeaderCandidate(NamedTuple):
+    """A row that may be the header."""
+
+    known: int  # how many of its names are expected
+    separator: str
+    number: int
+    cells: list[str]
+
+    def rank(self) -> tuple[int, ...]:
+        """Return a key by which the likeliest header is greatest. A title may name a field too, but has fewer cells."""
+        filled = sum(bool(cell.strip()) for cell in self.cells)
+        return self.known, filled if self.known else 0, -self.number, len(self.cells)
+
+
+def find_header(rows_by_separator: dict[str, Iterable[GridRow]], expected: ExpectedNames) -> HeaderCandidate:
+    """The first of the rows with the most known names. Raises ``BadFile``."""
+    candidates = []
+    for separator, rows in rows_by_separator.items():
+        filled = ((number, cells) for number, cells in rows if cells and _is_filled(cells))
+        for number, cells in islice(filled, TITLE_ROWS_MAX + 1):
+            known = {cell for cell in cells if cell.strip() and expected.is_known(unprotected(cell))}
+            candidates.append(HeaderCandidate(len(known), separator, number, cells))
+    if not candidates:
+        raise BadFile([Problem("the file has no header", "put the names of the fields into its first row")])
+    header = max(candidates, key=HeaderCandidate.rank)
+    if not header.known:
+        text = f"neither {quoted(header.cells[0])} nor a row below it names a field of the model"
+        raise BadFile([Problem(text, "put the names of the fields above the rows, or check --model", header.number)])
+    return header
+
+
+def sheet_of(grid: Grid, header_number: int, expected: ExpectedNames, notices: list[str]) -> Sheet:
+    """The rows below the header. Raises ``BadFile``. A pass through them may add to ``notices`` too."""
+    body = _Body(grid, header_number, expected, notices)
+    return Sheet(body.names, [header_number] * len(body.names), body.rows, separator=grid.separator)
+
+
+class _Body:
+    """The rows below a header, without the columns that have no name."""
+
+    def __init__(self, grid: Grid, header_number: int, expected: ExpectedNames, notices: list[str]) -> None:
+        self._grid = grid
+        self._header_number = header_number
+        self._notices = notices
+        self._header = self._read_header(expected)
+        self._add_unnamed_column()
+        has_row_names = not self._header[0].strip()
+        has_ids_first = has_row_names and expected.id_name == ""
+        self._is_numbered = has_row_names and not has_ids_first and self._numbers_rows()
+        if self._is_numbered:
+            notices.append("the first column has no name and only numbers the rows, as pandas and R do; it is left out")
+        self._named = [at for at, name in enumerate(self._header) if name.strip() or (at == 0 and has_ids_first)]
+        self.names = [unprotected(self._header[index]) for index in self._named]
+        needed = [index + 1 for index in self._named if not expected.is_optional(unprotected(self._header[index]))]
+        # A single cell below several columns is as likely a note or a subtitle.
+        self._cells_min = max([*needed, 2 if len(self._named) > 2 else 1])
+
+    def _read_header(self, expected: ExpectedNames) -> list[str]:
+        title = ""
+        for number, cells in self._grid.rows(""):
+            if number == self._header_number:
+                break
+            filled = [cell for cell in cells or () if cell.strip()]
+            if sum(map(expected.is_known, filled)) > 1:
+                text = f"this row and row {self._header_number} both look like the header"
+                raise BadFile([Problem(text, "keep one header, or import the parts of the file one by one", number)])
+            title = title or next(iter(filled), "")
+        if cells is None:
+            raise BadFile([_bad_quotes(number)])
+        if title:
+            self._notices.append(f"the header is row {number}; the rows above it are left out, such as {quoted(title)}")
+        return cells
+
+    def _filled(self, stage: str) -> Iterator[GridRow]:
+        for number, cells in islice(self._grid.rows(stage), self._header_number, None):
+            if cells is None:
+                yield number, None
+                return  # where the next row begins is unknown
+            if _is_filled(cells):
+                yield number, cells
+
+    def _count_if_all(self, holds: Callable[[int, list[str]], bool]) -> int:
+        """The number of rows if all meet a condition on their index and their cells, and else 0."""
+        count = 0
+        for _, cells in self._filled(""):
+            if cells is not None and not holds(count, cells):
+                return 0
+            count += 1
+        return count
+
+    def _add_unnamed_column(self) -> None:
+        """Add a column that the writing program has put into each row, but not into the header."""
+        width = len(self._header) + 1
+        if self._count_if_all(lambda _, cells: len(cells) == width and not cells[-1]) > 1:
+            self._header.append("")  # each row ends with a separator
+        elif self._grid.has_quoted_one and self._count_if_all(
+            lambda index, cells: len(cells) == width and cells[0] == str(index + 1)
+        ):
+            self._header.insert(0, "")  # R's write.table
+
+    def _numbers_rows(self) -> bool:
+        """Whether the first column counts from 0, as in pandas, or from 1, as in R."""
+        from_zero = self._count_if_all(lambda index, cells: cells[0] == str(index))
+        return bool(from_zero or self._count_if_all(lambda index, cells: cells[0] == str(index + 1)))
+
+    def rows(self, stage: str) -> Iterator[SheetRow | Problem]:
+        named = self._named
+        width = named[-1] + 1
+        short_rows = 0
+        first_short = 0
+        number = 0
+        for number, cells in self._filled(stage):
+            if cells is None:
+                yield _bad_quotes(number)
+            elif problem := self._misfit(number, cells):
+                yield problem
+            else:
+                if len(cells) < width:
+                    short_rows += 1
+                    first_short = first_short or number
+                    cells += [""] * (width - len(cells))
+                kept = cells if len(cells) == len(named) else [cells[index] for index in named]
+                yield SheetRow(number, kept, len("".join(kept)))
+        if short_rows and first_short == number and not self._grid.has_line_end():
+            remedy = "check that the file is complete, and add the missing cells or a line end"
+            yield Problem("the file ends before the last cell of this row", remedy, number)
+        elif short_rows:
+            self._notices.append(
+                f"rows that lack their last cells, which count as empty: {short_rows:,}, such as row {first_short}"
+            )
+
+    def _misfit(self, number: int, cells: list[str]) -> Problem | None:
+        """Return the problem of a row that does not match the header, if any."""
+        # Even an empty cell too many counts: a separator in a value may have moved the others to the right.
+        if len(cells) > len(self._header):
+            remedy = "put quotes around a value that contains the separator, or add the column to the header"
+            return Problem(f"it has {len(cells)} cells, but the header has {len(self._header)}", remedy, number)
+        if len(cells) < self._cells_min:
+            remedy = "add the missing cells, which may be empty, or remove the row if it is no record"
+            return Problem(f"it has only {len(cells)} of the header's {self._named[-1] + 1} cells", remedy, number)
+        if cells == self._header:
+            return Problem("it repeats the header", "remove it", number)
+        if len(self._header) > len(self._named):
+            for index, cell in enumerate(cells):
+                is_row_name = index == 0 and (self._is_numbered or self._named[0] == 0)
+                if cell.strip() and not self._header[index].strip() and not is_row_name:
+                    return _unnamed(number, index, cell)
+        return None
+
+
+def _is_filled(cells: list[str]) -> bool:
+    return any(map(str.strip, cells))
+
+
+def _unnamed(number: int, index: int, cell: str) -> Problem:
+    remedy = "name the column, or remove it" + ('; if it has the ids, give --id ""' if index == 0 else "")
+    return Problem(f"{quoted(cell)} is in column {_letters(index)}, which has no name", remedy, number)
+
+
+def _bad_quotes(number: int) -> Problem:
+    remedy = 'end the cell with a quote, and write a quote inside it as ""'
+    return Problem("a cell begins with a quote, but does not end with one", remedy, number)
+
+
+def _letters(index: int) -> str:
+    """The name of a column in a spreadsheet."""
+    higher, last = divmod(index, 26)
+    return (_letters(higher - 1) if higher else "") + chr(ord("A") + last)

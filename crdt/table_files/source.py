@@ -1,0 +1,36 @@
+"""A file that is read in several passes, each from its beginning, so that it need not fit into memory."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Iterator
+from typing import IO, TypeAlias
+
+Progress: TypeAlias = Callable[[str, int, int], None]  # takes a stage, the bytes that are done, and all bytes
+
+BLOCK_BYTES = 256 << 10
+ROW_CHARS_MAX = 16 << 20  # far more than a record can have; an unclosed quote must not load the rest of the file
+
+
+class Source:
+    """``file`` is seekable. A new pass ends the previous one, since they share its position."""
+
+    def __init__(self, file: IO[bytes], progress: Progress) -> None:
+        self.file = file
+        self.size = file.seek(0, io.SEEK_END)
+        self.progress = progress
+
+    def head(self, size: int) -> bytes:
+        self.file.seek(0)
+        return self.file.read(size)
+
+    def blocks(self, stage: str = "") -> Iterator[bytes]:
+        """Begin a pass. It reports its progress if it has a ``stage``."""
+        self.file.seek(0)
+        while block := self.file.read(BLOCK_BYTES):
+            yield block
+            self.report(stage)
+
+    def report(self, stage: str) -> None:
+        if stage:
+            self.progress(stage, min(self.file.tell(), self.size), self.size)

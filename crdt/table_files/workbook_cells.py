@@ -1,0 +1,71 @@
+"""Gives the cells of a workbook the texts that CSV would have. Two classes mark those that a text cannot stand for."""
+
+from __future__ import annotations
+
+import re
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from typing import Any
+
+from crdt.table_files.problems import BadCell, quoted
+
+DIGITS_KEPT = 15  # by a spreadsheet, in a number
+UNCOMPUTED = "=…"
+
+_ESCAPED_CONTROL = re.compile(r"_x(00[01][0-9A-F])_")  # such as a carriage return; openpyxl leaves these as they are
+
+
+class NumberCell(str):
+    """A number in Python's notation. Unlike in a text, its point is certainly a decimal point."""
+
+    __slots__ = ()
+
+    def as_shown(self) -> str:
+        """Without the error of binary fractions, so that 0.1 + 0.2 is 0.3. Raises ``BadCell``."""
+        number = float(self)
+        if not abs(number) < 10**DIGITS_KEPT:
+            text = f"{quoted(self)} may have lost digits, as a spreadsheet keeps only {DIGITS_KEPT}"
+            raise BadCell(text, 'format the column as "Text", and enter its numbers again')
+        return f"{Decimal(f'{number:.{DIGITS_KEPT}g}'):f}"
+
+
+class ErrorCell(str):
+    """An error such as #DIV/0!, or ``UNCOMPUTED`` for a formula whose result the file lacks."""
+
+    __slots__ = ()
+
+    def problem(self) -> BadCell:
+        if self == UNCOMPUTED:
+            remedy = "open the file in a spreadsheet, recalculate it, and save it"
+            return BadCell("the file lacks the result of this formula", remedy)
+        return BadCell(f"the cell has the error {quoted(self)}", "correct it in the spreadsheet")
+
+
+def text_of(cell: Any) -> str:
+    """The text for a cell of openpyxl."""
+    match cell.value:
+        case None:
+            return ""
+        case str(text) if cell.data_type == "e":
+            return ErrorCell(text)
+        case str(text):
+            return _ESCAPED_CONTROL.sub(lambda found: chr(int(found[1], 16)), text)
+        case bool(truth):
+            return "TRUE" if truth else "FALSE"
+        case datetime() as moment:
+            return moment.date().isoformat() if moment.time() == time() else moment.isoformat()
+        case date() | time() as moment:
+            return moment.isoformat()
+        case timedelta() as duration:
+            return _hours(duration)
+        case number if abs(number) < 10**DIGITS_KEPT and number == int(number):
+            zeros = cell.number_format  # 00000 shows a postal code
+            return str(int(number)).zfill(0 if zeros.strip("0") else len(zeros))
+        case number:
+            return NumberCell(repr(number))
+
+
+def _hours(duration: timedelta) -> str:
+    hours, rest = divmod(abs(duration), timedelta(hours=1))
+    minutes = (datetime.min + rest).time().isoformat().removeprefix("00")
+    return f"{'-' * (duration < timedelta())}{hours}{minutes}"

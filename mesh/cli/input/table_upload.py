@@ -1,0 +1,117 @@
+"""Sends the records of a file to a node while the file is read.
+
+The node writes nothing before the upload has ended. So a problem in the last row only has to break off the upload.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import IO, Any
+
+import click
+from msgspec.msgpack import Encoder
+
+from crdt.core.value import Value, unpack
+from crdt.table_files.problems import BadFile, Problem
+from crdt.table_files.reading import ImportedTable
+from crdt.table_files.source import BLOCK_BYTES
+from mesh.cli.output.printer import complain
+from mesh.cli.output.progress import ProgressLine
+from mesh.control.connection import Client
+from mesh.control.errors import ConnectionLost
+from mesh.control.session import PART_BYTES
+
+PIPE_BYTES_MAX = 16 << 30  # more than a node accepts of usual rows; an endless pipe must not fill the disk
+
+_encode = Encoder().encode
+
+
+@contextmanager
+def seekable(file: Path) -> Iterator[IO[bytes]]:
+    """Open ``file`` for several passes. Standard input and pipes are copied to a temporary file. Raises ``BadFile``."""
+    with click.open_file(str(file), "rb") as stream:
+        if str(file) != "-" and file.is_file():
+            yield stream
+            return
+        with TemporaryFile() as copy:
+            while block := stream.read(BLOCK_BYTES):
+                copy.write(block)
+                if copy.tell() > PIPE_BYTES_MAX:
+                    raise BadFile([Problem(f"it has more than {PIPE_BYTES_MAX >> 30} GiB", "split it")])
+            yield copy
+
+
+def look_up(client: Client, space: str, table: str, ids: list[str]) -> dict[str, Value]:
+    """The stored records among ``ids``."""
+    assert client.data is not None
+    with Client(client.data) as own:  # a client keeps the connection of each stream until it is closed
+        parts = own.stream("table-look-up", space=space, table=table, ids=ids)
+        return dict(unpack(pair) for part in parts for pair in part)
+
+
+class TableUpload:
+    """One import of ``content``, which the user knows as ``source``. ``reading`` shows the progress through it."""
+
+    def __init__(self, content: ImportedTable, source: str, reading: ProgressLine, *, is_update: bool) -> None:
+        self._content = content
+        self._source = source
+        self._reading = reading
+        self._is_update = is_update
+        self._stage = "sending"  # then "sent", and then those of the node
+
+    def send(self, client: Client, request: dict[str, Any]) -> dict[str, Any]:
+        """Return the numbers of ``added`` and ``replaced`` records, and the ``reset`` fields. Raises ``BadFile``."""
+        absent = [] if self._is_update else self._content.absent_fields
+        try:
+            answer = self._exchange(client, request | {"absent_fields": absent})
+        except KeyboardInterrupt:
+            self._reading.close()
+            if self._stage == "writing":
+                complain("the node has begun to write, and finishes the import")
+            elif self._stage == "sending" or request["dry_run"]:
+                complain("nothing was written")
+            else:
+                complain("the node writes all rows or none", "check the table before you import again")
+            raise
+        except ConnectionLost as lost:
+            if self._stage == "sending" or request["dry_run"]:
+                raise ConnectionLost(lost.text, "nothing was written; start the node, and import again") from None
+            remedy = "it may have some or all of the rows. With --id, import again; without it, check the table first"
+            raise ConnectionLost(lost.text, remedy) from None
+        if refused := dict(answer.get("refused", ())):
+            rows = self._content.rows_of(refused)
+            problems = [Problem(text, "make it smaller", rows.get(index, 0)) for index, text in refused.items()]
+            raise BadFile(problems, len(problems), self._content.unit)
+        # A node of 0.5 does not report which of these fields had other values.
+        return {"reset": absent if answer["replaced"] else [], **answer}
+
+    def _exchange(self, client: Client, request: dict[str, Any]) -> dict[str, Any]:
+        answer: dict[str, Any] = {}
+        with closing(ProgressLine(unit="rows")) as progress:
+            for answer in client.exchange(
+                "table-update" if self._is_update else "table-import", self._parts(), **request
+            ):
+                if "stage" in answer:
+                    self._stage = answer["stage"]
+                    progress(answer["stage"], answer["done"], self._content.count)
+        return answer
+
+    def _parts(self) -> Iterator[list[bytes]]:
+        part: list[bytes] = []
+        size = 0
+        for records in self._content.batches():
+            for _, id, plain, to_write in records:
+                part.append(_encode((id, plain, to_write) if self._is_update else (id, plain)))
+                size += len(part[-1])
+                if size >= PART_BYTES:
+                    yield part
+                    part = []
+                    size = 0
+        yield part
+        self._reading.close()
+        for notice in self._content.notices():
+            complain(f"{self._source}: {notice}")
+        self._stage = "sent"

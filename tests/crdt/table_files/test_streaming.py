@@ -1,0 +1,139 @@
+"""A file is read in blocks and batches: their borders change nothing, and memory does not grow with the file."""
+
+from __future__ import annotations
+
+import io
+import json
+import tracemalloc
+from dataclasses import dataclass
+from datetime import date
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crdt.table_files.problems import BadFile
+from crdt.table_files.reading import open_table
+from tests.crdt.table_files.support import read_table
+from tests.crdt.table_files.test_round_trip import PROOF, SALES, SAVINGS, Sale, Saving
+
+
+@dataclass
+class Reading:
+    place: str
+    value: float = 0
+    day: date | None = None
+
+
+def shrink(patch: pytest.MonkeyPatch, block_bytes: int, batch_rows: int) -> None:
+    patch.setattr("crdt.table_files.source.BLOCK_BYTES", block_bytes)
+    patch.setattr("crdt.table_files.sheet.BATCH_ROWS", batch_rows)
+
+
+def outcome(content: bytes, cls: Any, id_name: str | None = None) -> Any:
+    try:
+        return read_table(content, cls, id_name).entries
+    except BadFile as refused:
+        return str(refused), refused.count
+
+
+@given(st.lists(SALES, max_size=3), SAVINGS, st.integers(1, 40), st.integers(1, 3))
+def test_the_borders_in_a_csv_file_change_nothing(sales: list[Sale], saving: Saving, block: int, batch: int) -> None:
+    content = saving.save([*sales, PROOF])
+    whole = read_table(content, Sale).entries
+    with pytest.MonkeyPatch.context() as patch:
+        shrink(patch, block, batch)
+        assert read_table(content, Sale).entries == whole
+
+
+@given(
+    st.lists(st.fixed_dictionaries({"place": st.text(max_size=4), "value": st.floats(-1e9, 1e9)}), max_size=4),
+    st.booleans(),
+    st.sampled_from(["\n", "\r\n", "\r"]),
+    st.integers(1, 20),
+    st.integers(0, 200),
+)
+def test_json_is_read_in_blocks(objects: list[Any], is_array: bool, line_end: str, block: int, cut: int) -> None:
+    lines = [json.dumps(objects, indent=1)] if is_array else [json.dumps(each, ensure_ascii=False) for each in objects]
+    content = "\n".join(lines).replace("\n", line_end).encode()
+    damaged = content[:cut] + b"}" + content[cut:]
+    refusal = outcome(damaged, Reading)
+    with pytest.MonkeyPatch.context() as patch:
+        shrink(patch, block, 2)
+        entries = read_table(content, Reading, file_name="a.json").entries
+        assert [entry.plain for entry in entries] == [each | {"day": None} for each in objects]
+        assert outcome(damaged, Reading) == refusal
+
+
+def test_the_last_row_decides_how_the_first_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    shrink(monkeypatch, 16, 2)
+    content = b"place;value;day\n" + b"a;1.234;03/04/2026\n" * 9 + b"b;0,5;13/04/2026\n"
+    assert read_table(content, Reading).entries[0].plain == {"place": "a", "value": 1234, "day": "2026-04-03"}
+
+
+@pytest.mark.parametrize(
+    ("last", "text"),
+    [
+        (b"0;b;1", "row 11, column 'no': row 2 has the id '0' too"),
+        (b"x;Total;9", "row 11, column 'value': it is the sum"),
+        (b"x;\xc3\xa9;1 \xe2\x82", "line 11: the file is UTF-8, but"),
+        (b"x;Wa\xb3\xeasa;1", "line 11: it is not UTF-8"),
+    ],
+)
+def test_a_problem_is_found_across_batches(last: bytes, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    shrink(monkeypatch, 3, 2)
+    content = b"no;place;value\n" + b"".join(b"%d;a;1\n" % number for number in range(9)) + last
+    assert text in outcome(content, Reading, "no")[0]
+
+
+@pytest.mark.parametrize(
+    ("content", "text"),
+    [
+        (b'place\n"' + b"x\n" * 500, "row 2: a cell begins with a quote"),
+        (b"place\n" + b"x" * 1000, "line 2: it has more than 100 characters"),
+        (b'{"place": "' + b"x" * 1000 + b'"}', "a row has at most 100 characters"),
+    ],
+    ids=["an open quote", "a line", "an object"],
+)
+def test_an_endless_row_is_refused(content: bytes, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    shrink(monkeypatch, 16, 2)
+    for module in ("csv_rows", "json_rows"):
+        monkeypatch.setattr(f"crdt.table_files.{module}.ROW_CHARS_MAX", 100)
+    assert text in outcome(content, Reading)[0]
+
+
+@pytest.mark.parametrize(
+    ("start", "row", "end"),
+    [
+        (b"no,place,value\n", b"%d,Oslo,1\n", b""),
+        (b"", b'{"no": %d, "place": "Oslo"}\n', b""),
+        (b"[", b'{"no": %d, "place": "Oslo"},', b'{"no": "last", "place": "Rome"}]'),
+    ],
+    ids=["CSV", "JSON Lines", "JSON"],
+)
+def test_memory_does_not_grow_with_the_file(
+    start: bytes, row: bytes, end: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shrink(monkeypatch, 512, 32)
+    monkeypatch.setattr("crdt.table_files.decoding.HEAD_CHARS", 512)
+
+    def peak_bytes(count: int) -> int:
+        file = io.BytesIO(start + b"".join(row % number for number in range(count)) + end)
+        tracemalloc.start()
+        try:
+            with open_table(file, Reading, "no") as table:
+                assert sum(map(len, table.batches())) >= count
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    peak_bytes(1)  # fills the caches
+    assert peak_bytes(1500) - peak_bytes(300) < 1200 * 20  # a set of the ids alone takes 80 bytes for each
+
+
+def test_progress_ends_at_the_size_of_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    shrink(monkeypatch, 10, 2)
+    reports = []
+    read_table(b"place\n" + b"a\n" * 12, Reading, progress=lambda *report: reports.append(report))
+    assert reports == [("reading", 10, 30), ("reading", 20, 30), ("reading", 30, 30)]
