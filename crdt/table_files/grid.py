@@ -143,6 +143,8 @@ class _Body:
         for number, cells in self._filled(stage):
             if cells is None:
                 yield _bad_quotes(number)
+            elif self._is_numbered and not _is_filled(cells[1:]):
+                continue
             elif problem := self._misfit(number, cells):
                 yield problem
             else:

@@ -274,7 +274,7 @@ def test_the_signs_of_windows_1252_are_read() -> None:
 @pytest.mark.parametrize(
     "content",
     [
-        ",text,amount\n0,tea,1\n1,milk,2\n",
+        ",text,amount\n0,tea,1\n1,,\n2,milk,2\n",
         "text,amount\ntea,1,\nmilk,2,\n",
         '[{"text": "tea", "amount": 1, "is_open": 1}, {"text": "milk", "amount": 2, "is_open": 0}]',
     ],
