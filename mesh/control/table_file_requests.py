@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import zlib
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator
 from contextlib import nullcontext
 from functools import partial
 from itertools import islice
@@ -35,7 +35,7 @@ from mesh.core.control_request import ControlExchange, ControlStream, Name, NotS
 from mesh.core.extension import Context, Extension
 from mesh.core.node import CoreNode
 from mesh.state.space import Space
-from mesh.transport.base import Thread
+from mesh.transport.base import SECOND, Thread
 from mesh.transport.offload import offloaded
 from mesh.transport.spool import Bytes, Spool
 from mesh.transport.system.mapped_pages import drop_pages
@@ -79,7 +79,7 @@ class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
     list_fields: bool = False
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        clock = Process.of(node).context.clock
+        context = Process.of(node).context
         if not node._has_space(self.space):
             raise NotSo(f"this node has no space {self.space!r}")
         async with node._borrow(self.space) as space:
@@ -87,15 +87,15 @@ class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
             self._check_exists(space._doc)
             # In the live table, a record that is added after the first item could have a field that it does not list.
             with space._frozen() as doc:
-                fields = await self._fields(doc, clock) if self.list_fields else []
+                fields = await self._fields(doc, context) if self.list_fields else []
                 yield {"ids": estimate_entries(doc, self.table), "fields": fields}
-                async for part in _packed_records(doc, self.table, ids_in(doc, self.table), clock):
+                async for part in _packed_records(doc, self.table, ids_in(doc, self.table), context):
                     yield part
         require_whole(node, self.space, self.table)
 
-    async def _fields(self, doc: Document, clock: Callable[[], float]) -> list[str]:
+    async def _fields(self, doc: Document, context: Context) -> list[str]:
         fields: set[str] = set()
-        async for ids in _in_turns(ids_in(doc, self.table), clock):
+        async for ids in _in_turns(ids_in(doc, self.table), context):
             fields.update(*[plain for plain in plain_records(doc, self.table, ids) if type(plain) is dict])
         return sorted(fields)
 
@@ -120,10 +120,10 @@ class LookUpRecords(ControlStream, frozen=True, tag="table-look-up"):
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         if not node._has_space(self.space):
             return
-        clock = Process.of(node).context.clock
+        context = Process.of(node).context
         async with node._borrow(self.space) as space:
             await space._ready_once()
-            async for part in _packed_records(space._doc, self.table, map(check_key, self.ids), clock):
+            async for part in _packed_records(space._doc, self.table, map(check_key, self.ids), context):
                 yield part
 
 
@@ -212,7 +212,7 @@ class _Import:
         clock = self._context.clock
         next_report = clock() + REPORT_INTERVAL_S
         done = 0
-        async for rows in _in_turns(_rows_in(self._spooled), clock):
+        async for rows in _in_turns(_rows_in(self._spooled), self._context):
             self._try_out(table, rows, done)
             if len(self.refused) >= REFUSALS_MAX:
                 del self.refused[REFUSALS_MAX:]
@@ -246,7 +246,7 @@ class _Import:
     async def write(self) -> None:
         request = self._request
         async with self._context.node._borrow(request.space) as space:
-            batches = _Batches(_rows_in(self._spooled), self._context.clock)
+            batches = _Batches(_rows_in(self._spooled), self._context)
             try:
                 while not batches.is_done:
                     self._write_for_one_turn(space, batches)
@@ -335,13 +335,11 @@ def _rows_in(spooled: Bytes) -> Iterator[_Row]:
         yield from map(_decode_row, part)
 
 
-async def _packed_records(
-    doc: Document, key: str, ids: Iterable[str], clock: Callable[[], float]
-) -> AsyncIterator[list[bytes]]:
+async def _packed_records(doc: Document, key: str, ids: Iterable[str], context: Context) -> AsyncIterator[list[bytes]]:
     """The records among ``ids`` in parts, each a list of packed pairs of an id and a record."""
     part: list[bytes] = []
     size = 0
-    async for batch in _in_turns(ids, clock):
+    async for batch in _in_turns(ids, context):
         pairs: Iterable[tuple[str, Value]] = zip(batch, plain_records(doc, key, batch), strict=True)
         for raw in [_encode((id, plain)) for id, plain in pairs if plain is not ABSENT]:
             part.append(raw)
@@ -353,9 +351,9 @@ async def _packed_records(
     yield part
 
 
-async def _in_turns(items: Iterable[T], clock: Callable[[], float]) -> AsyncIterator[list[T]]:
+async def _in_turns(items: Iterable[T], context: Context) -> AsyncIterator[list[T]]:
     """Yields ``items`` in batches, and lets the loop run whenever the caller has worked on them for a turn."""
-    batches = _Batches(items, clock)
+    batches = _Batches(items, context)
     while not batches.is_done:
         for batch in batches.for_one_turn():
             yield batch
@@ -365,21 +363,22 @@ async def _in_turns(items: Iterable[T], clock: Callable[[], float]) -> AsyncIter
 class _Batches(Generic[T]):
     """The cost of a record differs a hundredfold between tables. So batches grow from one item while they are quick."""
 
-    def __init__(self, items: Iterable[T], clock: Callable[[], float]) -> None:
+    def __init__(self, items: Iterable[T], context: Context) -> None:
         self._items = iter(items)
-        self._clock = clock
+        self._clock = context.clock
+        self._busy_ns = context._env.busy  # by the clock, batches would shrink on a busy machine, and so cost more
         self._size = 1
         self.is_done = False
 
     def for_one_turn(self) -> Iterator[list[T]]:
-        began = self._clock()
-        deadline = began + TURN_S
+        deadline = self._clock() + TURN_S
+        began_ns = self._busy_ns()
         while batch := [*islice(self._items, self._size)]:
             yield batch
-            now = self._clock()
-            is_quick = now - began < TURN_S / 2
+            now_ns = self._busy_ns()
+            is_quick = now_ns - began_ns < TURN_S / 2 * SECOND
             self._size = min(2 * self._size, BATCH_RECORDS_MAX) if is_quick else max(self._size // 2, 1)
-            if now >= deadline:
+            if self._clock() >= deadline:
                 return
-            began = now
+            began_ns = now_ns
         self.is_done = True
