@@ -1,5 +1,5 @@
-"""A title with "Region:" is no header, NA in a text is a text, and 1.234 is a fraction. The column "Visitors #" has only
-the ids, and a row replaces its whole record."""
+"""A title with "Region:" is no header, NA in a text is a text, and 1.234 is a fraction. The column "Visitors #" has
+only the ids, and a row replaces its whole record."""
 
 import subprocess
 import sys
