@@ -43,7 +43,8 @@ class ColumnReader:
         return self._unproven is not None
 
     def survey(self, rows: Sequence[int], cells: Sequence[Any]) -> None:
-        texts = ((row, cell) for row, cell in zip(rows, cells, strict=True) if type(cell) is str)
+        # Digits alone prove nothing.
+        texts = ((row, cell) for row, cell in zip(rows, cells, strict=True) if type(cell) is str and not cell.isdigit())
         if self._unproven is not None and self._unproven.survey(texts, self._unit):
             self._unproven = None
 
@@ -58,6 +59,8 @@ class ColumnReader:
             self._shortened = next(((row, cell) for row, cell in pairs if SHORTENED_NUMBER.match(cell)), None)
         if self.column.kind == "text" and "'" not in joined and all(map(str.strip, cells)):
             return cells
+        if self.column.kind in NUMBER_KINDS and self.numbers and (numbers := self.numbers.read_digits(cells)):
+            return numbers
         values = {cell: self._value_or_problem(cell) for cell in dict.fromkeys(cells)}
         return [*map(values.__getitem__, cells)]
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from decimal import Decimal
 
 from crdt.core.value import INT_MAX, INT_MIN, Value
@@ -51,8 +51,6 @@ class NumberReader:
     def survey(self, cells: Iterable[tuple[int, str]], unit: str) -> bool:
         """Search further cells, each with its row, for a proof of the decimal mark. Returns whether there is one."""
         for row, cell in cells:
-            if cell.isdigit():
-                continue
             number, _ = _without_currency(cell.strip())
             readings = _readings(number)
             if len(readings) == 1:
@@ -61,10 +59,14 @@ class NumberReader:
                 return True
         return False
 
+    def read_digits(self, cells: Sequence[str]) -> list[Value] | None:
+        """Read all cells at once if they have only digits, which leave nothing to decide."""
+        if not (all(map(str.isdigit, cells)) and "".join(cells).isascii() and max(map(len, cells)) <= SAFE_DIGITS):
+            return None
+        return [*map(_FROM_DIGITS[self._kind], cells)]
+
     def read(self, cell: str) -> Value:
         """Raises ``BadCell``."""
-        if len(cell) <= SAFE_DIGITS and cell.isdigit() and cell.isascii():
-            return _FROM_DIGITS[self._kind](cell)
         if self._kind != "int" and _INFINITY.fullmatch(cell):
             return cell if self._kind == "decimal" else float(cell)
         return self.convert(self._reading(cell), cell)
@@ -140,6 +142,8 @@ def _readings(cell: str) -> dict[str, str]:
     """Return the number in Python's notation, for each decimal mark with which ``cell`` is valid."""
     if not cell.isascii():
         cell = cell.translate(_TYPOGRAPHY)
+    elif cell.isdigit():
+        return {".": cell, ",": cell}
     readings = {}
     for mark, pattern in _PATTERNS.items():
         if found := pattern.fullmatch(cell):

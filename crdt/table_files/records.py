@@ -16,6 +16,7 @@ from crdt.table_files.numbers import lost_digits
 from crdt.table_files.problems import BadCell, Problem, quoted
 from crdt.table_files.sheet import MISSING, Batch, Sheet, SheetHeader
 from crdt.table_files.workbook_cells import ErrorCell, NumberCell
+from crdt.tables.flat import are_rows
 from crdt.tables.model import model_of
 from crdt.typed.differences import differences
 
@@ -112,7 +113,7 @@ class RecordReader:
         """The plain form of each record that the model accepts. ``given`` has the part of it that is from the file."""
         records = self._model.records([*fields.values()])
         plains = None if records is None else self._model.checked_all(records)
-        if records is None or plains is None or not _can_be_stored(plains):
+        if records is None or plains is None or not are_rows(self._model.shape, plains):
             checked = {row: pair for row in fields if (pair := self._checked_alone(row, fields[row]))}
         else:
             checked = dict(zip(fields, zip(records, plains, strict=True), strict=True))
@@ -207,13 +208,6 @@ class RecordReader:
     def _refuse(self, row: int, index: int | None, text: str, remedy: str) -> None:
         name = "" if index is None else self._sheet.names[index].strip()
         self._problems.append(Problem(text, remedy, row, name))
-
-
-def _can_be_stored(plains: list[Value]) -> bool:
-    with suppress(InvalidValue):
-        canonical(plains)
-        return True
-    return False
 
 
 def _by_field(wrong: InvalidValue) -> list[InvalidValue]:

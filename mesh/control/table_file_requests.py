@@ -21,7 +21,7 @@ from crdt.core.value import Value, check_key
 from crdt.export.capture import estimate_entries
 from crdt.tables.flat import plain_records
 from crdt.tables.outlined_model import outlined_model
-from crdt.tables.reading import ABSENT, ids_in
+from crdt.tables.reading import ABSENT, ids_in, maps_of
 from crdt.tables.rows import Rows
 from crdt.types.map import MapStore
 from mesh.base.error_values import EXPECTED
@@ -236,7 +236,10 @@ class _Import:
                 self.refused.append((index, str(wrong)))
 
     def _compare(self, doc: Document, rows: list[_Row]) -> None:
-        plains = {row.id: row.plain for row in rows if row.id is not None}
+        ids = [row.id for row in rows if row.id is not None]
+        maps = [found for found in maps_of(doc, self._request.table) if found is not None]
+        used = set().union(*[found.present(ids) for found in maps])  # much quicker than reading what is absent
+        plains = {row.id: row.plain for row in rows if row.id is not None and row.id in used}
         for plain, stored in zip(plains.values(), plain_records(doc, self._request.table, [*plains]), strict=True):
             self.replaced += stored is not ABSENT
             for key in self._request.absent_fields if type(stored) is dict else ():
