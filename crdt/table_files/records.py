@@ -104,7 +104,7 @@ class RecordReader:
         plains = self._checked(merged, given)
         to_write = {}
         for row, plain in plains.items():
-            old = before.get(row, plain)
+            old: Fields = before.get(row) or plain
             # The model's own code may derive further fields, such as a total from a price.
             to_write[row] = [key for key, value in plain.items() if key in stated[row] or value != old.get(key, value)]
         return plains, to_write

@@ -43,7 +43,7 @@ from mesh.trust.policy import space_need
 
 T = TypeVar("T")
 
-SPOOL_BYTES_MAX = 1 << 30  # compressed; 40 million rows of seven short fields. A node without a disk keeps it in memory
+SPOOL_BYTES_MAX = 1 << 30  # of compressed records; a node without a disk keeps them in memory
 LENGTH_BYTES = 4  # before each part in the spool
 BATCH_RECORDS_MAX = 256  # guess: even if a batch is suddenly ten times as slow as the last, it takes under 0.1 s
 REFUSALS_MAX = 20

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack
@@ -77,7 +77,7 @@ def import_(
     from crdt.tables.model import model_of
     from crdt.tables.outline import outline_of
     from mesh.cli.input.models import load_model
-    from mesh.cli.input.table_upload import TableUpload, look_up, seekable
+    from mesh.cli.input.table_upload import TableUpload, explaining_disk_errors, look_up, seekable
 
     if not name or is_reserved(name):
         raise click.BadParameter("it is empty, or reserved for gossamer", param_hint="NAME")
@@ -91,30 +91,19 @@ def import_(
     source = "standard input" if str(file) == "-" else str(file)
     request: dict[str, Any] = {"table": name, "outline": outline_of(model_of(cls)).encode(), "dry_run": dry_run}
     request |= {"space": done["space"], "confirm": confirmation_of(done), "timeout": done["timeout"]}
-    with client_of(done["data"], done["mesh"]) as client:
+    with client_of(done["data"], done["mesh"]) as client, ExitStack() as opened:
+        progress = opened.enter_context(closing(ProgressLine()))
+        options: dict[str, Any] = {"file_name": file.name, "encoding": encoding, "sheet_name": sheet}
+        if update:
+            options["look_up"] = partial(look_up, client, done["space"], name)
         try:
-            with (
-                closing(ProgressLine()) as progress,
-                seekable(file) as stream,
-                open_table(
-                    stream,
-                    cls,
-                    id_name,
-                    file_name=file.name,
-                    encoding=encoding,
-                    sheet_name=sheet,
-                    look_up=partial(look_up, client, done["space"], name) if update else None,
-                    progress=progress,
-                ) as content,
-            ):
-                counts = TableUpload(content, source, progress, is_update=update).send(client, request)
+            with explaining_disk_errors(source):
+                stream = opened.enter_context(seekable(file))
+                content = opened.enter_context(open_table(stream, cls, id_name, progress=progress, **options))
+            counts = TableUpload(content, source, progress, is_update=update).send(client, request)
         except BadFile as refused:
+            progress.close()
             raise _report(refused, source) from None
-        except OSError as failed:
-            if failed.filename is not None:
-                raise
-            remedy = "nothing was written; check FILE, and the free space for temporary files (TMPDIR)"
-            raise ControlError(f"{source}: {failed.strerror or failed}", remedy) from None
     confirmed = None if dry_run else level_of(done)
     report = {"space": done["space"], "table": name, **counts, "durable": not dry_run, "confirmed": confirmed}
     would = "would be " if dry_run else ""

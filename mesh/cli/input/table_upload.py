@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Any
@@ -21,7 +22,7 @@ from crdt.table_files.source import BLOCK_BYTES
 from mesh.cli.output.printer import complain
 from mesh.cli.output.progress import ProgressLine
 from mesh.control.connection import Client
-from mesh.control.errors import ConnectionLost
+from mesh.control.errors import ConnectionLost, ControlError
 from mesh.control.session import PART_BYTES
 
 PIPE_BYTES_MAX = 16 << 30  # more than a node accepts of usual rows; an endless pipe must not fill the disk
@@ -42,6 +43,16 @@ def seekable(file: Path) -> Iterator[IO[bytes]]:
                 if copy.tell() > PIPE_BYTES_MAX:
                     raise BadFile([Problem(f"it has more than {PIPE_BYTES_MAX >> 30} GiB", "split it")])
             yield copy
+
+
+@contextmanager
+def explaining_disk_errors(source: str) -> Iterator[None]:
+    """For the code that reads ``source``. A full disk would otherwise be blamed on standard output."""
+    try:
+        yield
+    except OSError as failed:
+        remedy = "nothing was written; check the file, and the free space for temporary files (TMPDIR)"
+        raise ControlError(f"{source}: {failed.strerror or failed}", remedy) from None
 
 
 def look_up(client: Client, space: str, table: str, ids: list[str]) -> dict[str, Value]:
@@ -86,7 +97,7 @@ class TableUpload:
             problems = [Problem(text, "make it smaller", rows.get(index, 0)) for index, text in refused.items()]
             raise BadFile(problems, len(problems), self._content.unit)
         # A node of 0.5 does not report which of these fields had other values.
-        return {"reset": absent if answer["replaced"] else [], **answer}
+        return answer | {"reset": answer.get("reset", absent if answer["replaced"] else [])}
 
     def _exchange(self, client: Client, request: dict[str, Any]) -> dict[str, Any]:
         answer: dict[str, Any] = {}
@@ -102,8 +113,8 @@ class TableUpload:
     def _parts(self) -> Iterator[list[bytes]]:
         part: list[bytes] = []
         size = 0
-        for records in self._content.batches():
-            for _, id, plain, to_write in records:
+        with explaining_disk_errors(self._source):
+            for _, id, plain, to_write in chain.from_iterable(self._content.batches()):
                 part.append(_encode((id, plain, to_write) if self._is_update else (id, plain)))
                 size += len(part[-1])
                 if size >= PART_BYTES:

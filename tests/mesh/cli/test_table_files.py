@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import io
 import json
 import os
@@ -377,3 +378,29 @@ async def test_an_export_of_flat_records_has_the_defaults_of_the_model(capsys: C
         out, err = capsys.readouterr()
         assert out == "\ufeffid,item,count\r\na,'=tea,1\r\nb,rum,-3\r\n"
         assert "left out: till" in err
+
+
+async def test_a_full_disk_for_temporary_files_is_named(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr("crdt.table_files.ids.SeenIds.add", fail)
+    async with serving():
+        assert await load(SAVED, "--id", "no") == 1
+        assert "in.csv: No space left on device — nothing was written" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("stage", "text"), [("reading", "nothing was written"), ("writing", "finishes the import")])
+async def test_ctrl_c_says_what_the_table_gets(
+    stage: str, text: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(_: object, now: str, done: int, total: int) -> None:
+        if now == stage:
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr("mesh.cli.output.progress.ProgressLine.__call__", interrupt)
+    async with serving():
+        assert await load(SAVED, "--id", "no") == 130
+        assert text in capsys.readouterr().err
+    async with Node(data="data", **LOCAL) as node:
+        assert dict(node.table("sales", Sale)) == (SALES if stage == "writing" else {})
