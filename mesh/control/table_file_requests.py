@@ -46,6 +46,7 @@ T = TypeVar("T")
 SPOOL_BYTES_MAX = 1 << 30  # of compressed records; a node without a disk keeps them in memory
 LENGTH_BYTES = 4  # before each part in the spool
 BATCH_RECORDS_MAX = 256  # guess: even if a batch is suddenly ten times as slow as the last, it takes under 0.1 s
+IDS_TOGETHER = 8192  # that an export finds in one call on a thread
 REFUSALS_MAX = 20
 REPORT_INTERVAL_S = 0.2
 TABLES_SHOWN = 20
@@ -89,15 +90,22 @@ class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
             with space._frozen() as doc:
                 fields = await self._fields(doc, context) if self.list_fields else []
                 yield {"ids": estimate_entries(doc, self.table), "fields": fields}
-                async for part in _packed_records(doc, self.table, ids_in(doc, self.table), context):
+                async for part in _packed_records(doc, self.table, self._ids(doc, context)):
                     yield part
         require_whole(node, self.space, self.table)
 
     async def _fields(self, doc: Document, context: Context) -> list[str]:
         fields: set[str] = set()
-        async for ids in _in_turns(ids_in(doc, self.table), context):
+        async for ids in self._ids(doc, context):
             fields.update(*[plain for plain in plain_records(doc, self.table, ids) if type(plain) is dict])
         return sorted(fields)
+
+    async def _ids(self, doc: Document, context: Context) -> AsyncIterator[list[str]]:
+        """The ids of the frozen ``doc`` in batches. A thread finds them, since one step may pass many tombstones."""
+        walk = await offloaded(context._env, partial(ids_in, doc, self.table), Thread.LONG, to_end=True)
+        while ids := await offloaded(context._env, lambda: [*islice(walk, IDS_TOGETHER)], Thread.LONG, to_end=True):
+            async for batch in _in_turns(ids, context):
+                yield batch
 
     def _check_exists(self, doc: Document) -> None:
         """A mistyped name must not give an empty file. A table whose records were all deleted still has its marks."""
@@ -123,7 +131,8 @@ class LookUpRecords(ControlStream, frozen=True, tag="table-look-up"):
         context = Process.of(node).context
         async with node._borrow(self.space) as space:
             await space._ready_once()
-            async for part in _packed_records(space._doc, self.table, map(check_key, self.ids), context):
+            batches = _in_turns(map(check_key, self.ids), context)
+            async for part in _packed_records(space._doc, self.table, batches):
                 yield part
 
 
@@ -338,11 +347,11 @@ def _rows_in(spooled: Bytes) -> Iterator[_Row]:
         yield from map(_decode_row, part)
 
 
-async def _packed_records(doc: Document, key: str, ids: Iterable[str], context: Context) -> AsyncIterator[list[bytes]]:
+async def _packed_records(doc: Document, key: str, ids: AsyncIterator[list[str]]) -> AsyncIterator[list[bytes]]:
     """The records among ``ids`` in parts, each a list of packed pairs of an id and a record."""
     part: list[bytes] = []
     size = 0
-    async for batch in _in_turns(ids, context):
+    async for batch in ids:
         pairs: Iterable[tuple[str, Value]] = zip(batch, plain_records(doc, key, batch), strict=True)
         for raw in [_encode((id, plain)) for id, plain in pairs if plain is not ABSENT]:
             part.append(raw)
