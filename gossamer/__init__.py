@@ -29,6 +29,7 @@ _NAMES = {
     "mesh.base.urls.url": "Url",
     "mesh.blocking_types": "BlockingClient BlockingNode",
     "mesh.client": "Client",
+    "mesh.control.client.batch": "ClientBatch",
     "mesh.control.client.errors": "MeshUnreachable",
     "mesh.control.client.table": "ClientTable",
     "mesh.control.client.table_watch": "ClientTableWatch",

@@ -23,6 +23,7 @@ from mesh.base.state_config import (StateConfig)
 from mesh.base.urls.url import (Url)
 from mesh.blocking_types import (BlockingClient, BlockingNode)
 from mesh.client import (Client)
+from mesh.control.client.batch import (ClientBatch)
 from mesh.control.client.errors import (MeshUnreachable)
 from mesh.control.client.table import (ClientTable)
 from mesh.control.client.table_watch import (ClientTableWatch)
@@ -146,11 +147,11 @@ __all__ = [
     "AuditConfig", "AuditLogAltered", "Backend", "BacklogFull", "Backup", "BackupError", "BackupMember", "BlobDamaged",
     "BlobNotDeleted", "BlobRef", "Blobs", "BlobsFull", "BlockingClient", "BlockingNode", "BodyInvalid", "BoundExceeded",
     "Bounded", "Broker", "Busy", "Call", "CallInfo", "CannotListen", "Capability", "CertificateExpiring",
-    "ChainTooLong", "ChangeTooLarge", "ChildTask", "Client", "ClientTable", "ClientTableWatch", "ClockAhead",
-    "ClockUnset", "Closed", "Compacted", "ConsensusFull", "ConsensusRefused", "ControlSocket", "Conversation",
-    "CoreNode", "Counter", "CrdtError", "Cursor", "DataOfAnotherMesh", "DeadLetter", "DialerConfig", "Discovery",
-    "DropReason", "Dropped", "Env", "EventLoopBlocked", "Expired", "Extension", "ExtensionContext", "Fact", "Fatal",
-    "FieldChange", "Flag", "FrameSourcesConfig", "Group", "HandlerFailed", "Hint", "Holder", "HyParViewConfig",
+    "ChainTooLong", "ChangeTooLarge", "ChildTask", "Client", "ClientBatch", "ClientTable", "ClientTableWatch",
+    "ClockAhead", "ClockUnset", "Closed", "Compacted", "ConsensusFull", "ConsensusRefused", "ControlSocket",
+    "Conversation", "CoreNode", "Counter", "CrdtError", "Cursor", "DataOfAnotherMesh", "DeadLetter", "DialerConfig",
+    "Discovery", "DropReason", "Dropped", "Env", "EventLoopBlocked", "Expired", "Extension", "ExtensionContext", "Fact",
+    "Fatal", "FieldChange", "Flag", "FrameSourcesConfig", "Group", "HandlerFailed", "Hint", "Holder", "HyParViewConfig",
     "InvalidUrl", "InvalidValue", "InvitationReused", "KeepersUnreachable", "KeyChange", "KeyEntry", "KeyList",
     "KeyTaken", "KeyValues", "KeyWatch", "LanesConfig", "Lease", "LeaseExpired", "LeaseLost", "LeaseNotReleased",
     "LinkLost", "LinkOpened", "List", "Listener", "LocalBackend", "Lock", "LockTimeout", "LogForked", "LogRenewed",

@@ -35,6 +35,7 @@ from crdt.types.text import Text
 from datetime import datetime
 from datetime import timedelta
 from mesh.agent_types import Agent
+from mesh.control.client.table import ClientTable
 from mesh.control.client.table import Other as Other_
 from mesh.core.membership import Member
 from mesh.core.messenger import Answer
@@ -108,6 +109,7 @@ __all__ = [
     "BlockingBlobs",
     "BlockingBounded",
     "BlockingClient",
+    "BlockingClientBatch",
     "BlockingClientTable",
     "BlockingClientTableWatch",
     "BlockingCounter",
@@ -703,6 +705,7 @@ class BlockingClient:
         strict: bool = False,
         space: str = "main",
     ) -> BlockingClientTable[Record_]: ...
+    def batch(self) -> AbstractContextManager[BlockingClientBatch]: ...
     @property
     def blobs(self) -> BlockingBlobs: ...
 
@@ -1398,6 +1401,13 @@ class BlockingClientTable(Generic[Record_]):
     def delete(self, id: str) -> None: ...
     def save(self, id: str, record: Record_, *, base: Record_) -> RecordChange[Record_]: ...
     def revert(self, change: RecordChange[Record_]) -> RecordChange[Record_]: ...
+
+class BlockingClientBatch:
+    def put(self, table: ClientTable[Record_] | BlockingClientTable[Record_], id: str, record: Record_) -> None: ...
+    def save(
+        self, table: ClientTable[Record_] | BlockingClientTable[Record_], id: str, record: Record_, *, base: Record_
+    ) -> None: ...
+    def delete(self, table: ClientTable[Any] | BlockingClientTable[Any], id: str) -> None: ...
 
 class BlockingLease:
     @property

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from copy import copy
 from datetime import timedelta
 from functools import partial
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Self, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from crdt.tables.change import Record
 from mesh.base.durations import positive_seconds
@@ -21,6 +22,7 @@ from mesh.base.secret_file import given_secret
 from mesh.base.simulated_process import suite_of
 from mesh.control.client import local_node
 from mesh.control.client.background import Background
+from mesh.control.client.batch import ClientBatch
 from mesh.control.client.connection import Connection
 from mesh.control.client.failover import TIMEOUT_S, Locate, Memory, Source, locate_by_address
 from mesh.control.client.table import ClientTable, TableMemory
@@ -199,6 +201,29 @@ class Client(Work):
         The member keeps the records and the ``index``, and does not need the class. This call does no I/O.
         """
         return ClientTable(self._connection, self._tables, space, key, model, index, strict)
+
+    @asynccontextmanager
+    async def batch(self) -> AsyncIterator[ClientBatch]:
+        """Collect writes to the tables of one space, and store them as one change at the end of the block.
+
+        Either all are written, in their order, or none, and no node ever shows a part of them. An exception in the
+        block writes nothing. Reads in the block do not see its writes, and it locks nothing.
+
+        The end of the block returns and raises like a write of a ``ClientTable``. It also raises ``KeyError`` if a
+        record to save or delete does not exist, and ``ChangeTooLarge``. A batch has at most 10,000 writes.
+        """
+        batch = ClientBatch(self._tables)
+        with batch._collecting():
+            yield batch
+        await batch._commit()
+
+    @contextmanager
+    def _blocking_batch(self, do: Callable[..., Any], /) -> Iterator[Any]:
+        """The usual end of a block does nothing once the client is closed, but this one must raise then."""
+        batch = ClientBatch(self._tables)
+        with batch._collecting():
+            yield do(lambda: batch)
+        do(batch._commit)
 
     @property
     def blobs(self) -> Blobs:

@@ -187,7 +187,7 @@ class Signatures:
         """A proxy is accepted in place of its object."""
         if isinstance(node, ast.BinOp):
             return f"{self.parameter(node.left)} | {self.parameter(node.right)}"
-        if self.meaning(node) in loop_bound_classes():
+        if self.meaning(node.value if isinstance(node, ast.Subscript) else node) in loop_bound_classes():
             return f"{self.unchanged(node)} | {self.result(node)}"
         return self.unchanged(node)
 

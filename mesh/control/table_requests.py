@@ -271,5 +271,63 @@ class RevertChange(TableWrite, frozen=True, tag="table-revert"):
         return _own_change(space, self.id, *rows.revert(self.id, self.before, self.after))
 
 
+class _BatchWrite(msgspec.Struct, frozen=True, array_like=True):
+    """A write to the record ``id``. ``table`` counts the tables of its batch, from 0."""
+
+    table: Count
+    id: str
+
+
+class BatchPut(_BatchWrite, frozen=True, tag="put"):
+    record: Plain
+
+    def apply(self, rows: Rows) -> None:
+        rows.put(self.id, self.record)
+
+
+class BatchSave(_BatchWrite, frozen=True, tag="save"):
+    base: Plain
+    record: Plain
+
+    def apply(self, rows: Rows) -> None:
+        rows.save(self.id, self.base, self.record)
+
+
+class BatchDelete(_BatchWrite, frozen=True, tag="delete"):
+    def apply(self, rows: Rows) -> None:
+        rows.delete(self.id)
+
+
+BatchWrite: TypeAlias = BatchPut | BatchSave | BatchDelete
+
+
+class WriteBatch(TableWrite, frozen=True, tag="table-batch"):
+    """Make ``writes`` as one change, in ``table`` and the ``others``. All are in the space of ``table``.
+
+    The result is None. If a record does not exist, it is the index of that write, and nothing is written.
+    """
+
+    is_new = True
+
+    others: list[Target]
+    writes: list[BatchWrite]
+
+    def __post_init__(self) -> None:
+        if any(other.space != self.table.space for other in self.others):
+            raise ValueError("the tables of a batch must be in one space")
+
+    def write(self, rows: Rows, space: Space) -> int | None:
+        tables = [rows, *(other.rows(rows.doc) for other in self.others)]
+        done = 0
+        try:
+            with space.transaction():
+                for write in self.writes:
+                    write.apply(tables[write.table])
+                    done += 1
+        except KeyError:
+            return done
+        return None
+
+
 def _own_change(space: Space, id: str, old: Value, new: Value) -> list[Any]:
     return _change_value(PlainChange(id, old, new, space._name_of(space._doc.actor), local=True))

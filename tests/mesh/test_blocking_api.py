@@ -122,6 +122,7 @@ OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
     "Table": lambda node, _: filled(node.table(fresh(), Card), "update", {"a": Card()}),
     "TableWatch": lambda node, _: watching_table(node),
     "ClientTable": lambda node, opened: filled(client_of(node, opened).table(fresh(), Card), "put", "a", Card()),
+    "ClientBatch": lambda node, opened: opened.enter_context(client_of(node, opened).batch()),
     "ClientTableWatch": lambda node, opened: watching_table(client_of(node, opened)),
     "Map": lambda node, _: filled(node.map(fresh()), "update", {"a": 1}),
     "List": lambda node, _: filled(node.list(fresh()), "extend", "aa"),
@@ -189,6 +190,9 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Client.task": lambda it, _: it.task(it.submit("ask").id),
     "Space.defaults": lambda it, _: it.defaults({fresh(): 1}),
     "Table.get": lambda it, _: it.get("a"),
+    "ClientBatch.put": lambda it, node: it.put(node.table(fresh(), Card), "a", Card()),
+    "ClientBatch.save": lambda it, node: it.save(node.table(fresh(), Card), "a", Card("milk"), base=Card()),
+    "ClientBatch.delete": lambda it, node: it.delete(node.table(fresh(), Card), "a"),
     "ClientTable.get": lambda it, _: it.get("a"),
     "ClientTableWatch.__aenter__": lambda it, _: use(it),
     "Table.save": lambda it, _: it.save("a", Card("milk"), base=Card()),
@@ -233,6 +237,7 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
 # The node receives these calls, and refuses them as it would with ``await``.
 REFUSED: dict[str, type[Exception]] = {
     "Node.redeliver": NoSuchLetter, "Node.retire": ValueError, "Node.start": RuntimeError,
+    **dict.fromkeys(["ClientBatch.put", "ClientBatch.save", "ClientBatch.delete"], TypeError),  # a node's table
     "TaskHandle.resolve": TaskOver, "TaskHandle.retry": TaskOver,
     **dict.fromkeys(["Voters.remove", "Voters.replace", "Voters.choose", "Voters.recover"], ConsensusRefused),
 }  # fmt: skip

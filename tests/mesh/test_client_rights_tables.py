@@ -189,6 +189,23 @@ def test_the_member_is_the_author_so_writes_outlast_the_revocation_of_their_clie
     assert office.stored("main") == office.stored("main", office.kitchen) == {"tea": COFFEE}
 
 
+def test_a_batch_needs_the_right_to_write_its_space(office: Office) -> None:
+    guest = office.client("reader")
+
+    async def replace(notes: ClientTable[Note]) -> None:
+        async with guest.node.batch() as batch:
+            batch.put(notes, "coffee", COFFEE)
+            batch.delete(notes, "tea")
+
+    office.grant("guest", "space", "orders")
+    office.use(guest, "orders", replace)
+    assert office.stored("orders") == {"coffee": COFFEE}
+    for space in ("main", "hr/staff"):
+        with pytest.raises(AccessDenied):
+            office.use(guest, space, replace)
+        assert office.stored(space) == {"tea": TEA}
+
+
 @pytest.mark.parametrize("role", ["reader", "writer"])
 def test_a_private_table_is_closed_to_an_outsider(office: Office, role: Role) -> None:
     guest = office.client(role)

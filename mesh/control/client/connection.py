@@ -71,9 +71,12 @@ class Connection(Failover):
         try:
             yield channel
         except NoSuchRequest as unknown:
-            if getattr(request, "is_new", False) and self.leave_if_outdated(session):
+            if not getattr(request, "is_new", False):
+                raise
+            if self.leave_if_outdated(session):
                 raise Lost(was_sent=False) from unknown
-            raise
+            name = session.link.remote if member is None else member.name
+            raise NoSuchRequest(f"{unknown}, so nothing was done: upgrade the member {name}") from None
         except MeshError as refused:
             denied = refused if isinstance(refused, AccessDenied) else None
             if denied is None and not refused._may_be_hidden:

@@ -64,6 +64,7 @@ class ClientTable(Generic[Record]):
         strict: bool,
     ) -> None:
         self._connection = connection
+        self._memory = memory
         self._latest_writes = memory.latest_writes
         self._unfit = memory.unfit.setdefault((space, check_key(key)), UnfitLog(key))
         self._space = space
@@ -296,11 +297,17 @@ class ClientTable(Generic[Record]):
         """Raise ``InvalidValue`` if ``write`` would break a validator, which the member cannot run."""
         if self._is_complete:
             return
+        copy = Document("rehearsal", keep_history=False)
+        if await self._copy_record(id, copy):
+            write(Rows(copy, self._key, self._model))
+
+    async def _copy_record(self, id: str, copy: Document) -> bool:
+        """Store the member's version of a record in ``copy``, and return whether there is one with fields."""
         found = await self._read(partial(requests.GetRecord, id=id))
-        if found and type(found[0]) is dict:
-            copy = Rows(Document("rehearsal", keep_history=False), self._key, self._model)
-            copy.put(id, found[0])
-            write(copy)
+        if not found or type(found[0]) is not dict:
+            return False
+        Rows(copy, self._key, self._model).put(id, found[0])
+        return True
 
     def _own_change(self, value: list[Any]) -> RecordChange[Record]:
         return record_change(self._model, plain_change(value))

@@ -34,7 +34,8 @@ ALLOWED = {
         task-submit task-show* task-wish task-answer task-signal
         task-accept task-retry-from task-resolve task-watch* client-plan* client-submit client-read*
         client-load* client-note* client-command* export table-export
-        table-get* table-changed* table-select* table-watch table-put table-add table-delete table-save table-revert""",
+        table-get* table-changed* table-select* table-watch table-put table-add table-delete table-save table-revert
+        table-batch""",
 }
 
 

@@ -1,0 +1,204 @@
+"""A client's batch is one change: it equals a transaction of a table that has the model."""
+
+import asyncio
+from contextlib import suppress
+from copy import deepcopy
+from random import Random
+
+import pytest
+
+from crdt.core.errors import ChangeTooLarge
+from gossamer import AnswerLost, Client, Closed, InvalidValue, Misuse, Node
+from gossamer.crdt import Document
+from gossamer.sim import World
+from mesh.control import requests
+from mesh.control.client import batch as batch_module
+from mesh.control.session import Channel
+from tests.crdt.models import FIELDS, LIBRARIES, model_with
+from tests.crdt.test_table_forms import Stay
+from tests.mesh.test_client import connect
+from tests.mesh.test_client_tables import SEEDS, Product, Shop
+
+TEA = Product("tea", 5)
+
+
+def write(shop, *writes):
+    """Make a batch of ``writes``, each a function of it."""
+
+    async def run():
+        async with shop.host.node.batch() as batch:
+            for each in writes:
+                each(batch)
+
+    shop.run(run())
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_batch_equals_a_transaction(seed):
+    rng = Random(seed)
+    names = tuple(rng.sample(list(FIELDS), 4))
+    model = model_with(rng.choice(LIBRARIES), names)
+
+    def drawn(number):
+        key, id = rng.choice("ab"), rng.choice("xyz")
+        base = twin.table(key, model).get(id) or model()
+        new = deepcopy(base)
+        name = rng.choice(names)
+        setattr(new, name, rng.choice(FIELDS[name].edits)(getattr(base, name), number))
+        return rng.choice(["put", "put", "put", "save", "save", "delete"]), key, id, base, new
+
+    def in_twin(writes):
+        with twin.transaction():
+            for kind, key, id, base, new in writes:
+                table = twin.table(key, model)
+                if kind == "put":
+                    table[id] = new
+                elif kind == "save":
+                    table.save(id, new, base=base)
+                else:
+                    del table[id]
+
+    async def in_batch(writes):
+        async with shop.host.node.batch() as batch:
+            for kind, key, id, base, new in writes:
+                table = shop.host.node.table(key, model)
+                if kind == "put":
+                    batch.put(table, id, new)
+                elif kind == "save":
+                    batch.save(table, id, new, base=base)
+                else:
+                    batch.delete(table, id)
+
+    with World(seed=seed) as world:
+        shop = Shop(world)
+        twin = Document("twin")
+        outcomes = set()
+        for number in range(1, 25):
+            writes = [drawn(10 * number + step) for step in range(rng.randint(1, 4))]
+            try:
+                in_twin(writes)
+            except KeyError as expected:
+                with pytest.raises(KeyError) as raised:
+                    shop.run(in_batch(writes))
+                assert raised.value.args == expected.args
+                outcomes.add("refused")
+            else:
+                shop.run(in_batch(writes))
+                outcomes.add("written")
+            for key in "ab":
+                assert shop.members[0].node.table(key, model) == twin.table(key, model)
+        assert outcomes == {"refused", "written"}
+
+
+def test_no_member_shows_a_part_of_a_batch_and_a_crash_keeps_it(world):
+    shop = Shop(world, 2)
+    lines = shop.host.node.table("lines", Product)
+    peer = shop.members[1].node
+    seen = set()
+
+    async def look():
+        async for _ in peer.space().watch():
+            seen.add((len(peer.table("products", Product)), len(peer.table("lines", Product))))
+
+    def store(batch):
+        for number in range(300):
+            batch.put(lines, str(number), Product("x" * 1000))
+        batch.put(shop.products, "invoice", TEA)
+
+    world.start_in(shop.members[1], look())
+    world.run_for(1.0)
+    write(shop, store)
+    shop.members[0].crash()
+    shop.members[0].restart()
+    world.run_for(20.0)
+    assert seen == {(1, 300)}
+
+
+def test_a_batch_that_fails_writes_nothing(world, monkeypatch):
+    shop = Shop(world)
+    client, products = shop.host.node, shop.products
+    stranger = connect(world, shop.members[0]).node.table("products", Product)
+    monkeypatch.setattr(batch_module, "WRITES_MAX", 30)
+
+    def many(count, title):
+        return lambda batch: [batch.put(products, str(number), Product(title)) for number in range(count)]
+
+    failures = [
+        (ZeroDivisionError, "", lambda batch: 1 / 0),
+        (KeyError, "'carts' has no such", lambda batch: batch.delete(client.table("carts", Product), "y")),
+        (InvalidValue, r"y\.stock", lambda batch: batch.put(products, "y", Product("tea", "many"))),
+        (InvalidValue, "reserved", lambda batch: batch.put(client.table("$gossamer/x", Product), "y", TEA)),
+        (InvalidValue, "at most 30 writes", many(30, "tea")),
+        (ChangeTooLarge, "split", many(25, "x" * 50_000)),
+        (Misuse, "one space", lambda batch: batch.put(client.table("products", Product, space="other"), "y", TEA)),
+        (Misuse, "another client", lambda batch: batch.put(stranger, "y", TEA)),
+        (TypeError, r"client\.table", lambda batch: batch.put("products", "y", TEA)),
+    ]
+    for kind, text, failure in failures:
+        with pytest.raises(kind, match=text or None):
+            write(shop, lambda batch: batch.put(products, "x", TEA), failure)
+        assert shop.run(products.select()) == {}
+
+
+def test_a_cancelled_block_writes_nothing_and_an_ended_batch_takes_no_write(world):
+    shop = Shop(world)
+
+    async def run():
+        with suppress(TimeoutError):
+            async with asyncio.timeout(1.0), shop.host.node.batch() as batch:
+                batch.put(shop.products, "x", TEA)
+                await asyncio.sleep(2.0)
+        with pytest.raises(Misuse, match="has ended"):
+            batch.put(shop.products, "y", TEA)
+
+    shop.run(run())
+    write(shop)
+    assert shop.run(shop.products.select()) == {}
+
+
+def test_a_save_is_validated_with_the_stored_record_and_with_earlier_writes_of_the_batch(world):
+    shop = Shop(world)
+    stays = shop.host.node.table("stays", Stay)
+    shop.run(stays.put("x", Stay(1, 4)))
+
+    def begin_later(id):
+        return lambda batch: batch.save(stays, id, Stay(5, 9), base=Stay(1, 9))
+
+    for writes in ([begin_later("x")], [lambda batch: batch.put(stays, "y", Stay(1, 4)), begin_later("y")]):
+        with pytest.raises(InvalidValue, match="ends before"):
+            write(shop, *writes)
+    write(shop, lambda batch: batch.put(stays, "x", Stay(1, 7)), begin_later("x"))
+    assert shop.run(stays.select()) == {"x": Stay(5, 7)}
+
+
+def test_a_batch_whose_answer_is_lost_is_not_repeated(world, monkeypatch):
+    shop = Shop(world, 2)
+    shop.run(shop.products.put("x", TEA))
+    with monkeypatch.context() as patch:
+        patch.setattr(Channel, "end", lambda channel, *answer: channel.session.close())
+        with pytest.raises(AnswerLost, match="may or may not"):
+            write(shop, lambda batch: batch.save(shop.products, "x", Product("tea", 4), base=TEA))
+    world.run_for(10.0)
+    assert shop.run(shop.products.get("x")).stock == 4
+
+
+def test_a_member_without_batches_is_named_with_the_remedy(world, monkeypatch):
+    shop = Shop(world)
+    known = requests.requests_in
+    monkeypatch.setattr(requests, "requests_in", lambda modules: known(modules) | {"table-batch": None})
+    with pytest.raises(ValueError, match=f"nothing was done: upgrade the member {shop.members[0].name}"):
+        write(shop, lambda batch: batch.put(shop.products, "x", TEA))
+
+
+def test_the_blocking_form_stores_a_batch_and_raises_if_its_client_was_closed():
+    with Node("desk", listen="127.0.0.1:0", discovery=False) as node:
+        with Client(node.addresses) as client:
+            products = client.table("products", Product)
+            with client.batch() as batch:
+                batch.put(products, "x", TEA)
+                batch.save(products, "x", Product("tea", 4), base=TEA)
+            late = client.batch()
+            late.__enter__().delete(products, "x")
+        with pytest.raises(Closed):
+            late.__exit__(None, None, None)
+        assert node.table("products", Product) == {"x": Product("tea", 4)}
