@@ -1,4 +1,4 @@
-"""Types that are stored through a pair of functions: those of ``register_type``, and numpy's."""
+"""Types that are stored through a pair of functions: those of ``register_type``, numpy's, and subclasses of times."""
 
 from __future__ import annotations
 
@@ -7,11 +7,14 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import date, datetime, timedelta
 from functools import partial
 from types import UnionType
 from typing import Annotated, Any, TypedDict, Union, get_args, get_origin
 
 from msgspec import Meta
+
+from crdt.typed.times import as_base, from_numpy, rebuilt_as, time_base
 
 ARRAY_KINDS = "biufcmMSU"  # of dtypes whose bytes are the whole value: no pointers, and no named fields
 
@@ -39,6 +42,8 @@ def custom_type(cls: type, arguments: tuple[Any, ...] = ()) -> CustomType | None
     for base in cls.__mro__:
         if base in REGISTERED:
             return REGISTERED[base]
+    if (standard := time_base(cls)) is not None:
+        return CustomType(standard, partial(as_base, standard), partial(rebuilt_as, cls, standard))
     numpy = sys.modules.get("numpy")  # a program that has one of its classes has imported it
     if numpy is None:
         return None
@@ -46,10 +51,11 @@ def custom_type(cls: type, arguments: tuple[Any, ...] = ()) -> CustomType | None
         dtype_arguments = get_args(arguments[-1]) if arguments else ()
         items = _item_types(dtype_arguments[0] if dtype_arguments else Any)
         return CustomType(NumpyArray | list[Any], _encode_array, partial(_decode_array, items))
-    scalars = {
-        numpy.bool_: bool, numpy.timedelta64: None, numpy.integer: int, numpy.floating: float, numpy.str_: str,
-        numpy.bytes_: bytes,
-    }  # fmt: skip
+    if issubclass(cls, numpy.datetime64):
+        return CustomType(datetime | date, partial(from_numpy, datetime), cls)
+    if issubclass(cls, numpy.timedelta64):  # before the integers, since numpy counts it as one
+        return CustomType(timedelta, partial(from_numpy, timedelta), cls)
+    scalars = {numpy.bool_: bool, numpy.integer: int, numpy.floating: float, numpy.str_: str, numpy.bytes_: bytes}
     stored = next((plain for base, plain in scalars.items() if issubclass(cls, base)), None)
     if stored is None or cls is numpy.longdouble:
         return None

@@ -88,7 +88,7 @@ def _simpler(value: Any) -> Any:
     cls = type(value)
     custom = custom_type(cls)
     if custom is not None:
-        return _check_losses(_encode_registered(custom, value)) if is_registered(cls) else custom.encode(value)
+        return _check_losses(_encode_registered(custom, value) if is_registered(cls) else custom.encode(value))
     if hasattr(value, "get_secret_value"):
         raise TypeError(f"a `{cls.__name__}` would be sent in clear text: use `get_secret_value()` to allow that")
     if hasattr(value, "model_dump") and not isinstance(value, type):
