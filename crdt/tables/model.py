@@ -29,7 +29,7 @@ from crdt.tables.shape import REGISTER, Shape, ShapeBuilder, fields_by_key, with
 from crdt.typed.conversion import Mismatch, build
 from crdt.typed.converter import Converter, converter_of
 from crdt.typed.differences import Difference
-from crdt.typed.fields import TYPES_CACHED, has_fields, keys_of
+from crdt.typed.fields import TYPES_CACHED, has_fields, keys_of, written_key
 from crdt.typed.forms import Form
 from crdt.typed.hints import type_name
 from crdt.typed.packing import describe, pack
@@ -104,13 +104,13 @@ class Model:
         if not isinstance(record, self.cls):
             raise InvalidValue(f"expected a {self.name}, got {type(record).__name__}")
         plain = self.plain(record, sources)
-        back = self.record(plain)
+        back = self.converted(plain)
         if _is_equal(back, record):
             return plain
         # The record has come back different. That is accepted if a validator has normalised a value, and a second round
         # trip changes nothing more. A loss of data is rejected.
         normalised = self.plain(back, sources)
-        is_stable = _is_equal(self.record(normalised), back)
+        is_stable = _is_equal(self.converted(normalised), back)
         try:
             pack(record)
             found = changes(record, back, self._converter.root.annotation)
@@ -142,6 +142,10 @@ class Model:
 
     def record(self, plain: Value) -> Any:
         """Build a record from its plain form. Raises ``InvalidValue``."""
+        return self.converted(plain)
+
+    def converted(self, plain: Value) -> Any:
+        """Like ``record``, for a record that the program does not see."""
         if self._is_flat and type(plain) is dict:
             try:
                 return msgspec.convert(plain, self.root.annotation)
@@ -163,7 +167,7 @@ class Model:
 
     def normalised(self, plain: Value) -> Value:
         try:
-            return self.plain(self.record(plain), {})
+            return self.plain(self.converted(plain), {})
         except InvalidValue:  # the caller may be about to overwrite an invalid record, which must be possible
             return known_fields(self.shape, plain)
 
@@ -229,6 +233,13 @@ class Model:
     def check_field(self, name: str) -> None:
         if name not in self.forms:
             raise InvalidValue(f"{self.name} has no field {name!r}: it has {', '.join(self.forms)}")
+
+    def key_of(self, name: str) -> str:
+        """The key under which this model stores the field ``name``. Raises ``InvalidValue``."""
+        self.check_field(name)
+        if self.root.kind == "model":
+            return written_key(self.cls, name)
+        return next(field.key for field in self.root.fields if field.name == name)
 
     def field_value(self, name: str, value: Any) -> Any:
         """``value`` as the field ``name`` would hold it. Raises ``InvalidValue``."""

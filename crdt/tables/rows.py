@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import base64
 import hashlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from datetime import datetime
 from typing import Any
 
 from crdt.core.errors import InvalidValue
@@ -13,8 +13,11 @@ from crdt.core.marks import TABLE_MARKS
 from crdt.core.value import Value, canonical, check_key
 from crdt.engine.writer import DocumentWriter
 from crdt.tables.authors import FieldAuthor, authors_of
-from crdt.tables.edits import EditOrigin
-from crdt.tables.flat import are_rows, create_rows, delete_rows, plain_record
+from crdt.tables.edits import EditOrigin, is_equal
+from crdt.tables.expiry import EXPIRED_TOGETHER, earlier_ids, remove_records, timed_id
+from crdt.tables.filling import fill_field, lacking_records
+from crdt.tables.flat import READ_TOGETHER, are_rows, create_rows, delete_rows, plain_record
+from crdt.tables.ignored_writes import refuse_ignored, with_lacking
 from crdt.tables.index import Index, index_of
 from crdt.tables.model import PlainModel
 from crdt.tables.reading import ABSENT, StoredRecord
@@ -72,9 +75,12 @@ class Rows:
                 self._put(ids[done], plains[done])
             done += created or 1
             step = 2 * created or 1  # so that records which exist are not examined again for each earlier one
-            index: Any
-            for index in self.doc.stale.indexes.get(self.key, {}).values():
-                index.keep_up(self.doc)
+            self._update_indexes()
+
+    def _update_indexes(self) -> None:
+        index: Any
+        for index in self.doc.stale.indexes.get(self.key, {}).values():
+            index.keep_up(self.doc)
 
     def _put(self, id: str, plain: Value) -> None:
         stored = StoredRecord(self.doc, self.key, id)
@@ -83,7 +89,12 @@ class Rows:
             writer.create(plain)
             return
         old = self._model.normalised(stored.value)
-        writer.edit(old, plain)
+        if self._is_equal(old, stored.value) or self._is_equal(old, plain):
+            writer.edit(old, plain)
+        else:
+            with self.doc.together():
+                writer.edit(old, plain)
+                self._keep_shown(id, old, old, plain, with_lacking(self.get(id), plain))
         if old != stored.value:  # the model has added its defaults
             write_lacking(StoredRecord(self.doc, self.key, id), self._model.shape, plain)
 
@@ -100,7 +111,7 @@ class Rows:
         """
         dot = f"{self.doc.actor}:{self.doc.upcoming}"
         suffix = hashlib.blake2b(dot.encode(), digest_size=4).digest()
-        return base64.b32hexencode(self.doc.hlc.tick().to_bytes(8) + suffix).decode().rstrip("=").lower()
+        return timed_id(self.doc.hlc.tick(), suffix)
 
     def update(self, plains: Mapping[str, Value]) -> None:
         """Store each atomically, after all have passed ``try_out``."""
@@ -140,7 +151,21 @@ class Rows:
             RecordWriter(stored, self._model.shape, origin).edit(base, new)
             after = self.get(id)
             self._keep_fit(id, before, after)
+            if not self._is_equal(origin.current, before):
+                self._keep_shown(id, origin.current, base, new, after)
         return before, after
+
+    def edit(self, stored: StoredRecord, origin: EditOrigin, old: Value, new: Value) -> None:
+        """Write what differs between ``old``, which is the model's view of ``origin.stored``, and ``new``."""
+        _, id = stored.path
+        writer = RecordWriter(stored, self._model.shape, origin)
+        if self._is_equal(old, origin.stored.value) or self._is_equal(old, new):
+            writer.edit(old, new)
+            return
+        current = old if stored.value == origin.stored.value else self._model.normalised(stored.value)
+        with self.doc.together():
+            writer.edit(old, new)
+            self._keep_shown(id, current, old, new, self.get(id))
 
     def revert(self, id: str, before: Value, after: Value) -> tuple[Value, Value]:
         """Undo the change from ``before`` to ``after``, where None is no record. Returns and raises like ``save``."""
@@ -162,6 +187,50 @@ class Rows:
         if not delete_rows(self.doc, self.key, [id]):
             self.existing(id)
             delete_record(self.doc, self.key, id)
+
+    def earlier_ids(self, before: str | datetime) -> list[str]:
+        """Return the ids that ``Table.expire`` removes, in their order. Raises ``InvalidValue``."""
+        return earlier_ids(self.doc, self.key, before)
+
+    def expire(self, ids: list[str]) -> int:
+        """Remove these records with their tombstones, and return how many existed.
+
+        To let the event loop run meanwhile, call it for each part of ``earlier_ids``.
+        """
+        count = 0
+        with self.doc.deleting(), self.doc.bulk():
+            for at in range(0, len(ids), EXPIRED_TOGETHER):
+                count += remove_records(self.doc, self.key, ids[at : at + EXPIRED_TOGETHER])
+                self._update_indexes()
+        return count
+
+    def lacking(self, field: str) -> Iterator[dict[str, Value]]:
+        """Yield the records that do not store the key ``field``, by id. Each item is one step, and may be empty."""
+        return lacking_records(self.doc, self.key, field)
+
+    def fill(self, field: str, values: Mapping[str, Value]) -> int:
+        """Store each value weakly under the key ``field``, if its record still lacks that. Returns how many did."""
+        if not values:
+            return 0  # also on a node that may only read
+        ids = [*map(check_key, values)]
+        count = 0
+        with self.doc.bulk():
+            for at in range(0, len(ids), READ_TOGETHER):
+                part = {id: values[id] for id in ids[at : at + READ_TOGETHER]}
+                count += fill_field(self.doc, self.key, check_key(field), self._model.shape.at(field), part)
+                self._update_indexes()
+        return count
+
+    def _is_equal(self, one: Value, other: Value) -> bool:
+        return bool(one == other) or is_equal(self._model.shape, one, other)
+
+    def _keep_shown(self, id: str, current: Value, old: Value, new: Value, after: Value) -> None:
+        """Reject a write that the model would not show. That needs a record that is not stored as it is shown."""
+        try:
+            refuse_ignored(self._model, current, old, new, after)
+        except InvalidValue as wrong:
+            wrong.below(id)
+            raise
 
     def _keep_fit(self, id: str, before: Value, after: Value) -> None:
         """Reject a write that is invalid only together with what others wrote, since queries would skip the record."""

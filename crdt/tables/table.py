@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
 from contextlib import AbstractContextManager
+from datetime import datetime
 from types import TracebackType
 from typing import Any, Generic, TypeVar, overload
 
@@ -14,6 +15,7 @@ from crdt.engine.writer import DocumentWriter
 from crdt.tables.change import FieldChange, PlainChange, RecordChange, field_changes, record_change
 from crdt.tables.change import Record as Record
 from crdt.tables.edits import EditOrigin
+from crdt.tables.filling import Filler
 from crdt.tables.flat import READ_TOGETHER, plain_records
 from crdt.tables.index import Index
 from crdt.tables.model import Sources, model_of
@@ -21,7 +23,7 @@ from crdt.tables.query import ALL, total
 from crdt.tables.reading import ABSENT, ids_in
 from crdt.tables.rows import Rows
 from crdt.tables.versions import reverted_versions, saved_versions
-from crdt.tables.writing import RecordWriter, delete_record
+from crdt.tables.writing import delete_record
 
 Other = TypeVar("Other")
 
@@ -206,6 +208,23 @@ class Table(Mapping[str, Record], Generic[Record]):
             checked = {id: self._model.checked_as(id, record) for id, record in records.items()}
             declare(self._doc, {self._key: checked}, {(self._key, id) for id in checked})
 
+    def fill(self, field: str, function: Callable[[Record], Any]) -> int:
+        """Store ``function(record)`` in ``field`` of each record that does not store it yet. Returns how many.
+
+        Use it after you have added a field. The values lose to every concurrent write, so any node may call this at
+        each start without overwriting a correction. Records that arrive later need another call.
+
+        If the field has no default, the function gets an object with the stored fields as attributes. Records that do
+        not fit the model for another reason are left out, as in a query.
+
+        It reads the whole table, and checks all values before it writes the first. A node does nothing else meanwhile.
+        """
+        filler = Filler(self._model, field, function)
+        values: dict[str, Value] = {}
+        for plains in self._rows.lacking(filler.key):
+            values |= filler.values(plains, self._leave_out)
+        return self._rows.fill(filler.key, values)
+
     def __delitem__(self, id: str) -> None:
         self._rows.delete(id)
 
@@ -228,6 +247,20 @@ class Table(Mapping[str, Record], Generic[Record]):
             for id in ids:
                 delete_record(self._doc, self._key, id)
 
+    def expire(self, *, before: str | datetime) -> int:
+        """Delete the records whose ids sort before ``before``, and return how many. Use it to trim a log.
+
+        ``before`` is an id, or a datetime with a time zone. A datetime applies only to ids of the form that ``add``
+        returns, and is compared with the time in them, not with a field.
+
+        Unlike ``del``, it leaves nothing behind, and also removes what earlier deletes have left. So a concurrent edit
+        brings back the fields that it has written. Those stay until the next call, like records that arrive later.
+
+        Its cost follows the number of ids that it removes. With asyncio, a node does nothing else until this returns,
+        so on a server call it often enough to remove a few thousand records each time.
+        """
+        return self._rows.expire(self._rows.earlier_ids(before))
+
     def __repr__(self) -> str:
         return f"Table({self._key!r}, {self._model.name})"
 
@@ -240,6 +273,14 @@ class Table(Mapping[str, Record], Generic[Record]):
         elif index.count_invalid(self._doc):
             index.unfit.report()
         return index
+
+    def _leave_out(self, id: str, error: InvalidValue) -> None:
+        """Log that a record does not fit the model, or raise in a strict table."""
+        if self._is_strict:
+            raise error.detached(self._key, id)
+        unfit = self._rows.index().unfit
+        unfit.note(id, error)
+        unfit.report()
 
     def _record(self, id: str, plain: Value) -> Record:
         try:
@@ -281,7 +322,7 @@ class Edit(AbstractContextManager[Record]):
         new = table._model.checked_as(self._id, self._record, self._sources)
         is_current = self._version is not None and self._version == table._doc.version()
         stored = self._read if is_current else table._rows.existing(self._id)
-        RecordWriter(stored, table._model.shape, EditOrigin(self._read, self._sources)).edit(self._old, new)
+        table._rows.edit(stored, EditOrigin(self._read, self._sources), self._old, new)
 
     def own_writes_at_stake(self) -> list[str]:
         """Return the register fields in which this edit would overwrite a newer write of the same actor.

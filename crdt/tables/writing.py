@@ -9,11 +9,12 @@ An edit works with three versions of a value. The program began with ``old`` and
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any
 
-from crdt.core.errors import InvalidValue
+from crdt.core.errors import ChangeTooLarge, InvalidValue
 from crdt.core.hlc import EXPANDED_STAMP
 from crdt.core.marks import RECORDS, TABLE_MARKS, key_for
 from crdt.core.path import Route, Step, as_wire, below
@@ -46,6 +47,20 @@ def remove_remnants(doc: DocumentWriter, key: str, id: str) -> None:
     delete(doc, (TABLE_MARKS + key, CHANGED, id))
     for section in ("copies", "removed"):
         delete(doc, (*group_of((key, id)), section))
+
+
+def write_together(
+    change: Callable[[], AbstractContextManager[None]], write: Callable[[str], bool], ids: list[str]
+) -> int:
+    """Call ``write`` for each id, in one ``change`` or in as many as their size needs. Returns how many were true."""
+    try:
+        with change():
+            return sum(map(write, ids))
+    except ChangeTooLarge:
+        if len(ids) == 1:
+            raise
+    middle = len(ids) // 2
+    return write_together(change, write, ids[:middle]) + write_together(change, write, ids[middle:])
 
 
 def created_part(doc: DocumentWriter, record: Keys, path: Keys, kind: str | None) -> list[Value]:
@@ -87,7 +102,7 @@ class RecordWriter:
         ]
         key, id = self._stored.path
         with self._doc.together():
-            _expand_plain_value(self._stored)
+            expand_plain_value(self._stored)
             self._edit_map((), self._shape, old, new, self._stored.value)
             self._keep_if_empty({field: new[field] for field in new if field in changed or field in self._stored.value})
             for path, kind in self._marked.items():
@@ -242,16 +257,22 @@ def write_lacking(stored: StoredRecord, shape: Shape, value: dict[str, Value]) -
     if not lacking:
         return
     with doc.together():
-        _expand_plain_value(stored)
+        expand_plain_value(stored)
     # Inside a default, which is one value, there is no place for a field.
     lacking = [(path, field, entry) for path, field, entry in lacking if _is_live_map(doc, path[:-1])]
-    # A field whose shape is not a register gets ``EXPANDED_STAMP``. It then counts as weak, so readers prefer the
-    # object that an edit creates there.
-    for is_register, stamp in ((True, max(doc.hlc.weak(), EXPANDED_STAMP)), (False, EXPANDED_STAMP)):
-        with doc.weakly(stamp):
+    for is_register in (True, False):
+        with doc.weakly(weak_stamp(doc, is_register)):
             for path, field, entry in lacking:
                 if (field.kind == "register") == is_register:
                     assign(doc, as_wire(path), entry)
+
+
+def weak_stamp(doc: DocumentWriter, is_register: bool) -> int:
+    """The timestamp for a field that a record lacks, depending on whether its shape is a register.
+
+    Other fields get ``EXPANDED_STAMP``. They then count as weak, so readers prefer the object that an edit creates.
+    """
+    return max(doc.hlc.weak(), EXPANDED_STAMP) if is_register else EXPANDED_STAMP
 
 
 def _is_live_map(doc: DocumentWriter, path: tuple[Step, ...]) -> bool:
@@ -280,7 +301,7 @@ def _lacking(
                 yield below(place, key), field, entry
 
 
-def _expand_plain_value(stored: StoredRecord) -> None:
+def expand_plain_value(stored: StoredRecord) -> None:
     """Make a map of a record that was written as one value, through a plain map."""
     key, id = stored.path
     if stored.store is not None and type(stored.store) is not MapStore:

@@ -129,6 +129,12 @@ def model_fields(cls: Any) -> dict[str, Any]:
     return dict(getattr(cls, "model_fields", {})) if is_model(cls) else {}
 
 
+def written_key(cls: Any, name: str) -> str:
+    """The key that ``model_dump()`` of a pydantic model writes for the field ``name``."""
+    uses_aliases = getattr(cls, "model_config", {}).get("serialize_by_alias")
+    return (uses_aliases and model_fields(cls)[name].serialization_alias) or name
+
+
 def alias_paths(field: Any) -> list[list[Any]]:
     """The places at which pydantic looks for a field that has an alias."""
     aliases = getattr(field.validation_alias, "choices", [field.validation_alias])

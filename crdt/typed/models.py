@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from crdt.typed.fields import alias_paths, cached, is_model, keys_of, model_fields
+from crdt.typed.fields import alias_paths, cached, is_model, keys_of, model_fields, written_key
 from crdt.typed.forms import Form, forms_of
 from crdt.typed.plain import SCALARS
 
@@ -85,7 +85,7 @@ def _renamed(cls: Any) -> dict[str, str | None]:
     config = getattr(cls, "model_config", {})
     renamed: dict[str, str | None] = {key: None for key, name in keys_of(cls).items() if name is None}
     for name, field in model_fields(cls).items():
-        written = (config.get("serialize_by_alias") and field.serialization_alias) or name
+        written = written_key(cls, name)
         paths = alias_paths(field) if config.get("validate_by_alias", True) else []
         read = [path[0] for path in paths if len(path) == 1]
         if not paths or config.get("populate_by_name") or config.get("validate_by_name"):

@@ -7,9 +7,10 @@ import marshal
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from datetime import datetime
 from functools import partial
 from itertools import chain, count
-from typing import Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import crdt
 from crdt import Event
@@ -29,6 +30,7 @@ from mesh.transport.identity import Origin
 T = TypeVar("T")
 
 TAKEN_IN_ONE_TURN = 1024  # changes, which take about 5 ms
+EXPIRED_IN_ONE_TURN = 1024  # records, which take about 20 ms
 _WITHOUT_REFERENCES = 2  # the version of `marshal` in which equal values have equal bytes
 
 
@@ -60,6 +62,12 @@ class Table(crdt.Table[Record], Generic[Record]):
         A change in which neither version fits the model is delivered only in a ``strict`` table; other tables log it.
         """
         return TableWatch(self._watchable(), self._key, self._model, self._is_strict)
+
+    def _blocking_expire(self, do: Callable[..., Any], /, *, before: str | datetime) -> int:
+        """The blocking form lets the node work between the parts of a long expiry."""
+        ids = do(self._rows.earlier_ids, before)
+        starts = range(0, max(len(ids), 1), EXPIRED_IN_ONE_TURN)
+        return sum([do(self._rows.expire, ids[at : at + EXPIRED_IN_ONE_TURN]) for at in starts])
 
     def _member(self, actor: str) -> str:
         return self._name_of(actor)

@@ -1,0 +1,107 @@
+"""Removes the earliest records of a table together with their tombstones, so that a log does not grow.
+
+It writes ordinary deletes of what this replica has seen, and stores no horizon: one wrong call would then harm the
+table for good. Without a tombstone nothing hides what a concurrent edit brings back, so the next call removes that.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from functools import partial
+
+from crdt.core.blocks import LIVE, position_of
+from crdt.core.errors import InvalidValue
+from crdt.core.hlc import LOGICAL_BITS
+from crdt.core.marks import RECORDS, TABLE_MARKS
+from crdt.core.paged import Paged
+from crdt.core.value import KEY_BYTES_MAX, check_key
+from crdt.defaults.marks import group_of
+from crdt.engine.writer import DocumentWriter
+from crdt.tables.flat import delete_rows, plain_record
+from crdt.tables.reading import ABSENT, CHANGED, maps_of
+from crdt.tables.writing import delete_record, remove_remnants, write_together
+from crdt.types.map import MapStore, delete
+
+EXPIRED_TOGETHER = 256  # records in one change, which takes some milliseconds on each replica
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_STAMP_MAX = (1 << 64) - 1
+_ADDED_ID = re.compile("[0-9a-v]{19}[0g]")  # 12 bytes in base32hex, which leave only one bit for the last letter
+
+
+def timed_id(stamp: int, suffix: bytes) -> str:
+    """Return an id of the form that ``add`` uses. ``suffix`` has four bytes."""
+    return base64.b32hexencode(stamp.to_bytes(8) + suffix).decode().rstrip("=").lower()
+
+
+def check_limit(before: object) -> None:
+    """Raise ``InvalidValue`` unless ``before`` is an id, or a datetime with a time zone."""
+    if isinstance(before, str):
+        check_key(before)
+    elif not isinstance(before, datetime):
+        raise InvalidValue(f"`before` must be an id, or a datetime with a time zone, got {before!r:.80}")
+    elif before.tzinfo is None or before.utcoffset() is None:
+        raise InvalidValue(
+            f"`before` needs a time zone, since nodes may be in different ones, got {before!r:.80}: use "
+            "`datetime.now(UTC)`, or `astimezone()` for a local time"
+        )
+
+
+def earlier_ids(doc: DocumentWriter, key: str, before: str | datetime) -> list[str]:
+    """Return the sorted ids below ``before`` that have a record, a tombstone or remnants. Raises ``InvalidValue``.
+
+    It reads only the blocks that have such ids, and the keys that are in memory.
+    """
+    check_limit(before)
+    end = before if isinstance(before, str) else _first_id_at(before)
+    found: set[str] = set()
+    for store in (*maps_of(doc, key), doc.find((TABLE_MARKS + key, CHANGED), MapStore)):
+        if store is not None:
+            found.update(_keys_below(store, end))
+    return sorted(found if isinstance(before, str) else filter(_ADDED_ID.fullmatch, found))
+
+
+def _first_id_at(moment: datetime) -> str:
+    # Rounding down keeps the records of that millisecond, which may have been added after the moment.
+    time_ms = (moment - _EPOCH) // timedelta(milliseconds=1)
+    return timed_id(min(max(time_ms << LOGICAL_BITS, 0), _STAMP_MAX), bytes(4))
+
+
+def _keys_below(store: MapStore, end: str) -> Iterator[str]:
+    paged = store.paged
+    if paged is None:
+        return (id for id in store.children if id < end)
+    return paged._merged(_stored_below(paged, end), [id for id in paged.changed_keys() if id < end])
+
+
+def _stored_below(paged: Paged, end: str) -> Iterator[str]:
+    """Blocks are sorted by the length of a key first, so the keys below ``end`` are one range for each length."""
+    longest = min(len(paged.blocks[-1].last), KEY_BYTES_MAX) if paged.blocks else -1
+    for length in range(longest + 1):
+        lowest = position_of("\0" * length)
+        header = lowest[: len(lowest) - length]
+        yield from paged.stored_keys(header, header + end.encode(), LIVE)
+
+
+def remove_records(doc: DocumentWriter, key: str, ids: list[str]) -> int:
+    """Remove all that these ids have, in few changes. Returns how many of them had a record."""
+    done = 0
+    while done < len(ids) and (rows := delete_rows(doc, key, ids[done:], leaves_marks=False)):
+        done += rows
+    return done + write_together(doc.together, partial(_remove, doc, key), ids[done:])
+
+
+def _remove(doc: DocumentWriter, key: str, id: str) -> bool:
+    has_record = plain_record(doc, key, id) is not ABSENT
+    if doc.find((*group_of((key, id)), "declared"), MapStore) is None:
+        remove_remnants(doc, key, id)
+        delete(doc, (TABLE_MARKS + key, RECORDS, id))
+    elif has_record:
+        # A default keeps its tombstone. Otherwise a later version that declares another field would bring it back.
+        delete_record(doc, key, id)
+    else:
+        remove_remnants(doc, key, id)
+    return has_record
