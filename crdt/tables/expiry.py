@@ -18,10 +18,10 @@ from crdt.core.hlc import LOGICAL_BITS
 from crdt.core.marks import RECORDS, TABLE_MARKS
 from crdt.core.paged import Paged
 from crdt.core.value import KEY_BYTES_MAX, check_key
-from crdt.defaults.marks import group_of
+from crdt.defaults.marks import group_of, shown_at
 from crdt.engine.writer import DocumentWriter
 from crdt.tables.flat import delete_rows, plain_record
-from crdt.tables.reading import ABSENT, CHANGED, maps_of
+from crdt.tables.reading import ABSENT, CHANGED, PARTS, maps_of
 from crdt.tables.writing import delete_record, remove_remnants, write_together
 from crdt.types.map import MapStore, delete
 
@@ -96,12 +96,13 @@ def remove_records(doc: DocumentWriter, key: str, ids: list[str]) -> int:
 
 def _remove(doc: DocumentWriter, key: str, id: str) -> bool:
     has_record = plain_record(doc, key, id) is not ABSENT
+    marks = TABLE_MARKS + key
     if doc.find((*group_of((key, id)), "declared"), MapStore) is None:
         remove_remnants(doc, key, id)
-        delete(doc, (TABLE_MARKS + key, RECORDS, id))
+        delete(doc, (marks, RECORDS, id))
     elif has_record:
         # A default keeps its tombstone. Otherwise a later version that declares another field would bring it back.
         delete_record(doc, key, id)
-    else:
+    elif any(shown_at(doc, (*above, id)) is not None for above in ((key,), (marks, PARTS), (marks, CHANGED))):
         remove_remnants(doc, key, id)
     return has_record
