@@ -19,6 +19,7 @@ from enum import Enum
 from functools import lru_cache
 from types import NoneType
 from typing import Any, Protocol, TypeAlias
+from uuid import UUID
 
 import msgspec
 
@@ -26,9 +27,10 @@ from crdt.core.errors import InvalidValue
 from crdt.core.value import Value, check_key
 from crdt.tables.query import Query, Range, require_one_kind, zero_of
 from crdt.tables.shape import REGISTER, Shape, ShapeBuilder, fields_by_key, without_none
+from crdt.tables.unstable_defaults import UnstableDefaults
 from crdt.typed.conversion import Mismatch, build
 from crdt.typed.converter import Converter, converter_of
-from crdt.typed.differences import Difference
+from crdt.typed.differences import Difference, is_same_class
 from crdt.typed.fields import TYPES_CACHED, has_fields, keys_of, written_key
 from crdt.typed.forms import Form
 from crdt.typed.hints import type_name
@@ -37,7 +39,8 @@ from crdt.typed.plain import SCALARS, unchecked_plain
 from crdt.typed.round_trip import changes, refuse_losses
 from crdt.types.placeholders import EMPTY
 
-FLAT_CLASSES = frozenset({*SCALARS, Decimal, date, datetime, time, timedelta})
+FLAT_CLASSES = frozenset({*SCALARS, Decimal, date, datetime, time, timedelta, UUID})
+_TYPED_KINDS = frozenset({"leaf", "choice", "union", "list", "tuple", "dict", "structure"})
 
 # Matches one step in the path of a ``Mismatch``: an index, a key in brackets, or a dot and a name.
 _STEP = re.compile(r"\[(\d+)\]|\['?([^\]']*)'?\]|\.([^.\[]+)")
@@ -80,17 +83,20 @@ class Model:
             )
         self.forms = {field.name: field.form for field in root.fields if field.name}
         self.names = {key: field.name for key, field in fields_by_key(root).items() if field.name}  # by stored key
-        # Such a model cannot read the stored form as it is: keys are stored as strings, and another version of the
-        # model may have written further fields.
-        is_particular = any(_has_int_keys(form) or _forbids_unknown(form) for form in converter.forms)
         is_nested = any(part.fields for form in self.forms.values() for part in form.below())
-        self._needs_fitting = shapes.has_items or is_particular
         self._needs_walk = shapes.has_items or is_nested
-        # A flat record goes directly to msgspec. It needs no copy, since scalars are immutable and lists are built
-        # anew. And the second attempt after an error is harmless, since the class has no code of its own.
-        has_only_scalars = all(map(_has_only_scalars, self.forms.values()))
-        is_plain = root.kind == "structure" and not hasattr(self.cls, "__post_init__") and not is_particular
-        self._is_flat = has_only_scalars and is_plain and root.is_native
+        # Some models cannot read the stored form as it is: keys are stored as strings, and another version of the
+        # model may have written further fields.
+        is_strict = any(map(_forbids_unknown, converter.forms))
+        self._needs_fitting = shapes.has_items or any(map(_has_int_keys, converter.forms)) or (is_strict and is_nested)
+        self._forbids_unknown = is_strict
+        # msgspec builds each typed container anew. Other records share parts of the plain value, or their validators
+        # change it.
+        self._needs_copy = not root.is_native or any(form.kind not in _TYPED_KINDS for form in converter.forms)
+        # After an error in a batch, each record is converted again. That must not repeat code of the program.
+        self._reads_batches = not (self._needs_copy or self._needs_fitting or any(map(_has_code, converter.forms)))
+        self._checks_batches = self._reads_batches and all(map(_has_only_scalars, self.forms.values()))
+        self._defaults = UnstableDefaults(converter, self.converted) if converter.has_factories else None
 
     def plain(self, record: Any, sources: Sources) -> Value:
         """The plain form of a record, with all its fields. Adds to ``sources``."""
@@ -101,8 +107,11 @@ class Model:
 
     def checked(self, record: Any, sources: Sources) -> Value:
         """Like ``plain``, after the validators of the model. Raises ``InvalidValue`` unless it can be read back."""
-        if not isinstance(record, self.cls):
-            raise InvalidValue(f"expected a {self.name}, got {type(record).__name__}")
+        cls = type(record)
+        is_redefined = not isinstance(record, self.cls)
+        if is_redefined and not is_same_class(cls, self.cls):
+            origin = f"{cls.__module__}." if cls.__name__ == self.name else ""
+            raise InvalidValue(f"expected a {self.name}, got {origin}{cls.__name__}")
         plain = self.plain(record, sources)
         back = self.converted(plain)
         if _is_equal(back, record):
@@ -116,20 +125,22 @@ class Model:
             found = changes(record, back, self._converter.root.annotation)
             refuse_losses(change for change in found if not (is_stable and _is_normalised(change, plain)))
         except Mismatch as wrong:
+            if is_redefined:
+                wrong.remedy = f"the class {self.name} was defined again, so open the table again with the new one"
             raise _invalid_value(wrong) from None
         # Fields that are unchanged keep their sources.
         return {key: plain[key] if repr(plain.get(key, ...)) == repr(new) else new for key, new in normalised.items()}
 
     def checked_all(self, records: list[Any]) -> list[Value] | None:
         """Like ``checked`` for each, but quicker. None means that the caller must check them one by one."""
-        if not self._is_flat or set(map(type, records)) != {self.cls}:
+        if not self._checks_batches or set(map(type, records)) != {self.cls}:
             return None
         try:
             plains: list[Value] = unchecked_plain(records)
         except Exception:  # noqa: BLE001 - ``checked`` has the better error
             return None
         has_all_fields = set(map(len, plains)) == {len(self.shape.fields)}
-        return plains if has_all_fields and _is_equal(self.records(plains), records) else None
+        return plains if has_all_fields and _is_equal(self._converted_all(plains), records) else None
 
     def checked_as(self, id: str, record: Any, sources: Sources | None = None) -> Value:
         """Like ``checked``, for the record with this id."""
@@ -142,26 +153,33 @@ class Model:
 
     def record(self, plain: Value) -> Any:
         """Build a record from its plain form. Raises ``InvalidValue``."""
-        return self.converted(plain)
+        record = self.converted(plain)
+        if self._defaults is not None:
+            self._defaults.note(plain, record)
+        return record
 
     def converted(self, plain: Value) -> Any:
         """Like ``record``, for a record that the program does not see."""
-        if self._is_flat and type(plain) is dict:
-            try:
-                return msgspec.convert(plain, self.root.annotation)
-            except msgspec.ValidationError:
-                pass  # the general way has the better error
-        plain = _as_value(plain)  # a copy, since the record shares its untyped parts, and the program changes them
-        if self._needs_fitting:
-            plain = _fitted(self._converter.root, self.shape, plain)
+        if self._needs_copy:
+            plain = _as_value(plain)
+        has_unknown = self._forbids_unknown and type(plain) is dict and not plain.keys() <= self.shape.fields.keys()
+        if self._needs_fitting or has_unknown:
+            plain = _fitted(self.root, self.shape, plain)
         try:
             return self._converter.convert(plain)
         except Exception as error:
             raise _invalid_value(error) from error
 
     def records(self, plains: list[Value]) -> list[Any] | None:
-        if self._is_flat and set(map(type, plains)) == {dict}:
-            with suppress(msgspec.ValidationError):
+        records = self._converted_all(plains)
+        if records is not None and self._defaults is not None:
+            for plain, record in zip(plains, records, strict=True):
+                self._defaults.note(plain, record)
+        return records
+
+    def _converted_all(self, plains: list[Value]) -> list[Any] | None:
+        if self._reads_batches and set(map(type, plains)) == {dict}:
+            with suppress(Exception):  # ``record`` has the better error
                 return msgspec.convert(plains, list[self.root.annotation])  # type: ignore[name-defined]
         return None
 
@@ -251,11 +269,20 @@ class Model:
 
 
 def _has_only_scalars(form: Form) -> bool:
-    """Whether it is a scalar, or a list of scalars. Each may be optional."""
+    """Whether it is a scalar, or a list or set of scalars. Each may be optional."""
     form = without_none(form)
-    if form.kind == "list" and form.cls is list:
+    if form.kind == "list" and form.cls is not tuple:
         form = without_none(form.parts[0])
+    if form.kind == "choice":
+        return all(type(choice.value if isinstance(choice, Enum) else choice) in SCALARS for choice in form.choices)
     return form.cls in FLAT_CLASSES
+
+
+def _has_code(form: Form) -> bool:
+    """Whether msgspec calls code of the program when it builds this form, apart from the factories of defaults."""
+    if form.kind == "choice":
+        return form.cls is not None and any("_missing_" in vars(base) for base in form.cls.__mro__ if base is not Enum)
+    return form.kind == "structure" and (hasattr(form.cls, "__post_init__") or hasattr(form.cls, "__attrs_attrs__"))
 
 
 def _built(form: Form, name: str, value: Any) -> Any:

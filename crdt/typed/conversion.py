@@ -61,6 +61,8 @@ def _typed(form: Form, value: Any, memo: _Memo) -> Any:
     if form.kind in ("any", "unknown"):
         return value
     if form.is_native:
+        if form.kind == "model" and form.annotation is form.cls and type(value) is dict:
+            return _build_model(form.cls, value)
         return msgspec.convert(value, form.annotation, dec_hook=_build_custom)
     match form.kind:
         case "union":
@@ -87,6 +89,14 @@ def _typed(form: Form, value: Any, memo: _Memo) -> Any:
     if len(parts) != len(items):
         raise Mismatch(f"Expected `array` of length {len(parts)}, got {len(items)}")
     return form.cls([build(parts[at], item, memo, f"[{at}]") for at, item in enumerate(items)])
+
+
+def _build_model(cls: Any, value: dict[Any, Any]) -> Any:
+    """Do what msgspec would, which takes twice as long to look at the class as pydantic takes to build it."""
+    built = build_custom(cls, value, _build_field)
+    if not isinstance(built, cls):  # a validator has returned something else
+        raise Mismatch(f"Expected `{cls.__name__}`, got `{type(built).__name__}`")
+    return built
 
 
 def _build_custom(cls: Any, value: Any) -> Any:

@@ -58,7 +58,7 @@ def differences(
     new = fields_of(built)
     pairs: list[tuple[str, Any, Any]] = []  # the parts to compare next: step of the path, given part, built part
     if new is not None and old is not None:  # an object became an object
-        if _origin(type(given)) is not _origin(cls):
+        if not is_same_class(type(given), cls):
             yield Difference(path, given, cls, is_changed=True)
             return
         if dropped := tuple(name for name in old if name not in new):
@@ -134,6 +134,13 @@ def _are_same_scalars(given: Any, built: Any) -> bool:
     old = set(map(type, given))
     new = set(map(type, built))
     return SCALARS.issuperset(old | new) and not (str in old and bytes in new)
+
+
+def is_same_class(one: type, other: type) -> bool:
+    """Whether both are one class, or two runs of one definition, as in a notebook. The caller compares their fields."""
+    one = _origin(one)
+    other = _origin(other)
+    return one.__qualname__ == other.__qualname__ and one.__module__ == other.__module__
 
 
 def _origin(cls: type) -> type:

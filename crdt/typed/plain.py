@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import gc
-from datetime import datetime, time, timedelta
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from types import NoneType
 from typing import Any
+from uuid import UUID
 
 import msgspec
 
 from crdt.typed.custom import REGISTERED, CustomType, custom_type, is_registered
-from crdt.typed.fields import fields_of, is_text
+from crdt.typed.fields import cached, fields_of, is_model, is_text
 
 SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
 _PLAIN = SCALARS | {dict, list, tuple}
+_LOSSLESS = SCALARS | {date, timedelta, Decimal, UUID}
+_COLLECTIONS = (list, tuple, set, frozenset)
+_TIMES = (datetime, time)
 _MINUTE = timedelta(minutes=1)
 
 
@@ -56,15 +61,15 @@ def _check_losses(value: Any) -> Any:
                         f"the keys {first!r:.80} and {key!r:.80} would become one key: use keys of one type, "
                         "or a list of pairs"
                     )
-    elif isinstance(value, list | tuple | set | frozenset):
+    elif isinstance(value, _COLLECTIONS):
         parts = value
-    elif isinstance(value, datetime | time):
+    elif isinstance(value, _TIMES):
         _check_zone(value)
     elif not hasattr(value, "model_dump") and (fields := fields_of(value)):
         hides_private = hasattr(value, "__attrs_attrs__")  # as msgspec stores them
         parts = [field for name, field in fields.items() if not (hides_private and name.startswith("_"))]
     for part in parts:
-        if type(part) not in SCALARS:
+        if type(part) not in _LOSSLESS:
             _check_losses(part)
     return value
 
@@ -86,6 +91,8 @@ def _check_zone(value: datetime | time) -> None:
 def _simpler(value: Any) -> Any:
     """Convert an object that msgspec does not know to one that it does."""
     cls = type(value)
+    if _is_dumped(cls) and not is_registered(cls):  # the usual case, for which the questions below are slow
+        return _check_losses(value.model_dump())
     custom = custom_type(cls)
     if custom is not None:
         return _check_losses(_encode_registered(custom, value) if is_registered(cls) else custom.encode(value))
@@ -99,6 +106,11 @@ def _simpler(value: Any) -> Any:
         f"the type `{cls.__name__}` is not supported: return plain values, dataclasses or models, "
         "or add it with `gossamer.register_type`"
     )
+
+
+@cached
+def _is_dumped(cls: type) -> bool:
+    return is_model(cls) and hasattr(cls, "model_dump") and not hasattr(cls, "get_secret_value")
 
 
 def _encode_registered(custom: CustomType, value: Any) -> Any:
