@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain, repeat, takewhile
+from heapq import merge
+from itertools import chain, groupby, repeat, takewhile
 
 from crdt.core.marks import TABLE_MARKS
 from crdt.defaults.marks import shown_at
@@ -11,7 +12,7 @@ from crdt.defaults.reconciliation import declared_paths
 from crdt.engine.writer import DocumentWriter
 from crdt.export.content import Content, content_of
 from crdt.export.records import DELETED, NO_RECORD, UNMARKED, ExportedRecord, Marks, read_record
-from crdt.tables.reading import ids_in, maps_of
+from crdt.tables.reading import ids_in
 from crdt.types.map import MapStore
 
 MAIN = "main"  # the space of an export that names none
@@ -27,7 +28,9 @@ class Capture:
     def __init__(self, doc: DocumentWriter) -> None:
         self._doc = doc
         self.defaults = sorted(declared_paths(doc))
-        self._default_records = {path[:2] for path in self.defaults}
+        self._default_ids: dict[str, set[str]] = {}  # by key
+        for key, *below in self.defaults:
+            self._default_ids.setdefault(key, set()).update(below[:1])
         self.tables = table_keys(doc)
         self.keys = sorted({*doc._root.live_keys(), *self.tables})
         # An export has the marks after all values. Most records have the same ones, so a byte for each id saves
@@ -52,7 +55,7 @@ class Capture:
     def records(self, key: str) -> Iterator[tuple[str, ExportedRecord]]:
         """The entries of a table or a plain map."""
         codes = bytearray()
-        for id in ids_in(self._doc, key):
+        for id in self._ids(key):
             self.done += 1
             record = self._record(key, id)
             codes.append(self._code(record.marks))
@@ -67,7 +70,7 @@ class Capture:
         """Yield the id and the marks of each record that has any."""
         known = list(self._code_of)
         codes = chain(self._codes.get(key, ()), repeat(UNKNOWN))
-        for id, code in zip(ids_in(self._doc, key), codes, strict=False):
+        for id, code in zip(self._ids(key), codes, strict=False):
             marks = self._record(key, id).marks if code == UNKNOWN else known[code]
             if marks != UNMARKED:
                 yield id, marks
@@ -77,12 +80,19 @@ class Capture:
         early = takewhile(lambda id: id[:1] <= "$", ids_in(self._doc, key))
         return any(id.startswith("$") and self._record(key, id).content is not None for id in early)
 
+    def _ids(self, key: str) -> Iterator[str]:
+        """The ids of ``ids_in``, and those of defaults. A deleted default is exported, and has only a tombstone."""
+        defaults = sorted(self._default_ids.get(key, ()))
+        if not defaults:
+            return ids_in(self._doc, key)
+        return (id for id, _ in groupby(merge(ids_in(self._doc, key), defaults)))
+
     def _record(self, key: str, id: str) -> ExportedRecord:
         if key not in self.tables:
             return read_entry(self._doc, key, id)
         record = read_record(self._doc, key, id)
         # A later version may declare another field of a deleted default, which must not bring the record back.
-        if record.is_absent and not (record.marks == DELETED and (key, id) in self._default_records):
+        if record.is_absent and not (record.marks == DELETED and id in self._default_ids.get(key, ())):
             return NO_RECORD
         return record
 
@@ -105,4 +115,5 @@ def read_entry(doc: DocumentWriter, key: str, id: str) -> ExportedRecord:
 
 def estimate_entries(doc: DocumentWriter, key: str) -> int:
     """About how many ids ``ids_in`` yields, and never more. It takes constant time."""
-    return max((len(store.children) for store in maps_of(doc, key) if store is not None), default=0)
+    store = doc.find((key,), MapStore)
+    return 0 if store is None else len(store.children)
