@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from itertools import islice
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,10 +13,9 @@ from crdt.core.errors import InvalidValue
 from crdt.core.value import Value, pack
 from crdt.engine.writer import DocumentWriter
 from crdt.tables.edits import is_equal
-from crdt.tables.flat import READ_TOGETHER, plain_records
 from crdt.tables.ignored_writes import ignored_write
 from crdt.tables.model import Model, stored_form
-from crdt.tables.reading import StoredRecord, ids_in
+from crdt.tables.reading import StoredRecord
 from crdt.tables.shape import Shape
 from crdt.tables.writing import expand_plain_value, weak_stamp, write_together
 from crdt.typed.packing import describe
@@ -109,20 +107,12 @@ def _with_field(record: Any, name: str, value: Any) -> Any:
         raise InvalidValue(describe(error)) from error
 
 
-def lacking_records(doc: DocumentWriter, key: str, field: str) -> Iterator[dict[str, Value]]:
-    """Yield the records that do not store ``field``, by id. Each item is one step of the scan, and may be empty."""
-    ids = ids_in(doc, key)
-    while part := list(islice(ids, READ_TOGETHER)):
-        records = zip(part, plain_records(doc, key, part), strict=True)
-        yield {id: plain for id, plain in records if _lacks(plain, field)}
-
-
 def fill_field(doc: DocumentWriter, key: str, field: str, shape: Shape, values: Mapping[str, Value]) -> int:
     """Store the value for each id whose record still lacks ``field``, which has ``shape``. Returns how many."""
 
     def fill(id: str) -> bool:
         stored = StoredRecord(doc, key, id)
-        if not _lacks(stored.value, field):
+        if not lacks(stored.value, field):
             return False
         try:
             expand_plain_value(stored)
@@ -137,5 +127,6 @@ def fill_field(doc: DocumentWriter, key: str, field: str, shape: Shape, values: 
     return write_together(partial(doc.weakly, weak_stamp(doc, shape.kind == "register")), fill, list(values))
 
 
-def _lacks(plain: Value, field: str) -> bool:
+def lacks(plain: Value, field: str) -> bool:
+    """Whether ``plain`` is a record with fields, and does not store this one."""
     return type(plain) is dict and field not in plain

@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
+from itertools import islice
 from typing import Any
 
 from crdt.core.errors import InvalidValue
@@ -15,12 +16,12 @@ from crdt.engine.writer import DocumentWriter
 from crdt.tables.authors import FieldAuthor, authors_of
 from crdt.tables.edits import EditOrigin, is_equal
 from crdt.tables.expiry import EXPIRED_TOGETHER, earlier_ids, remove_records, timed_id
-from crdt.tables.filling import fill_field, lacking_records
-from crdt.tables.flat import READ_TOGETHER, are_rows, create_rows, delete_rows, plain_record
+from crdt.tables.filling import fill_field, lacks
+from crdt.tables.flat import READ_TOGETHER, are_rows, create_rows, delete_rows, plain_record, plain_records
 from crdt.tables.ignored_writes import refuse_ignored, with_lacking
 from crdt.tables.index import Index, index_of
 from crdt.tables.model import PlainModel
-from crdt.tables.reading import ABSENT, StoredRecord
+from crdt.tables.reading import ABSENT, StoredRecord, ids_in
 from crdt.tables.versions import undone
 from crdt.tables.writing import RecordWriter, delete_record, write_lacking
 from crdt.types.map import MapStore
@@ -188,6 +189,16 @@ class Rows:
             self.existing(id)
             delete_record(self.doc, self.key, id)
 
+    def clear(self) -> None:
+        """Delete all records, and leave their tombstones."""
+        parts = [list(plains) for plains in self._scan()]
+        with self.doc.deleting(), self.doc.bulk():
+            for ids in parts:
+                while ids and (count := delete_rows(self.doc, self.key, ids)):
+                    del ids[:count]
+                for id in ids:
+                    delete_record(self.doc, self.key, id)
+
     def earlier_ids(self, before: str | datetime) -> list[str]:
         """Return the ids that ``Table.expire`` removes, in their order. Raises ``InvalidValue``."""
         return earlier_ids(self.doc, self.key, before)
@@ -206,7 +217,8 @@ class Rows:
 
     def lacking(self, field: str) -> Iterator[dict[str, Value]]:
         """Yield the records that do not store the key ``field``, by id. Each item is one step, and may be empty."""
-        return lacking_records(self.doc, self.key, field)
+        for plains in self._scan():
+            yield {id: plain for id, plain in plains.items() if lacks(plain, field)}
 
     def fill(self, field: str, values: Mapping[str, Value]) -> int:
         """Store each value weakly under the key ``field``, if its record still lacks that. Returns how many did."""
@@ -220,6 +232,13 @@ class Rows:
                 count += fill_field(self.doc, self.key, check_key(field), self._model.shape.at(field), part)
                 self._update_indexes()
         return count
+
+    def _scan(self) -> Iterator[dict[str, Value]]:
+        """Yield all records by id, a few hundred at a time. It needs no index, and includes the invalid ones."""
+        ids = ids_in(self.doc, self.key)
+        while part := list(islice(ids, READ_TOGETHER)):
+            plains = zip(part, plain_records(self.doc, self.key, part), strict=True)
+            yield {id: plain for id, plain in plains if plain is not ABSENT}
 
     def _is_equal(self, one: Value, other: Value) -> bool:
         return bool(one == other) or is_equal(self._model.shape, one, other)

@@ -20,10 +20,9 @@ from crdt.tables.flat import READ_TOGETHER, plain_records
 from crdt.tables.index import Index
 from crdt.tables.model import Sources, model_of
 from crdt.tables.query import ALL, total
-from crdt.tables.reading import ABSENT, ids_in
+from crdt.tables.reading import ABSENT
 from crdt.tables.rows import Rows
 from crdt.tables.versions import reverted_versions, saved_versions
-from crdt.tables.writing import delete_record
 
 Other = TypeVar("Other")
 
@@ -241,11 +240,8 @@ class Table(Mapping[str, Record], Generic[Record]):
         return record
 
     def clear(self) -> None:
-        """Delete all records, also the invalid ones, each as one change."""
-        ids = [id for id in ids_in(self._doc, self._key) if id in self]
-        with self._doc.deleting(), self._doc.bulk():
-            for id in ids:
-                delete_record(self._doc, self._key, id)
+        """Delete all records, also the invalid ones, each atomically."""
+        self._rows.clear()
 
     def expire(self, *, before: str | datetime) -> int:
         """Delete the records whose ids sort before ``before``, and return how many. Use it to trim a log.
