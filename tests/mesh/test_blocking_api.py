@@ -193,6 +193,8 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "ClientTableWatch.__aenter__": lambda it, _: use(it),
     "Table.save": lambda it, _: it.save("a", Card("milk"), base=Card()),
     "ClientTable.save": lambda it, _: it.save("a", Card("milk"), base=Card()),
+    "Table.expire": lambda it, _: it.expire(before="b"),
+    "Table.fill": lambda it, _: it.fill("title", str),
     "Table.pop": lambda it, _: it.pop("a"),
     "Space.restore": lambda it, _: it.restore(it.export()),
     "Space.close": lambda it, _: it.close(),
