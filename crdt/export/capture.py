@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from heapq import merge
-from itertools import chain, groupby, repeat, takewhile
+from itertools import chain, groupby, islice, repeat, takewhile
 
 from crdt.core.marks import TABLE_MARKS
 from crdt.defaults.marks import shown_at
@@ -16,6 +16,7 @@ from crdt.tables.reading import ids_in
 from crdt.types.map import MapStore
 
 MAIN = "main"  # the space of an export that names none
+KEPT_IDS_MAX = 16_384  # of all maps, about 1 MiB; further ones are walked again each time
 UNKNOWN = 255  # in place of a code: the marks have to be read
 
 
@@ -37,6 +38,8 @@ class Capture:
         # reading the table twice.
         self._code_of: dict[Marks, int] = {}
         self._codes: dict[str, bytearray] = {}
+        self._kept_ids: dict[str, list[str] | None] = {}  # by key; None if they are too many
+        self._room = KEPT_IDS_MAX
         self.done = 0  # entries of top-level maps, for reports of progress
         self.total = sum(estimate_entries(doc, key) for key in self.keys)
 
@@ -77,10 +80,20 @@ class Capture:
 
     def has_tag(self, key: str) -> bool:
         """Whether one of the ``contents`` has an id that begins with ``$``."""
-        early = takewhile(lambda id: id[:1] <= "$", ids_in(self._doc, key))
+        early = takewhile(lambda id: id[:1] <= "$", self._ids(key))
         return any(id.startswith("$") and self._record(key, id).content is not None for id in early)
 
     def _ids(self, key: str) -> Iterator[str]:
+        """Like ``_walk``. An export asks several times, so it keeps a few ids, which may lie among many tombstones."""
+        if key not in self._kept_ids:
+            ids = list(islice(self._walk(key), self._room + 1))
+            is_whole = len(ids) <= self._room
+            self._kept_ids[key] = ids if is_whole else None
+            self._room -= len(ids) if is_whole else 0
+        kept = self._kept_ids[key]
+        return self._walk(key) if kept is None else iter(kept)
+
+    def _walk(self, key: str) -> Iterator[str]:
         """The ids of ``ids_in``, and those of defaults. A deleted default is exported, and has only a tombstone."""
         defaults = sorted(self._default_ids.get(key, ()))
         if not defaults:

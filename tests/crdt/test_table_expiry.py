@@ -12,6 +12,7 @@ import pytest
 
 from crdt.core.marks import TABLE_MARKS
 from crdt.engine.paging import Checkpoint
+from crdt.export.records import read_record
 from gossamer import InvalidValue
 from gossamer.crdt import Counter, Document
 from tests import inside
@@ -191,6 +192,31 @@ def test_an_expired_default_stays_deleted_when_a_later_version_adds_a_field():
     assert list(json.loads(old.export())["tables"]["t"]) == ["a", "b"]
     clock = old.clock
     assert (table.expire(before="c"), old.clock) == (0, clock)
+
+
+@pytest.mark.usefixtures("small_blocks")
+@pytest.mark.parametrize("is_paged", [False, True])
+@pytest.mark.parametrize("kept_ids_max", [2, 100])
+def test_an_export_reads_no_tombstone_but_that_of_a_default(is_paged, kept_ids_max, monkeypatch):
+    doc, editor = Document("x"), Document("y")
+    table = doc.table("t", Reading)
+    table.defaults({"default": Reading()})
+    table.update({str(id): Reading(id) for id in range(40)})
+    sync(doc, editor)
+    editor.table("t", Reading)["7"] = Reading(7, 1)
+    table.clear()
+    table["kept"] = Reading()
+    sync(doc, editor)
+    if is_paged:
+        Disk().compact(doc)
+    read = set()
+    monkeypatch.setattr("crdt.export.capture.KEPT_IDS_MAX", kept_ids_max)
+    monkeypatch.setattr("crdt.export.capture.read_record", lambda *place: read.add(place[-1]) or read_record(*place))
+    exported = json.loads(doc.export())
+    assert read == {"7", "default", "kept"}
+    assert exported["values"] == {"t": {"7": {"high": 1}, "kept": {"high": 0, "low": 0}}}
+    states = {id: marks["state"] for id, marks in exported["tables"]["t"].items()}
+    assert states == {"7": "deleted", "default": "deleted", "kept": "created"}
 
 
 def test_records_share_a_change_unless_that_would_exceed_a_frame():
