@@ -31,6 +31,7 @@ _NAMES = {
     "mesh.client": "Client",
     "mesh.control.client.batch": "ClientBatch",
     "mesh.control.client.errors": "MeshUnreachable",
+    "mesh.control.client.sql": "ClientLiveQuery",
     "mesh.control.client.table": "ClientTable",
     "mesh.control.client.table_watch": "ClientTableWatch",
     "mesh.control.socket_extension": "ControlSocket",

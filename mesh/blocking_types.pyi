@@ -35,6 +35,8 @@ from crdt.types.text import Text
 from datetime import datetime
 from datetime import timedelta
 from mesh.agent_types import Agent
+from mesh.client import Row
+from mesh.control.client.sql import T as T_____
 from mesh.control.client.table import ClientTable
 from mesh.control.client.table import Other as Other_
 from mesh.core.handles import T as T_
@@ -65,9 +67,9 @@ from mesh.extensions.tasks.api.handle import OnRead
 from mesh.extensions.tasks.api.handle import Result
 from mesh.extensions.tasks.api.handle import T as T__
 from mesh.extensions.tasks.execution.context import ChildOptions
-from mesh.extensions.tasks.execution.context import T as T______
+from mesh.extensions.tasks.execution.context import T as T_______
 from mesh.extensions.tasks.execution.step_options import P
-from mesh.extensions.tasks.execution.step_options import T as T_____
+from mesh.extensions.tasks.execution.step_options import T as T______
 from mesh.extensions.tasks.journal.entries import Priority
 from mesh.extensions.tasks.journal.head import State
 from mesh.extensions.tasks.journal.status import Status
@@ -113,6 +115,7 @@ __all__ = [
     "BlockingBounded",
     "BlockingClient",
     "BlockingClientBatch",
+    "BlockingClientLiveQuery",
     "BlockingClientTable",
     "BlockingClientTableWatch",
     "BlockingCounter",
@@ -719,6 +722,20 @@ class BlockingClient:
         strict: bool = False,
         space: str = "main",
     ) -> BlockingClientTable[Record_]: ...
+    @overload
+    def sql(
+        self, statement: str, /, *parameters: Any, returns: None = None, space: str = "main"
+    ) -> list[dict[str, Any]]: ...
+    @overload
+    def sql(self, statement: str, /, *parameters: Any, returns: type[Row], space: str = "main") -> list[Row]: ...
+    @overload
+    def live(
+        self, statement: str, /, *parameters: Any, returns: None = None, space: str = "main"
+    ) -> BlockingClientLiveQuery[list[dict[str, Any]]]: ...
+    @overload
+    def live(
+        self, statement: str, /, *parameters: Any, returns: type[Row], space: str = "main"
+    ) -> BlockingClientLiveQuery[list[Row]]: ...
     def batch(self) -> AbstractContextManager[BlockingClientBatch]: ...
     @property
     def blobs(self) -> BlockingBlobs: ...
@@ -1435,6 +1452,13 @@ class BlockingClientTable(Generic[Record_]):
     def delete(self, id: str) -> None: ...
     def save(self, id: str, record: Record_, *, base: Record_) -> RecordChange[Record_]: ...
     def revert(self, change: RecordChange[Record_]) -> RecordChange[Record_]: ...
+    def fill(self, field: str, function: Callable[[Record_], Any]) -> int: ...
+    def expire(self, *, before: str | datetime) -> int: ...
+
+class BlockingClientLiveQuery(Generic[T_____]):
+    def __next__(self) -> T_____: ...
+    def aclose(self) -> None: ...
+    def __iter__(self) -> Self: ...
 
 class BlockingClientBatch:
     def put(self, table: ClientTable[Record_] | BlockingClientTable[Record_], id: str, record: Record_) -> None: ...
@@ -1554,16 +1578,16 @@ class BlockingLostEvent:
 class BlockingTaskContext:
     @overload
     def step(
-        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T_____: ...
+        self, name: str, function: Callable[P, Awaitable[T______]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T______: ...
     @overload
-    def step(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...
+    def step(self, name: str, function: Callable[P, T______], /, *arguments: P.args, **named: P.kwargs) -> T______: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T_____: ...
+        self, name: str, function: Callable[P, Awaitable[T______]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T______: ...
     @overload
-    def once(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...
+    def once(self, name: str, function: Callable[P, T______], /, *arguments: P.args, **named: P.kwargs) -> T______: ...
     @property
     def restored(self) -> Any: ...
     def options(
@@ -1579,23 +1603,23 @@ class BlockingTaskContext:
     @overload
     def submit(
         self,
-        task: Callable[..., Awaitable[T______]],
+        task: Callable[..., Awaitable[T_______]],
         /,
         arguments: Any = None,
         *,
         returns: None = None,
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T______]: ...
+    ) -> BlockingTaskHandle[T_______]: ...
     @overload
     def submit(
         self,
-        task: Callable[..., T______],
+        task: Callable[..., T_______],
         /,
         arguments: Any = None,
         *,
         returns: None = None,
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T______]: ...
+    ) -> BlockingTaskHandle[T_______]: ...
     @overload
     def submit(
         self,
@@ -1603,9 +1627,9 @@ class BlockingTaskContext:
         /,
         arguments: Any = None,
         *,
-        returns: type[T______],
+        returns: type[T_______],
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T______]: ...
+    ) -> BlockingTaskHandle[T_______]: ...
     @overload
     def submit(
         self,
@@ -1628,21 +1652,21 @@ class BlockingTaskContext:
         self,
         question: str,
         data: Any,
-        returns: type[T______],
+        returns: type[T_______],
         timeout: float | timedelta | None = None,
         *,
         name: str | None = None,
-    ) -> T______: ...
+    ) -> T_______: ...
     @overload
     def ask(
         self,
         question: str,
         data: Any = None,
         *,
-        returns: type[T______],
+        returns: type[T_______],
         timeout: float | timedelta | None = None,
         name: str | None = None,
-    ) -> T______: ...
+    ) -> T_______: ...
     @overload
     def ask(
         self,
@@ -1654,7 +1678,7 @@ class BlockingTaskContext:
         name: str | None = None,
     ) -> Any: ...
     @overload
-    def receive(self, name: str, timeout: float | timedelta | None = None, *, returns: type[T______]) -> T______: ...
+    def receive(self, name: str, timeout: float | timedelta | None = None, *, returns: type[T_______]) -> T_______: ...
     @overload
     def receive(self, name: str, timeout: float | timedelta | None = None, returns: Any = None) -> Any: ...
     def progress(self, fraction: float, text: str | None = None) -> None: ...
@@ -1673,13 +1697,13 @@ class BlockingTaskContext:
 class BlockingStepOptions:
     @overload
     def step(
-        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T_____: ...
+        self, name: str, function: Callable[P, Awaitable[T______]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T______: ...
     @overload
-    def step(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...
+    def step(self, name: str, function: Callable[P, T______], /, *arguments: P.args, **named: P.kwargs) -> T______: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T_____: ...
+        self, name: str, function: Callable[P, Awaitable[T______]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T______: ...
     @overload
-    def once(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...
+    def once(self, name: str, function: Callable[P, T______], /, *arguments: P.args, **named: P.kwargs) -> T______: ...

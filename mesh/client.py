@@ -12,9 +12,10 @@ from datetime import timedelta
 from functools import partial
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 
 from crdt.tables.change import Record
+from crdt.tables.sql_results import shaped_rows
 from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed
 from mesh.base.extensions import require
@@ -25,6 +26,7 @@ from mesh.control.client.background import Background
 from mesh.control.client.batch import ClientBatch
 from mesh.control.client.connection import Connection
 from mesh.control.client.failover import TIMEOUT_S, Locate, Memory, Source, locate_by_address
+from mesh.control.client.sql import ClientLiveQuery, Statement
 from mesh.control.client.table import ClientTable, TableMemory
 from mesh.core.blocking import Blocking
 from mesh.core.membership import Member
@@ -41,6 +43,8 @@ if TYPE_CHECKING:
     from mesh.extensions.consensus.recipes.lease import Service
     from mesh.extensions.registries.registry import Registry
     from mesh.extensions.tasks.client import RemoteTasks
+
+Row = TypeVar("Row")
 
 
 class Client(Work):
@@ -201,6 +205,41 @@ class Client(Work):
         The member keeps the records and the ``index``, and does not need the class. This call does no I/O.
         """
         return ClientTable(self._connection, self._tables, space, key, model, index, strict)
+
+    @overload
+    async def sql(
+        self, statement: str, /, *parameters: Any, returns: None = None, space: str = "main"
+    ) -> list[dict[str, Any]]: ...
+    @overload
+    async def sql(self, statement: str, /, *parameters: Any, returns: type[Row], space: str = "main") -> list[Row]: ...
+    async def sql(self, statement: str, /, *parameters: Any, returns: Any = None, space: str = "main") -> list[Any]:
+        """Run a SELECT over the tables of ``space``, and return its rows. See ``Space.sql``.
+
+        The member runs it, and sees this client's earlier writes. Each table has the model of this client's latest
+        ``table()``, or else the one that the member was last given. The member cannot run a model's validators, so the
+        statement sees stored values, and the client logs a warning if they may differ from the model's.
+
+        It is repeated at another member if its own fails. A cancel or a lost connection interrupts it.
+        """
+        answer = await Statement(self._connection(), self._tables, space, statement, parameters).answer()
+        return shaped_rows(answer.columns, answer.rows, returns)
+
+    @overload
+    def live(
+        self, statement: str, /, *parameters: Any, returns: None = None, space: str = "main"
+    ) -> ClientLiveQuery[list[dict[str, Any]]]: ...
+    @overload
+    def live(
+        self, statement: str, /, *parameters: Any, returns: type[Row], space: str = "main"
+    ) -> ClientLiveQuery[list[Row]]: ...
+    def live(
+        self, statement: str, /, *parameters: Any, returns: Any = None, space: str = "main"
+    ) -> ClientLiveQuery[list[Any]]:
+        """Return an async iterator of the rows that ``sql`` gives: now, and again whenever they differ.
+
+        A slow reader skips intermediate results. It continues at another member if its own fails.
+        """
+        return ClientLiveQuery(Statement(self._connection(), self._tables, space, statement, parameters), returns)
 
     @asynccontextmanager
     async def batch(self) -> AsyncIterator[ClientBatch]:

@@ -21,7 +21,11 @@ OUTLINES_CACHED = 256
 
 
 class OutlinedModel:
-    """The ``PlainModel`` of an outline. Its records have only the scalar fields, which are the ``columns``."""
+    """The ``PlainModel`` of an outline. Its records have only the scalar fields, which are the ``columns``.
+
+    A field that is not stored has its declared default. But the code of a model may compute it from other fields, as
+    after a rename. So ``absences`` has, for each such column, an attribute that is true in a record that lacks it.
+    """
 
     def __init__(self, outline: Outline) -> None:
         self.outline = outline
@@ -29,17 +33,32 @@ class OutlinedModel:
         self.columns = {field.name: field for field in outline.type.fields if field.type.is_scalar}
         self._type = outline.type
         self._defaults = {field.key: field.default[0] for field in outline.type.fields if field.default}
+        optional = [name for name, field in self.columns.items() if field.default and not outline.is_complete]
+        self.absences = {name: f"{name} is absent" for name in optional}
 
     def record(self, plain: Value) -> Any:
         """Return the scalar fields as attributes. Raises ``InvalidValue`` if ``plain`` does not fit."""
         fields = _read(self._type, self.normalised(plain) if self.shape.is_nested else plain)
         try:
-            return SimpleNamespace(**{name: fields[field.key] for name, field in self.columns.items()})
+            values = {name: fields[field.key] for name, field in self.columns.items()}
         except KeyError as lacking:
             raise InvalidValue(f"only the model knows the default of {lacking}") from None
+        for name, absence in self.absences.items():
+            values[absence] = self.columns[name].key not in plain
+        return SimpleNamespace(**values)
 
     def records(self, plains: list[Value]) -> list[Any] | None:
-        return None
+        if self.shape.is_nested or not self.columns or set(map(type, plains)) != {dict}:
+            return None
+        try:
+            fields = {field.name: _read_column(field, plains) for field in self._type.fields}
+        except (KeyError, msgspec.ValidationError, ValueError, TypeError, ArithmeticError, InvalidValue):
+            return None
+        columns = {name: fields[name] for name in self.columns}
+        for name, absence in self.absences.items():
+            key = self.columns[name].key
+            columns[absence] = [key not in plain for plain in plains]
+        return [SimpleNamespace(**dict(zip(columns, row))) for row in zip(*columns.values())]  # noqa: B905
 
     def normalised(self, plain: Value) -> Value:
         return self._defaults | known_fields(self.shape, plain) if type(plain) is dict else plain
@@ -91,6 +110,17 @@ def _read(outline: TypeOutline, plain: Value) -> Any:
     if not is_within:
         raise InvalidValue(f"it is outside of {outline.limits}")
     return value
+
+
+def _read_column(field: FieldOutline, plains: list[Value]) -> list[Any]:
+    """Like ``_read`` for one field of each record, but with the errors of msgspec, and ``KeyError``."""
+    key = field.key
+    values = [plain.get(key, *field.default) for plain in plains] if field.default else [it[key] for it in plains]
+    cls = field.type.cls
+    if cls is None or field.type.limits:
+        return [_read(field.type, value) for value in values]
+    converted: list[Any] = msgspec.convert(values, list[cls | None if field.type.is_optional else cls])  # type: ignore[misc, valid-type]
+    return converted
 
 
 def _convert(outline: TypeOutline, plain: Value) -> Any:

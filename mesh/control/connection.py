@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Self
 
@@ -34,7 +34,7 @@ class Client:
         self.data: Path | None = data
         self._data = data
         self._timeout = timeout
-        self._streams = ExitStack()
+        self._streams: list[SocketSession] = []
         # A node that is too busy to accept is running all the same.
         with closing(SocketSession(data, timeout)) as probe, suppress(Unanswered):
             probe.connect()
@@ -46,7 +46,8 @@ class Client:
 
     def stream(self, do: str, /, **fields: Any) -> Iterator[Any]:
         """Request a stream at once. Its items have no time limit."""
-        session = self._streams.enter_context(closing(SocketSession(self._data, self._timeout)))
+        session = SocketSession(self._data, self._timeout)
+        self._streams = [*(other for other in self._streams if other.is_open), session]
         channel = _request(session, do, fields)
         session.socket.settimeout(None)
         return _items(channel)
@@ -81,7 +82,8 @@ class Client:
 
     def close(self) -> None:
         """End its streams."""
-        self._streams.close()
+        for session in self._streams:
+            session.close()
 
     def __enter__(self) -> Self:
         return self
@@ -113,6 +115,7 @@ def _items(channel: Channel) -> Iterator[Any]:
             yield item
     except ConnectionLost:
         raise ControlError("the node was stopped", "start it again: gossamer up") from None
+    channel.session.close()  # a command may request one stream after another, for days
 
 
 def _run(work: Awaitable[Any]) -> Any:

@@ -20,6 +20,7 @@ CORE = (
     "mesh.control.mesh_requests",
     "mesh.control.state_requests",
     "mesh.control.table_requests",
+    "mesh.control.sql_requests",
     "mesh.control.export_requests",
     "mesh.control.table_file_requests",
     "mesh.control.message_requests",

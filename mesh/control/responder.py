@@ -46,7 +46,11 @@ class Responder:
             request = requests.decode(raw, Extension.control_of(node))
             self.running[task] = (channel, request)
             async with authorized(self._context, request, self._caller(request, raw, client)) as check:
-                answer = await _answer(node, request, channel, check)
+                try:
+                    answer = await _answer(node, request, channel, check)
+                except EXPECTED:
+                    check()  # the text of an error may have data too
+                    raise
                 check()
                 channel.end(Kind.END, answer)
         except (*EXPECTED, NotSo, Lost) as error:

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
+from dataclasses import replace
+from datetime import datetime
 from typing import Annotated, Any, Literal, TypeAlias
 
 import msgspec
@@ -15,8 +17,9 @@ from msgspec import Meta
 
 from crdt import Document, InvalidValue
 from crdt.core.marks import is_reserved
-from crdt.core.value import Value
+from crdt.core.value import Value, check_key
 from crdt.tables.change import PlainChange
+from crdt.tables.flat import READ_TOGETHER, plain_records
 from crdt.tables.model import stored_form
 from crdt.tables.outlined_model import OutlinedModel, outlined_model
 from crdt.tables.query import Query, Range, total, zero_of
@@ -27,6 +30,7 @@ from mesh.control.state_requests import Key
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name
 from mesh.core.node import CoreNode
 from mesh.state.space import Space
+from mesh.state.table import EXPIRED_IN_ONE_TURN
 from mesh.transport.identity import Origin
 from mesh.trust.policy import Need, space_need
 
@@ -35,6 +39,15 @@ Count: TypeAlias = Annotated[int, Meta(ge=0)]
 
 CATCH_UP_S = 5.0  # how long a member waits for a write that the client has made at another one; as for `confirm`
 CATCH_UP_POLL_S = 0.02
+
+
+class GivenTable(msgspec.Struct, frozen=True):
+    """A table that a statement may read, with the outline of its caller's model."""
+
+    key: Key
+    outline: bytes
+    index: tuple[str, ...] = ()
+    is_strict: bool = False
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -48,23 +61,31 @@ class Target(msgspec.Struct, frozen=True):
 
     @property
     def model(self) -> OutlinedModel:
+        """Raises ``InvalidValue``."""
+        if is_reserved(self.key):
+            raise InvalidValue(f"the key {self.key!r} is reserved for gossamer: give the table another name")
         return outlined_model(self.outline)
+
+    @property
+    def indexed(self) -> tuple[str, ...]:
+        return tuple(name for name in self.index if name in self.model.columns)
 
     def rows(self, doc: Document) -> Rows:
         """Raises ``InvalidValue``, and ``TypeClash`` if the key has no table."""
-        if is_reserved(self.key):
-            raise InvalidValue(f"the key {self.key!r} is reserved for gossamer: give the table another name")
-        model = self.model
-        return Rows(doc, self.key, model, [name for name in self.index if name in model.columns])
+        return Rows(doc, self.key, self.model, self.indexed)
 
-    @asynccontextmanager
-    async def opened(self, node: CoreNode) -> AsyncIterator[Space]:
-        """The space, once this member has fetched it, and has the client's own writes. Raises ``SpaceNotReady``."""
-        async with node._borrow(self.space) as space:
-            await space._ready_once()
-            if self.after is not None:
-                await _catch_up(node, space, *self.after)
-            yield space
+    def opened(self, node: CoreNode) -> AbstractAsyncContextManager[Space]:
+        return opened(node, self.space, self.after)
+
+
+@asynccontextmanager
+async def opened(node: CoreNode, name: str, after: tuple[str, int] | None) -> AsyncIterator[Space]:
+    """The space, once this member has fetched it, and has the client's own writes. Raises ``SpaceNotReady``."""
+    async with node._borrow(name) as space:
+        await space._ready_once()
+        if after is not None:
+            await _catch_up(node, space, *after)
+        yield space
 
 
 async def _catch_up(node: CoreNode, space: Space, actor: str, seq: int) -> None:
@@ -114,6 +135,15 @@ class GetRecord(TableRead, frozen=True, tag="table-get"):
         return _optional(rows.get(self.id))
 
 
+class GetRecords(TableRead, frozen=True, tag="table-get-many"):
+    """Those of these records that exist, by id."""
+
+    ids: list[Key]
+
+    def read(self, rows: Rows, space: Space | None) -> Any:
+        return _records(rows, [*map(check_key, self.ids)])
+
+
 class GetAuthors(TableRead, frozen=True, tag="table-changed"):
     """The name of a member and a time in milliseconds, by the key of a field. None if there is no such record."""
 
@@ -128,6 +158,7 @@ class GetAuthors(TableRead, frozen=True, tag="table-changed"):
 class Select(TableRead, frozen=True, tag="table-select"):
     """Answered with the ``result`` for the records that fit the outline, and with all others as ``doubtful``.
 
+    A record is also doubtful if it lacks a field of the query, and the model has code that may compute that.
     The result is the records by id, their number, or the sum of ``field``.
     """
 
@@ -145,16 +176,24 @@ class Select(TableRead, frozen=True, tag="table-select"):
     def read(self, rows: Rows, space: Space | None) -> Any:
         query = self._query()
         index = rows.index()
+        lacking = {id: None for absence in self._absences() for id in index.select(rows.doc, Query({absence: True}))}
         result: Any
         match self.result:
             case "records":
-                result = {id: rows.get(id) for id in index.select(rows.doc, query)}
+                wider = replace(query, limit=None if self.limit is None else self.limit + len(lacking))
+                ids = [id for id in index.select(rows.doc, wider) if id not in lacking]
+                result = _records(rows, ids[: self.limit])
             case "count":
                 result = index.count(rows.doc, query)
             case "sum":
                 zero = zero_of(self.field, self.table.model.column(self.field).type.cls)
                 result = stored_form(total(self.field, index.values(rows.doc, query, self.field), zero))
-        return {"result": result, "doubtful": {id: rows.get(id) for id in index.invalid(rows.doc)}}
+        return {"result": result, "doubtful": _records(rows, [*index.invalid(rows.doc), *lacking])}
+
+    def _absences(self) -> list[str]:
+        """See ``OutlinedModel``. A client whose model has any asks only for records, and counts or adds them itself."""
+        absences = self.table.model.absences
+        return [absences[name] for name in absences if name in (*self.equal, *self.ranges, self.order)]
 
     def _query(self) -> Query:
         model = self.table.model
@@ -177,6 +216,32 @@ class WatchTable(TableRead, ControlStream, frozen=True, tag="table-watch"):
                 yield None
                 async for change in changes:
                     yield change
+
+
+class FindLacking(TableRead, ControlStream, frozen=True, tag="table-lacking"):
+    """A stream of the records that do not store the key ``field``: some at a time, by id."""
+
+    is_new = True
+
+    field: Key
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        if self.table.after is None and not node._has_space(self.table.space):
+            return
+        async with self.table.opened(node) as space:
+            for plains in self.table.rows(space._doc).lacking(self.field):
+                if plains:
+                    yield plains
+                await asyncio.sleep(0)
+
+
+def _records(rows: Rows, ids: list[str]) -> dict[str, Value]:
+    records: dict[str, Value] = {}
+    for at in range(0, len(ids), READ_TOGETHER):
+        part = ids[at : at + READ_TOGETHER]
+        plains = plain_records(rows.doc, rows.key, part)
+        records.update((id, plain) for id, plain in zip(part, plains, strict=True) if plain is not ABSENT)
+    return records
 
 
 def _change_value(change: PlainChange) -> list[Any]:
@@ -209,14 +274,19 @@ class TableWrite(ControlRequest, frozen=True, kw_only=True):
         """Make the change, and return the result. Raises ``KeyError`` if the record does not exist."""
         raise NotImplementedError
 
+    async def write_in_turns(self, rows: Rows, space: Space) -> Any:
+        """Like ``write``, for a request that lets the event loop run in between."""
+        return self.write(rows, space)
+
     async def answer(self, node: CoreNode) -> Any:
         node._protect(self.table.space)
         async with self.table.opened(node) as space:
-            doc = space._doc
             try:
-                result = self.write(self.table.rows(doc), space)
+                result = await self.write_in_turns(self.table.rows(space._doc), space)
             except KeyError:
                 return None
+            space._remember_model(self.table.key, self.table.model, self.table.indexed)
+            doc = space._doc
             after = [doc.actor, doc._count(doc.actor)]
             await space.flush()
         return {"result": result, "after": after}
@@ -269,6 +339,35 @@ class RevertChange(TableWrite, frozen=True, tag="table-revert"):
 
     def write(self, rows: Rows, space: Space) -> Any:
         return _own_change(space, self.id, *rows.revert(self.id, self.before, self.after))
+
+
+class ExpireRecords(TableWrite, frozen=True, tag="table-expire"):
+    """Remove the records before an id, or with ``is_time`` before a time in ISO 8601. The result is their number."""
+
+    is_new = True
+
+    before: Key
+    is_time: bool = False
+
+    async def write_in_turns(self, rows: Rows, space: Space) -> int:
+        ids = rows.earlier_ids(datetime.fromisoformat(self.before) if self.is_time else self.before)
+        count = 0
+        for at in range(0, len(ids), EXPIRED_IN_ONE_TURN):
+            count += rows.expire(ids[at : at + EXPIRED_IN_ONE_TURN])
+            await space.flush()
+        return count
+
+
+class FillField(TableWrite, frozen=True, tag="table-fill"):
+    """Store these values by id under the key ``field``, where that is still missing. The result is their number."""
+
+    is_new = True
+
+    field: Key
+    values: dict[str, Any]
+
+    def write(self, rows: Rows, space: Space) -> int:
+        return rows.fill(self.field, self.values)
 
 
 class _BatchWrite(msgspec.Struct, frozen=True, array_like=True):
@@ -326,6 +425,8 @@ class WriteBatch(TableWrite, frozen=True, tag="table-batch"):
                     done += 1
         except KeyError:
             return done
+        for other in self.others:
+            space._remember_model(other.key, other.model, other.indexed)
         return None
 
 

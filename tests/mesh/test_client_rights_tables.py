@@ -23,6 +23,11 @@ class Note:
     pages: int = 1
 
 
+@dataclass
+class RatedNote(Note):
+    stars: int = 0
+
+
 Use = Callable[[ClientTable[Note]], Awaitable[Any]]
 
 TEA, COFFEE = Note("Tea", 2), Note("Coffee", 3)
@@ -54,6 +59,7 @@ WRITES: dict[str, Use] = {  # in an order in which each one changes the table
     "save": lambda notes: notes.save("tea", COFFEE, base=TEA),
     "revert": lambda notes: notes.revert(RecordChange(id="tea", old=TEA, new=COFFEE, member="hall", local=True)),
     "delete": lambda notes: notes.delete("tea"),
+    "expire": lambda notes: notes.expire(before="z"),
 }
 
 
@@ -146,7 +152,7 @@ def office() -> Iterator[Office]:
 
 
 def test_these_tests_use_each_method_of_a_table() -> None:
-    assert {name for name in vars(ClientTable) if not name.startswith("_")} == {*READS, *WRITES}
+    assert {name for name in vars(ClientTable) if not name.startswith("_")} == {*READS, *WRITES, "fill"}
 
 
 def test_a_reader_reads_queries_and_watches(office: Office) -> None:
@@ -187,6 +193,48 @@ def test_the_member_is_the_author_so_writes_outlast_the_revocation_of_their_clie
     with pytest.raises(MeshError, match="revoked"):
         office.use(guest, "main", WRITES["delete"])
     assert office.stored("main") == office.stored("main", office.kitchen) == {"tea": COFFEE}
+
+
+def test_a_fill_needs_the_right_to_read_and_to_write(office: Office) -> None:
+    guest = office.client("reader")
+
+    def fill(space: str) -> int:
+        notes = guest.node.table("notes", RatedNote, space=space)
+        return office.world.run_in(guest, notes.fill("stars", lambda note: note.pages))
+
+    for space, grant in (("main", "--space main"), ("hr/staff", "--namespace hr --read-only")):
+        with pytest.raises(AccessDenied, match=grant):
+            fill(space)
+    office.grant("guest", "space", "main")
+    assert fill("main") == 1
+
+
+def test_sql_needs_the_right_to_read_its_space_and_a_live_query_ends_with_that(office: Office) -> None:
+    guest = office.client("reader")
+    statement = "SELECT count(*) AS n FROM notes"
+    seen: list[int] = []
+
+    async def follow(statement: str) -> MeshError | None:
+        try:
+            async for rows in guest.node.live(statement, space="hr/staff"):
+                seen.append(rows[0]["n"])
+        except MeshError as error:
+            return error
+        return None
+
+    assert office.world.run_in(guest, guest.node.sql(statement)) == [{"n": 1}]
+    for space in ("hr/staff", "hr/unknown"):
+        with pytest.raises(AccessDenied, match="--namespace hr --read-only"):
+            office.world.run_in(guest, guest.node.sql(statement, space=space))
+    assert isinstance(office.world.run_in(guest, follow(statement)), AccessDenied)
+    office.grant("guest", "namespace", "hr", read_only=True)
+    failing_later = "SELECT json_extract('{}', title) AS n FROM notes WHERE _id = 'after' UNION SELECT 0"
+    following = [office.world.start_in(guest, follow(each)) for each in (statement, failing_later)]
+    office.put("hr/staff", "before", COFFEE)
+    withdraw(office.world, office.hall, "guest")
+    office.put("hr/staff", "after", COFFEE)
+    assert max(seen) == 2
+    assert all("private namespace 'hr'" in str(each.result()) for each in following)
 
 
 def test_a_batch_needs_the_right_to_write_its_space(office: Office) -> None:

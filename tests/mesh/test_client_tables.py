@@ -5,7 +5,8 @@ import dataclasses
 import gc
 import logging
 from copy import deepcopy
-from datetime import datetime
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
 from pathlib import PurePosixPath
 from random import Random
 from typing import Annotated, Literal
@@ -15,6 +16,7 @@ import pytest
 
 from crdt.tables.model import model_of
 from crdt.tables.outline import outline_of
+from crdt.tables.outlined_model import outlined_model
 from gossamer import AnswerLost, Client, Counter, InvalidValue, Node, SpaceNotReady, TypeClash
 from gossamer.crdt import Document
 from gossamer.sim import World
@@ -77,10 +79,21 @@ def sale_with_a_factory():
     return LateSale
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+def sale_with_a_computed_default():
+    @dataclasses.dataclass
+    class MigratedSale(Sale):
+        paid: Literal["cash", "card"] | None = None
+
+        def __post_init__(self):
+            self.paid = self.paid or ("card" if self.units else "cash")
+
+    return MigratedSale
+
+
+@pytest.mark.parametrize("seed", [*SEEDS, 204])
 def test_queries_equal_those_in_plain_python_also_beside_records_that_do_not_fit(seed):
     rng = Random(seed)
-    model = [lambda: Sale, checked_sale, pydantic_sale, sale_with_a_factory][seed % 4]()
+    model = [lambda: Sale, checked_sale, pydantic_sale, sale_with_a_factory, sale_with_a_computed_default][seed % 5]()
     with World(seed=seed) as world:
         shop = Shop(world)
         node = shop.members[0].node
@@ -146,6 +159,132 @@ def test_writes_equal_those_of_a_table_that_has_the_model(seed):
             assert shop.members[0].node.table("t", models[1]) == twin.table("t", models[1])
             if rng.random() < 0.6:
                 shown[model, id] = twin.table("t", model).get(id)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_an_outline_reads_many_records_as_it_reads_each(seed):
+    rng = Random(seed)
+    fields = [
+        ("at", datetime | None),
+        ("price", Decimal),
+        ("size", Literal["s", "m"]),
+        ("units", Annotated[int, msgspec.Meta(ge=0)]),
+        ("weight", float, 1.5),
+    ]
+    has_code = {"__post_init__": lambda self: None} if seed % 2 else {}
+    model = outlined_model(outline_of(model_of(msgspec.defstruct("Row", fields, namespace=has_code))).encode())
+    fitting = {"at": "2027-01-04T10:00:00Z", "price": "2.50", "size": "s", "units": 1, "weight": 2.0}
+    outcomes = set()
+    for _ in range(300):
+        plain = fitting | {rng.choice([*fitting, "other"]): rng.choice([None, True, -1, 2, 0.5, "m", "1", b"1", [1]])}
+        plain.pop(rng.choice([*fitting, *"abcdef"]), None)
+        try:
+            expected = [model.record(fitting), model.record(plain)]
+        except InvalidValue:
+            expected = None
+        assert repr(model.records([fitting, plain])) == repr(expected), plain
+        outcomes.add(expected is None)
+    assert outcomes == {True, False}
+
+
+def test_a_query_fetches_only_the_records_that_lack_one_of_its_fields(world):
+    @dataclasses.dataclass
+    class Noted(Product):
+        note: str = ""
+
+        def __post_init__(self):
+            fetched.append(self)
+            self.note = self.note or self.title
+
+    fetched = []
+    shop = Shop(world)
+    shop.run(shop.products.update({str(number): Product(f"p{number}", number) for number in range(20)}))
+    noted = shop.host.node.table("products", Noted, index="note")
+
+    def select(*where, **options):
+        fetched.clear()
+        return [*shop.run(noted.select(*where, **options))], len(fetched)
+
+    assert select({"stock": 7}) == (["7"], 1)
+    assert select({"note": "p7"}) == (["7"], 20)
+    assert select(order="-note", limit=2) == (["9", "8"], 20)
+    assert shop.run(noted.fill("note", lambda product: product.note)) == 20
+    assert select({"note": "p7"}) == (["7"], 1)
+    assert select(order="-note", limit=2) == (["9", "8"], 2)
+
+
+def test_a_write_that_the_model_would_not_show_is_refused(world):
+    pydantic = pytest.importorskip("pydantic")
+
+    class Weighed(pydantic.BaseModel):
+        grams: int
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def upgrade(cls, stored):
+            return {"grams": round(stored["kg"] * 1000)} if "kg" in stored else stored
+
+    shop = Shop(world)
+    client = shop.host.node
+    old = dataclasses.make_dataclass("Old", [("kg", float)])
+    shop.run(client.table("parcels", old).update({"x": old(2.0), "y": old(2.0)}))
+    parcels = client.table("parcels", Weighed)
+    shown, new = Weighed(grams=2000), Weighed(grams=2350)
+
+    async def in_batch():
+        async with client.batch() as batch:
+            batch.put(parcels, "x", new)
+
+    for write in (
+        parcels.save("x", new, base=shown),
+        parcels.put("x", new),
+        parcels.update({"x": new, "z": new}),
+        in_batch(),
+    ):
+        with pytest.raises(InvalidValue, match="would not show"):
+            shop.run(write)
+        assert shop.run(parcels.select()) == {"x": shown, "y": shown}
+    shop.run(parcels.update({"x": shown, "z": new}))
+    assert shop.run(parcels.select()) == {"x": shown, "y": shown, "z": new}
+
+
+def test_a_fill_stores_what_is_missing_and_loses_to_a_concurrent_correction(world, monkeypatch):
+    @dataclasses.dataclass
+    class Labelled(Product):
+        label: str = ""
+
+    monkeypatch.setattr("mesh.control.client.table.READ_TOGETHER", 2)
+    shop = Shop(world, 2)
+    first, second = shop.members
+    labelled = shop.host.node.table("products", Labelled)
+    shop.run(shop.products.update({id: Product(id) for id in "abcde"}))
+    shop.run(labelled.put("f", Labelled("f", label="own")))
+    first.node.map("products").map("e")["size"] = "huge"
+    world.run_for(2.0)
+    with pytest.raises(InvalidValue, match=r"d\.label"):
+        shop.run(labelled.fill("label", lambda product: 7 if product.title == "d" else "early"))
+    with world.partition([first], [second]):
+        second.node.table("products", Labelled)["a"] = Labelled("a", label="corrected")
+        world.run_for(1.0)
+        assert [shop.run(labelled.fill("label", lambda product: product.title.upper())) for _ in range(2)] == [4, 0]
+    world.run_for(20.0)
+    assert [product.label for product in shop.run(labelled.select()).values()] == ["corrected", "B", "C", "D", "own"]
+
+
+def test_an_expiry_takes_an_id_or_a_time(world, monkeypatch):
+    monkeypatch.setattr("mesh.control.table_requests.EXPIRED_IN_ONE_TURN", 2)
+    shop = Shop(world)
+    products = shop.products
+    ids = []
+    for _ in range(7):
+        ids.append(shop.run(products.add(Product("tea"))))
+        world.run_for(1.0)
+    moment = shop.run(products.changed(ids[5]))["title"].time - timedelta(seconds=0.5)
+    assert shop.run(products.expire(before=ids[2])) == 2
+    assert shop.run(products.expire(before=moment.astimezone(timezone(timedelta(hours=-7))))) == 3
+    with pytest.raises(InvalidValue, match="time zone"):
+        shop.run(products.expire(before=moment.replace(tzinfo=None)))
+    assert [*shop.run(products.select())] == ids[5:]
 
 
 def test_only_a_model_without_code_of_its_own_is_left_to_the_member():

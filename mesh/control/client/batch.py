@@ -16,6 +16,7 @@ from crdt.tables.versions import saved_versions
 from mesh.control import table_requests as requests
 from mesh.control.client.table import ClientTable, TableMemory
 from mesh.core.blocking import live_object
+from mesh.core.control_request import NoSuchRequest
 from mesh.transport.errors import Misuse
 
 WRITES_MAX = 10_000  # the member does nothing else meanwhile, and finds a change too large only at its end
@@ -92,7 +93,8 @@ class ClientBatch:
     async def _commit(self) -> None:
         if not self._writes:
             return
-        await self._rehearse()
+        with suppress(NoSuchRequest):  # that member lacks batches too, so the client takes another or names it
+            await self._rehearse()
         first, *others = self._tables
         request = partial(requests.WriteBatch, others=[table._target() for table in others], writes=self._writes)
         failed = await first._write("batch", request)
@@ -103,22 +105,21 @@ class ClientBatch:
             raise missing
 
     async def _rehearse(self) -> None:
-        """Raise ``InvalidValue`` if a ``save`` would break a validator, which the member cannot run.
+        """Raise ``InvalidValue`` if a write would fail with a model's own code, which the member cannot run.
 
-        It may build on an earlier write of the batch, so all writes to its record are made on a copy.
+        One write may build on another, so all writes to such a table are made on a copy of their records.
         """
-        places = {
-            (self._tables[write.table]._key, write.id): self._tables[write.table]
-            for write in self._writes
-            if isinstance(write, requests.BatchSave) and not self._tables[write.table]._is_complete
-        }
-        if not places:
+        with_code = {table._key: table for table in self._tables if not table._is_complete}
+        writes = [(self._tables[it.table], it) for it in self._writes if self._tables[it.table]._key in with_code]
+        if not writes:
             return
         copy = Document("rehearsal", keep_history=False)
-        for (_, id), table in places.items():
-            await table._copy_record(id, copy)
+        for key, table in with_code.items():
+            ids = {write.id for used, write in writes if used._key == key}
+            table._copy_of(await table._stored(sorted(ids)), copy)
         with suppress(KeyError):  # the member reports it
-            for write in self._writes:
-                table = self._tables[write.table]
-                if (table._key, write.id) in places:
+            for table, write in writes:
+                if isinstance(write, requests.BatchPut):
+                    table._try_put(copy, write.id, write.record)
+                else:
                     write.apply(Rows(copy, table._key, table._model))

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from functools import partial
+from itertools import islice
 from typing import Any, Generic, TypeVar, overload
 
 from crdt.core.errors import InvalidValue
+from crdt.core.marks import is_reserved
 from crdt.core.value import Value, check_key
 from crdt.document import Document
 from crdt.tables.change import (
@@ -19,6 +22,10 @@ from crdt.tables.change import (
     record_change,
     watched_change,
 )
+from crdt.tables.expiry import check_limit
+from crdt.tables.filling import Filler
+from crdt.tables.flat import READ_TOGETHER
+from crdt.tables.ignored_writes import refuse_ignored
 from crdt.tables.model import model_of, stored_form
 from crdt.tables.outline import outline_of
 from crdt.tables.outlined_model import outlined_model
@@ -31,6 +38,7 @@ from mesh.control import table_requests as requests
 from mesh.control.client.connection import Attempt, Connection, member_of
 from mesh.control.client.table_watch import ClientTableWatch, plain_change
 from mesh.control.session import Lost
+from mesh.core.control_request import NoSuchRequest
 
 Other = TypeVar("Other")
 
@@ -41,6 +49,17 @@ class TableMemory:
 
     latest_writes: dict[str, tuple[str, int]] = field(default_factory=dict)  # an actor and a sequence number, by space
     unfit: dict[tuple[str, str], UnfitLog] = field(default_factory=dict)  # by space and key
+    tables: dict[str, dict[str, requests.GivenTable]] = field(default_factory=dict)  # as last opened, by space and key
+    sql_warnings: set[tuple[str, str, str]] = field(default_factory=set)  # the space, key and cause of those logged
+
+    @contextmanager
+    def handling_refusals(self, space: str) -> Iterator[None]:
+        """A member that lacks the client's latest write refuses one request, and is then used as it is."""
+        try:
+            yield
+        except SpaceNotReady:
+            self.latest_writes.pop(space, None)  # its member may never return
+            raise
 
 
 class ClientTable(Generic[Record]):
@@ -76,6 +95,8 @@ class ClientTable(Generic[Record]):
         self._is_complete = outline.is_complete
         self._outline = outline.encode()
         self._outlined = outlined_model(self._outline)
+        if not is_reserved(key):  # each use of it raises, but statements about other tables must not
+            memory.tables.setdefault(space, {})[key] = requests.GivenTable(key, self._outline, self._indexed, strict)
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
@@ -171,7 +192,10 @@ class ClientTable(Generic[Record]):
 
     async def update(self, records: Mapping[str, Record] | Iterable[tuple[str, Record]]) -> None:
         """Store these records. The member does nothing else meanwhile, so pass a few thousand in each call."""
-        plains = {id: self._model.checked_as(id, record) for id, record in dict(records).items()}
+        given = dict(records)
+        checked = self._model.checked_all([*given.values()]) or map(self._model.checked_as, given, given.values())
+        plains = dict(zip(map(check_key, given), checked, strict=True))
+        await self._rehearse_puts(plains)
         await self._write("put", partial(requests.PutRecords, records=plains))
 
     async def delete(self, id: str) -> None:
@@ -191,6 +215,36 @@ class ClientTable(Generic[Record]):
         await self._rehearse(change.id, lambda rows: rows.revert(change.id, before, after))
         request = partial(requests.RevertChange, id=change.id, before=before, after=after)
         return self._own_change(await self._write("revert", request, change.id))
+
+    async def fill(self, field: str, function: Callable[[Record], Any]) -> int:
+        """Store ``function(record)`` in ``field`` of each record that does not store it yet. Returns how many.
+
+        See ``Table.fill``. The client fetches these records, and checks all values before it sends the first. If the
+        writing is interrupted, another call fills the rest.
+        """
+        filler = Filler(self._model, field, function)
+        request = requests.FindLacking(table=self._target(), field=filler.key)
+        values: dict[str, Value] = {}
+        with self._memory.handling_refusals(self._space):
+            async with aclosing(self._connection().stream(request)) as parts:
+                async for plains in parts:
+                    values |= filler.values(plains, self._leave_out)
+        self._unfit.report()
+        count = 0
+        pairs = iter(values.items())
+        while part := dict(islice(pairs, READ_TOGETHER)):
+            count += await self._write("fill", partial(requests.FillField, field=filler.key, values=part))
+        return count
+
+    async def expire(self, *, before: str | datetime) -> int:
+        """Delete the records whose ids sort before ``before``, and return how many. See ``Table.expire``.
+
+        The member keeps answering meanwhile. If it is interrupted, another call deletes the rest.
+        """
+        check_limit(before)
+        is_time = isinstance(before, datetime)
+        limit = before.isoformat() if isinstance(before, datetime) else before
+        return int(await self._write("expire", partial(requests.ExpireRecords, before=limit, is_time=is_time)))
 
     def __repr__(self) -> str:
         return f"ClientTable({self._key!r}, {self._model.name})"
@@ -234,16 +288,21 @@ class ClientTable(Generic[Record]):
 
     def _records(self, plains: Mapping[str, Value]) -> dict[str, Record]:
         """The records that fit the model. The others are logged, or raise in a strict table."""
+        if (converted := self._model.records([*plains.values()])) is not None:
+            return dict(zip(plains, converted, strict=True))
         records = {}
         for id, plain in plains.items():
             try:
                 records[id] = self._model.record(plain)
             except InvalidValue as wrong:
-                if self._is_strict:
-                    raise wrong.detached(self._key, id) from None
-                self._unfit.note(id, wrong)
+                self._leave_out(id, wrong)
         self._unfit.report()
         return records
+
+    def _leave_out(self, id: str, error: InvalidValue) -> None:
+        if self._is_strict:
+            raise error.detached(self._key, id) from None
+        self._unfit.note(id, error)
 
     @staticmethod
     def _matching(query: Query, records: dict[str, Record]) -> dict[str, Record]:
@@ -255,22 +314,14 @@ class ClientTable(Generic[Record]):
         after = self._latest_writes.get(self._space)
         return requests.Target(self._space, self._key, self._outline, self._indexed, after)
 
-    @contextmanager
-    def _handling_refusals(self) -> Iterator[None]:
-        try:
-            yield
-        except SpaceNotReady:
-            self._latest_writes.pop(self._space, None)  # its member may never return
-            raise
-
     async def _read(self, request: Callable[..., requests.TableRead]) -> Any:
-        with self._handling_refusals():
+        with self._memory.handling_refusals(self._space):
             return await self._connection().ask(request(table=self._target()))
 
     async def _write(self, action: str, request: Callable[..., requests.TableWrite], id: str = "") -> Any:
         connection = self._connection()
         await connection.watches_begun()
-        with self._handling_refusals():
+        with self._memory.handling_refusals(self._space):
             answer = await self._send_once(connection, request(table=self._target()), action)
         if answer is None:
             raise KeyError(id)
@@ -297,17 +348,56 @@ class ClientTable(Generic[Record]):
         """Raise ``InvalidValue`` if ``write`` would break a validator, which the member cannot run."""
         if self._is_complete:
             return
-        copy = Document("rehearsal", keep_history=False)
-        if await self._copy_record(id, copy):
-            write(Rows(copy, self._key, self._model))
+        if stored := await self._stored([id]):
+            write(self._copy_of(stored))
 
-    async def _copy_record(self, id: str, copy: Document) -> bool:
-        """Store the member's version of a record in ``copy``, and return whether there is one with fields."""
-        found = await self._read(partial(requests.GetRecord, id=id))
-        if not found or type(found[0]) is not dict:
+    async def _rehearse_puts(self, plains: dict[str, Value]) -> None:
+        """Raise ``InvalidValue`` if the stored fields of an earlier model would hide one of these values."""
+        if self._is_complete:
+            return
+        try:
+            stored = await self._stored([*plains])
+        except NoSuchRequest:  # a member of 0.5 must still take the records
+            return
+        converted = {id: plain for id, plain in stored.items() if self._is_converted(plain)}
+        copy = self._copy_of(converted).doc
+        for id in converted:
+            self._try_put(copy, id, plains[id])
+
+    def _try_put(self, copy: Document, id: str, plain: Value) -> None:
+        """Store a record in ``copy`` as the member would, and raise ``InvalidValue`` if the model would not show it."""
+        rows = Rows(copy, self._key, self._outlined)
+        before = rows.get(id)
+        rows.put(id, plain)
+        if type(before) is dict and self._is_converted(before):
+            shown = self._model.normalised(before)
+            try:
+                refuse_ignored(self._model, shown, shown, plain, rows.get(id))
+            except InvalidValue as wrong:
+                wrong.below(id)
+                raise
+
+    def _is_converted(self, plain: Value) -> bool:
+        """Whether the model accepts this stored record, and shows it with other fields or values."""
+        try:
+            return bool(self._model.plain(self._model.record(plain), {}) != plain)
+        except InvalidValue:
             return False
-        Rows(copy, self._key, self._model).put(id, found[0])
-        return True
+
+    async def _stored(self, ids: list[str]) -> dict[str, Value]:
+        """Return the member's versions of these records by id, if they exist and have fields."""
+        if len(ids) == 1:  # members of 0.5 know this request too
+            found = dict(zip(ids, await self._read(partial(requests.GetRecord, id=ids[0])), strict=False))
+        else:
+            found = await self._read(partial(requests.GetRecords, ids=ids))
+        return {id: plain for id, plain in found.items() if type(plain) is dict}
+
+    def _copy_of(self, stored: dict[str, Value], copy: Document | None = None) -> Rows:
+        """Return a local table with these records, in which a write can be tried with the real model."""
+        rows = Rows(Document("rehearsal", keep_history=False) if copy is None else copy, self._key, self._model)
+        for id, plain in stored.items():
+            rows.put(id, plain)
+        return rows
 
     def _own_change(self, value: list[Any]) -> RecordChange[Record]:
         return record_change(self._model, plain_change(value))

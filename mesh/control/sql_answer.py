@@ -1,0 +1,53 @@
+"""The answer to the request "sql", as clients and commands read it. It imports little, so that a command starts fast.
+
+The first item is None. The second is a dict with the fields of ``SqlAnswer`` except ``rows``. Each further one is a
+part of the rows: MessagePack arrays, one after the other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from io import BytesIO
+from typing import Any
+
+import msgpack
+
+from mesh.control.session import MESSAGE_BYTES_MAX
+
+
+@dataclass
+class SqlAnswer:
+    """One result of a statement."""
+
+    columns: list[str] = field(default_factory=list)
+    rows: list[tuple[Any, ...]] = field(default_factory=list)
+    seen: list[str] | None = None  # a request with this waits for the next result
+    left_out: dict[str, int] = field(default_factory=dict)  # how many records do not fit the model, by table
+    unchecked: list[str] = field(default_factory=list)  # the tables whose model has rules that the member lacks
+
+    def take(self, item: dict[str, Any] | bytes | None) -> None:
+        """Add the next item. The items may begin again, at another member."""
+        if isinstance(item, bytes):
+            self.rows += msgpack.Unpacker(BytesIO(item), use_list=False, max_buffer_size=MESSAGE_BYTES_MAX)
+        elif item is not None:
+            self.columns = item["columns"]
+            self.rows = []
+            self.seen = item["seen"]
+            self.left_out = item["left_out"]
+            self.unchecked = item["unchecked"]
+
+    def warnings(self) -> Iterator[tuple[tuple[str, str], str]]:
+        """Yield the ways in which the rows may differ from the model's records: each cause, and a text for it."""
+        for key in self.unchecked:
+            text = (
+                f"SQL sees the stored values of the table {key!r}. Its model has validators or other code, which only "
+                "your program can run, and which may change or refuse those values. `fill` stores a computed field"
+            )
+            yield (key, "unchecked"), text
+        for key, count in self.left_out.items():
+            text = (
+                f"SQL leaves out {count:,} of the records in the table {key!r}. They do not fit its model, as "
+                "`invalid()` shows, or lack a field whose default is a factory, which `fill` can store"
+            )
+            yield (key, "left out"), text

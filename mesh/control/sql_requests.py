@@ -1,0 +1,158 @@
+"""The control request that runs SQL for a client, a command or the page. ``sql_answer`` describes its items.
+
+A live query is a series of these requests, each of which waits for a result other than the one before. So a member
+keeps nothing for it in between, a slow reader skips results, and any member can take the next request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Any, NamedTuple, TypeAlias
+
+import msgspec
+
+from crdt import Document, InvalidValue
+from crdt.core.marks import TABLE_MARKS
+from crdt.tables.outlined_model import OutlinedModel
+from crdt.tables.sql_results import SqlResult
+from crdt.tables.sql_tables import TableModel
+from crdt.types.map import MapStore
+from mesh.base.errors import Closed
+from mesh.control.session import PART_BYTES
+from mesh.control.state_requests import SpaceQuery
+from mesh.control.table_requests import GivenTable, Target, opened
+from mesh.core.control_request import ControlStream
+from mesh.core.node import CoreNode
+from mesh.state.space import Space
+from mesh.state.sql import PAUSE_NS_MIN
+from mesh.transport.base import SECOND
+
+Cell: TypeAlias = Any  # None, a number, a text or bytes
+
+_encode = msgspec.msgpack.encode
+
+
+class Seen(NamedTuple):
+    """Hashes of a result's ``rows``, and of the ``state`` from which they were computed, or of an earlier one."""
+
+    state: str
+    rows: str
+
+
+class Found(NamedTuple):
+    """A result, with the fields of a ``SqlAnswer`` in ``head``, and its rows packed into ``parts``."""
+
+    result: SqlResult
+    head: dict[str, Any]
+    parts: list[bytes]
+
+
+class SqlQuery(SpaceQuery, frozen=True, kw_only=True):
+    """The base class of the requests that run a statement. With ``seen``, they wait for a result that differs."""
+
+    statement: str
+    parameters: tuple[Cell, ...] = ()
+    seen: Seen | None = None
+
+    async def run(
+        self, node: CoreNode, tables: tuple[GivenTable, ...] = (), after: tuple[str, int] | None = None
+    ) -> Found:
+        """A table that is not in ``tables`` has the model that this node was last given. ``after``: see ``Target``.
+
+        Raises the errors of ``Space.sql``.
+        """
+        if not tables and not node._has_space(self.space):
+            raise InvalidValue(f"this node has no space {self.space!r}")
+        models = {table.key: self._model_of(table) for table in tables}
+        async with opened(node, self.space, after) as space:
+            try:
+                return await self._next_result(space, models)
+            except InvalidValue as wrong:
+                raise self._with_remedy(wrong, space, models) from None
+
+    def _model_of(self, table: GivenTable) -> TableModel:
+        target = Target(self.space, table.key, table.outline, table.index)
+        return TableModel(target.model, target.indexed, table.is_strict)
+
+    async def _next_result(self, space: Space, models: dict[str, TableModel]) -> Found:
+        if self.seen is not None:
+            if self.seen.state == _state_of(space):
+                # A run would be in vain now. For a statement that reads the time, each would even give a new result.
+                async with aclosing(space.watch()) as changes:
+                    await anext(changes, None)
+            await asyncio.sleep(PAUSE_NS_MIN / SECOND)
+        state = _state_of(space)
+        async with aclosing(space._live(self.statement, self.parameters, models)) as results:
+            async for result in results:
+                for key in models.keys() & result.left_out.keys():
+                    space._remember_model(key, models[key].model, models[key].index)
+                parts, digest = await _packed(result)
+                if self.seen is None or self.seen.rows != digest:
+                    return Found(result, _head(result, space._table_models() | models, Seen(state, digest)), parts)
+        raise Closed("the query", "its node has stopped, or has closed the space")
+
+    def _with_remedy(self, wrong: InvalidValue, space: Space, models: dict[str, TableModel]) -> InvalidValue:
+        """To a statement, a table without a model is unknown, although its user sees its records."""
+        known = space._table_models() | models
+        for key in stored_tables(space._doc):
+            if key not in known and key.casefold() in self.statement.casefold():
+                return InvalidValue(
+                    f"{wrong}. This node has no model for the table {key!r}: open it with `client.table()`, or give "
+                    f"`gossamer sql` the option --model {key}=MODULE:CLASS"
+                )
+        return wrong
+
+
+class Sql(SqlQuery, ControlStream, frozen=True, tag="sql"):
+    """One result of a statement, in parts."""
+
+    is_new = True
+
+    tables: tuple[GivenTable, ...] = ()
+    after: tuple[str, int] | None = None
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        yield None  # so the client can tell a member that ended during a long wait from one that did not take it
+        _, head, parts = await self.run(node, self.tables, self.after)
+        yield head
+        for part in parts:
+            yield part
+
+
+def stored_tables(doc: Document) -> list[str]:
+    """Return the keys under which a table has written records that still exist."""
+    return sorted(key for key in doc.live_keys() if doc.find((TABLE_MARKS + key,), MapStore) is not None)
+
+
+def _state_of(space: Space) -> str:
+    """Equal clocks mean equal values, on any member."""
+    return hashlib.sha256(_encode(sorted(space.clock.items()))).hexdigest()
+
+
+def _head(result: SqlResult, models: dict[str, TableModel], seen: Seen) -> dict[str, Any]:
+    read = {key: models[key].model for key in sorted(result.left_out) if key in models}
+    return {
+        "columns": result.columns,
+        "seen": seen,
+        "left_out": {key: count for key, count in result.left_out.items() if count},
+        "unchecked": [key for key, it in read.items() if isinstance(it, OutlinedModel) and not it.outline.is_complete],
+    }
+
+
+async def _packed(result: SqlResult) -> tuple[list[bytes], str]:
+    """Return the rows in parts, and a hash of the result. The loop gets a turn after each part."""
+    digest = hashlib.sha256(_encode(result.columns))
+    parts: list[bytes] = []
+    part = bytearray()
+    for row in result.rows:
+        part += _encode(row)
+        if len(part) >= PART_BYTES:
+            digest.update(part)
+            parts.append(bytes(part))
+            part.clear()
+            await asyncio.sleep(0)
+    digest.update(part)
+    return [*parts, bytes(part)], digest.hexdigest()
