@@ -38,7 +38,7 @@ gossamer = Group(
         "Agents and tasks": (),
         "Shared state and files": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "watch", "dump", "digest", "drop-space",
-            "export", "import", "table",
+            "export", "import", "table", "sql",
         ),
         "Messages": ("send", "request", "publish", "subscribe", "tap", "pending-letters", "dead-letters"),
         "Locks and consensus": (),
@@ -90,6 +90,8 @@ def _add_core_commands() -> None:
     gossamer.add_lazy("grant", summary, lambda: import_module("mesh.cli.commands.grants").grant)
     summary = "Import or export the records of a table, as CSV or JSON."
     gossamer.add_lazy("table", summary, lambda: import_module("mesh.cli.commands.tables").table)
+    summary = "Run a SELECT over the tables of a space, in the dialect of SQLite."
+    gossamer.add_lazy("sql", summary, lambda: import_module("mesh.cli.commands.sql").sql)
     summary = "Run the same nodes in a simulated world that obeys a seed."
     gossamer.add_lazy("sim", summary, lambda: import_module("sim.tools.cli").group)
 

@@ -23,7 +23,7 @@ SELECT_NODE = "gossamer.select_node"  # in ``ctx.meta``: what completes --data a
 
 # See ``Reach``. All other commands need the node that the user means.
 REACH: dict[str, Reach] = {
-    **dict.fromkeys(("members", "get", "dump", "watch", "subscribe", "export"), "any member"),
+    **dict.fromkeys(("members", "get", "dump", "watch", "subscribe", "export", "sql"), "any member"),
     **dict.fromkeys(("put", "incr", "decr", "add", "remove", "edit", "delete", "drop-space", "import"), "any node"),
     **dict.fromkeys(("publish", "request", "table"), "any node"),
     **{entry.name: entry.reach for manifest in MANIFESTS for entry in manifest.commands},

@@ -35,7 +35,8 @@ ALLOWED = {
         task-accept task-retry-from task-resolve task-watch* client-plan* client-submit client-read*
         client-load* client-note* client-command* export table-export
         table-get* table-changed* table-select* table-watch table-put table-add table-delete table-save table-revert
-        table-batch""",
+        table-batch table-get-many* table-expire table-lacking* table-fill
+        sql* sql-preview* space-tables* table-records*""",
 }
 
 

@@ -1,0 +1,87 @@
+"""``gossamer sql``: runs a query. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+from typing import Any
+
+import click
+
+from mesh.cli.input.options import add_join_options, client_of, command, node_options, space_option
+from mesh.cli.output.printer import complain
+
+
+@command()
+@click.argument("statement")
+@click.option(
+    "--model",
+    "models",
+    metavar="TABLE=MODULE:CLASS",
+    multiple=True,
+    help="The class of a table's records, such as sales=app:Sale. May be repeated.",
+)
+@click.option("--watch", is_flag=True, help="Print the result again whenever it differs, until Ctrl-C.")
+@click.option("--csv", "as_csv", is_flag=True, help="Print CSV.")
+@space_option
+@node_options
+def sql(
+    statement: str,
+    models: tuple[str, ...],
+    watch: bool,
+    as_csv: bool,
+    space: str,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
+) -> None:
+    """Run a SELECT over the tables of a space, in the dialect of SQLite.
+
+    A table has a column for each field of its model, and the column _id. Without --model, that is the model that the
+    node was last given: by its own program, by a client, or by this command. Records that do not fit it are left out,
+    with a warning.
+
+    The JSON is an array with an object for each row. With --watch, each result has its own line.
+
+    CSV is as in `gossamer table export`: UTF-8 with a byte-order mark, and with an apostrophe before a text that is
+    blank or begins like a formula. NULL is an empty cell, and bytes are Base64.
+    """
+    from mesh.cli.output.sql_rows import RowPrinter
+    from mesh.control.sql_answer import SqlAnswer
+
+    if as_json and as_csv:
+        raise click.UsageError("--json and --csv cannot be combined")
+    request = {"statement": statement, "space": space, "tables": [*map(_given_table, models)]}
+    printer = RowPrinter("json" if as_json else "csv" if as_csv else "text")
+    warned = set()
+    if watch:
+        signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0
+    try:
+        with client_of(data, mesh) as client:
+            answer = SqlAnswer()
+            while watch or answer.seen is None:
+                for item in client.stream("sql", **request, seen=answer.seen):
+                    answer.take(item)
+                printer.print(answer.columns, answer.rows)
+                for cause, text in answer.warnings():
+                    if cause not in warned:
+                        warned.add(cause)
+                        complain(text)
+    except KeyboardInterrupt:
+        if not watch:
+            raise
+
+
+def _given_table(option: str) -> dict[str, Any]:
+    """Load the model that one --model names."""
+    from crdt.tables.model import model_of
+    from crdt.tables.outline import outline_of
+    from mesh.cli.input.models import load_model
+
+    key, _, target = option.partition("=")
+    if not key or not target:
+        raise click.BadParameter("name the table and its class, such as sales=app:Sale", param_hint="--model")
+    return {"key": key, "outline": outline_of(model_of(load_model(target))).encode()}
+
+
+add_join_options(sql)
