@@ -129,7 +129,7 @@ class SpaceContent(SpaceQuery, frozen=True, tag="space-content"):
     measure: bool = False
 
     async def answer(self, node: CoreNode) -> Any:
-        space = _existing(node, self.space)
+        space = existing_space(node, self.space)
         keys = space.live_keys()
         found = _size(space)
         matching = [each for each in keys if self.search in each]
@@ -162,13 +162,13 @@ class SpaceValue(SpaceQuery, frozen=True, tag="space-value"):
 
     async def answer(self, node: CoreNode) -> Any:
         missing = object()
-        if (value := _existing(node, self.space).get(self.key, missing)) is missing:
+        if (value := existing_space(node, self.space).get(self.key, missing)) is missing:
             raise NotSo(f"the space {self.space!r} has no key {self.key!r}")
         shown, is_cut = excerpt(value, VALUE_CHARS)
         return {"value": shown, "is_cut": is_cut}
 
 
-def _existing(node: CoreNode, name: str) -> Space:
+def existing_space(node: CoreNode, name: str) -> Space:
     """``node.space`` alone would create it."""
     if name not in node.spaces() or (space := node._held(name)) is None:
         raise NotSo(f"this node has no space {name!r}")

@@ -11,6 +11,10 @@ const SKEW_MIN_MS = 3000; // the header Date has whole seconds
 const PULSES = ["status", "session"]; // a node answers these at once, so a late answer is an outage
 const [PULSE_MS, READ_MS] = [8000, 30_000];
 const WRITE_MS = 130_000; // the server reports its own limit first
+const WATCH_MS = 50_000; // above a statement's usual limit of 30 s, and below the 60 s after which proxies give up
+
+const WATCH_PAUSE_MS = 250; // people read no faster
+const OUTAGE_PAUSE_MS = 2000;
 
 /** Reports "changed" after a write, and "unauthorized" if a token is needed. */
 export const events = new EventTarget();
@@ -119,6 +123,47 @@ export function useLive(name, fields = {}, everyMs = 2000) {
     };
   }, [key, everyMs]);
   return { ...state, isLoading: state.key !== key };
+}
+
+/**
+ * Like `useLive`, for a request that waits until its answer differs from the one that the page has `seen`.
+ * It is repeated after an outage. Any other error ends it, since it may have cost the node a lot.
+ */
+export function useWatched(name, fields) {
+  const key = JSON.stringify([name, fields]);
+  const [state, setState] = useState({});
+  useEffect(() => {
+    let timer, running, seen;
+    let hasEnded = false;
+    const stop = () => {
+      clearTimeout(timer);
+      running?.abort();
+    };
+    async function load() {
+      stop();
+      if (document.hidden || hasEnded) return;
+      const { signal } = (running = new AbortController());
+      const outcome = await ask(name, { ...fields, seen }, WATCH_MS, signal).then(
+        (data) => ({ data, error: undefined }),
+        (error) => ({ error }),
+      );
+      if (signal.aborted) return;
+      const isUnchanged = seen && outcome.error?.status === 408;
+      seen = outcome.data?.seen; // a request without it is answered at once, which shows that the node is there
+      if (!isUnchanged) {
+        setState((former) => ({ ...former, ...outcome }));
+        hasEnded = Boolean(outcome.error) && !outcome.error.isOutage;
+      }
+      timer = setTimeout(load, outcome.error?.isOutage ? OUTAGE_PAUSE_MS : WATCH_PAUSE_MS);
+    }
+    load();
+    document.addEventListener("visibilitychange", load);
+    return () => {
+      stop();
+      document.removeEventListener("visibilitychange", load);
+    };
+  }, [key]);
+  return state;
 }
 
 /** The answer to a request that changes something. Throws a Failure. */

@@ -13,6 +13,7 @@ import { link, useRoute } from "./route.js";
 import { Schedules } from "./schedules.js";
 import { Space, Spaces } from "./state.js";
 import { Blobs, Keys } from "./stores.js";
+import { Tables } from "./tables.js";
 import { Task } from "./task.js";
 import { Tasks } from "./tasks.js";
 import { Trace, Traces } from "./trace.js";
@@ -35,6 +36,7 @@ const VIEWS = new Map([
   ["offer", [Offer, "agents", "namespace", "agent", "kind", "name"]],
   ["state", [Spaces, "state"]],
   ["space", [Space, "state", "name"]],
+  ["tables", [Tables, "state", "space"]],
   ["kv", [Keys, "state", "store"]],
   ["blobs", [Blobs, "state"]],
   ["schedules", [Schedules, "schedules"]],

@@ -11,7 +11,7 @@ const BLOBS_EVERY_MS = 30_000; // each member reads its whole list
 
 export const StateHeading = ({ view }) =>
   html`<${Heading} title="State">
-    <${Tabs} label="Kind of state" items=${[["state", "Spaces"], ["kv", "Keys"], ["blobs", "Blobs"]]
+    <${Tabs} label="Kind of state" items=${[["state", "Spaces"], ["tables", "Tables"], ["kv", "Keys"], ["blobs", "Blobs"]]
       .map(([name, title]) => [title, link(name), name === view])} />
   <//>`;
 

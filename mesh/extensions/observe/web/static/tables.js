@@ -1,0 +1,114 @@
+// The view Tables: the records of a table, and a query in SQL that follows their changes.
+
+import { useLive, useWatched } from "./api.js";
+import { counted } from "./format.js";
+import { Card, Empty, Live, LongTable, More, Notice, ROWS_MAX, Table } from "./parts.js";
+import { html, useEffect, useState } from "./preact.js";
+import { go, link } from "./route.js";
+import { StateHeading } from "./stores.js";
+
+const FIRST = 50;
+const EVERY_MS = 3000;
+const SPACES_EVERY_MS = 30_000; // the node measures its spaces for this answer
+
+const quoted = (name) => `"${name.replaceAll('"', '""')}"`;
+
+const Cell = ({ text }) => (text === null ? html`<span class="null">NULL</span>` : html`<bdi>${text}</bdi>`);
+
+function Grid({ columns, rows, has_more, hidden_columns, limit, onMore }) {
+  const numbered = rows.map((cells, at) => ({ cells, at }));
+  return html`<div class="grid-of-values">
+      <${Table} rows=${numbered} keyOf=${(row) => row.at} columns=${columns.map(({ name, is_number }, at) => [
+        html`<bdi>${name}</bdi>`,
+        ({ cells }) => html`<${Cell} text=${cells[at]} />`,
+        is_number ? "number" : null,
+      ])} />
+    </div>
+    ${hidden_columns > 0 && html`<footer class="more">Not shown: ${counted(hidden_columns, "further column")}.</footer>`}
+    ${has_more && html`<${More} shown=${limit} onMore=${onMore} />`}`;
+}
+
+function Records({ space, table }) {
+  const [limit, setLimit] = useState(FIRST);
+  const found = useLive("table-records", { space, table, limit }, EVERY_MS);
+  return html`<${Card} title=${table} id="records" aside="Stored values, in the order of their ids">
+    <${Live} of=${found}>
+      ${(grid) => grid.rows.length
+        ? html`<${Grid} ...${grid} limit=${limit} onMore=${setLimit} />`
+        : html`<${Empty} title="This table has no records" />`}
+    <//>
+  <//>`;
+}
+
+function Result({ space, statement }) {
+  const [limit, setLimit] = useState(FIRST);
+  const found = useWatched("sql-preview", { space, statement, limit });
+  const state = found.error ? "stopped" : "live";
+  return html`<${Card} title="Result" id="result"
+    aside=${found.data && html`${counted(found.data.count, "row")} <span class="badge ${found.error ? "bad" : "good"}">${state}</span>`}>
+    <${Live} of=${found}>
+      ${(grid) => html`${grid.warnings.map((text) => html`<${Notice}>${text}.<//>`)}
+        <${Grid} ...${grid} limit=${limit} onMore=${setLimit} />
+        ${!grid.rows.length && html`<${Empty} title="No rows">They appear here as soon as there are some.<//>`}`}
+    <//>
+  <//>`;
+}
+
+function Editor({ statement, example, onRun }) {
+  const [text, setText] = useState(statement);
+  useEffect(() => void (statement && setText(statement)), [statement]); // the browser's Back shows an earlier one
+  function run(event) {
+    event.preventDefault();
+    if (!text.trim()) setText(example);
+    onRun(text.trim() || example);
+  }
+  const onKeyDown = (event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && run(event);
+  return html`<form class="card body" id="query" onSubmit=${run}>
+    <textarea class="json" aria-label="SQL" placeholder=${example} value=${text} spellcheck="false" autocapitalize="off"
+      onInput=${(event) => setText(event.target.value)} onKeyDown=${onKeyDown}></textarea>
+    <div class="buttons">
+      <button class="primary">Run</button>
+      <span class="hint">A SELECT in the dialect of SQLite. Ctrl+Enter runs it.</span>
+    </div>
+  </form>`;
+}
+
+function TableList({ space, tables, current }) {
+  const columnsOf = ({ columns }) =>
+    columns
+      ? html`<code class="brief">${columns.join(", ")}</code>`
+      : html`<span class="hint">This node has no model for it. Give it one with <code>gossamer sql --model</code>.</span>`;
+  const nameOf = ({ key }) => html`<a href=${link("tables", { space, table: key })} aria-current=${key === current ? "true" : null}>${key}</a>`;
+  return html`<${LongTable} rows=${tables} first=${8} keyOf=${(table) => table.key}
+    columns=${[["Table", nameOf, "first"], ["Columns in SQL", columnsOf]]} />`;
+}
+
+function SpaceChoice({ space }) {
+  const { data } = useLive("spaces", { limit: ROWS_MAX }, SPACES_EVERY_MS);
+  const names = [...new Set([space, ...(data?.spaces ?? []).map((each) => each.name)])].sort();
+  return html`<select aria-label="Space" value=${space} onChange=${(event) => go("tables", { space: event.target.value })}>
+    ${names.map((name) => html`<option value=${name}>${name}</option>`)}
+  </select>`;
+}
+
+export function Tables({ query: { space = "main", table, sql = "" } }) {
+  const found = useLive("space-tables", { space }, EVERY_MS);
+  const [runs, setRuns] = useState(0); // the same statement runs again after an error
+  const subject = table ?? found.data?.tables.find((each) => each.columns)?.key;
+  const example = subject ? `SELECT count(*) AS records FROM ${quoted(subject)}` : "SELECT 1";
+  function onRun(statement) {
+    setRuns(runs + 1);
+    go("tables", { space, sql: statement });
+  }
+  return html`<${StateHeading} view="tables" />
+    <${Card} title="Tables" id="tables" aside=${html`Space <${SpaceChoice} space=${space} />`}>
+      <${Live} of=${found}>
+        ${({ tables }) => tables.length
+          ? html`<${TableList} space=${space} tables=${tables} current=${table} />`
+          : html`<${Empty} title="This space has no tables">Open one with <code>node.table()</code> or <code>client.table()</code>.<//>`}
+      <//>
+    <//>
+    <${Editor} statement=${sql} example=${example} onRun=${onRun} />
+    ${sql && html`<${Result} key=${`result ${runs} ${sql}`} space=${space} statement=${sql} />`}
+    ${table && html`<${Records} key=${`records ${table}`} space=${space} table=${table} />`}`;
+}

@@ -1,0 +1,111 @@
+"""The control requests of the page's view Tables. Its cells are finished text, so the page changes no value."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from itertools import islice
+from typing import Any
+
+from crdt.tables.flat import plain_records
+from crdt.tables.reading import ABSENT, ids_in
+from crdt.tables.sql_tables import columns_of
+from mesh.control.sql_answer import SqlAnswer
+from mesh.control.sql_requests import SqlQuery, stored_tables
+from mesh.control.state_requests import Key, SpaceQuery
+from mesh.core.node import CoreNode
+from mesh.extensions.observe.web.control import Limit, existing_space
+from mesh.extensions.observe.web.excerpts import MORE, excerpt
+from mesh.extensions.observe.web.json_values import as_line
+
+CELL_CHARS = 300
+COLUMNS_MAX = 60
+TABLES_MAX = 1000
+ROWS_IN_ONE_TURN = 25
+
+
+class SpaceTables(SpaceQuery, frozen=True, tag="space-tables"):
+    """The tables of a space. ``columns`` are their names in SQL, or None if this node has no model for the table."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        space = existing_space(node, self.space)
+        models = space._table_models()
+        keys = sorted({*stored_tables(space._doc), *models})
+
+        def columns(key: str) -> list[str] | None:
+            return ["_id", *(column.name for column in columns_of(models[key].model))] if key in models else None
+
+        return {"tables": [{"key": key, "columns": columns(key)} for key in keys[:TABLES_MAX]]}
+
+
+class TableRecords(SpaceQuery, frozen=True, tag="table-records"):
+    """The first ``limit`` records of a table, with their stored fields. It needs neither a model nor an index."""
+
+    table: Key
+    limit: Limit = 50
+
+    async def answer(self, node: CoreNode) -> Any:
+        records: list[tuple[str, dict[str, Any]]] = []
+        space = existing_space(node, self.space)
+        doc = space._doc
+        ids = ids_in(doc, self.table)
+        while len(records) <= self.limit and (some := list(islice(ids, ROWS_IN_ONE_TURN))):
+            for id, plain in zip(some, plain_records(doc, self.table, some), strict=True):
+                if plain is not ABSENT:
+                    fields = plain if type(plain) is dict else {"(value)": plain}
+                    records.append((id, {name: _shortened(value) for name, value in fields.items()}))
+            await asyncio.sleep(0)
+        stored = {name for _, fields in records for name in fields}
+        given = space._table_models().get(self.table)
+        declared = [] if given is None else [name for name in given.model.shape.fields if name in stored]
+        names = [*declared, *sorted(stored.difference(declared))]
+        rows = [(id, *map(fields.get, names[:COLUMNS_MAX])) for id, fields in records]
+        return await _grid(("_id", *names), rows, self.limit)
+
+
+class SqlPreview(SqlQuery, frozen=True, tag="sql-preview"):
+    """The first ``limit`` rows of a statement, their ``count``, and the ``warnings``. See ``SqlQuery`` for ``seen``."""
+
+    limit: Limit = 50
+
+    async def answer(self, node: CoreNode) -> Any:
+        result, head, _ = await self.run(node)
+        grid = await _grid(result.columns, result.rows, self.limit)
+        warnings = [text for _, text in SqlAnswer(**head).warnings()]
+        return grid | {"count": len(result.rows), "seen": head["seen"], "warnings": warnings}
+
+
+async def _grid(names: Sequence[str], rows: Sequence[Sequence[Any]], limit: int) -> dict[str, Any]:
+    shown = [row[:COLUMNS_MAX] for row in rows[:limit]]
+    columns = [
+        {"name": _cell(name), "is_number": _are_numbers([row[at] for row in shown])}
+        for at, name in enumerate(names[:COLUMNS_MAX])
+    ]
+    cells = []
+    for row in shown:
+        cells.append([*map(_cell, row)])
+        if len(cells) % ROWS_IN_ONE_TURN == 0:
+            await asyncio.sleep(0)
+    hidden = len(names) - len(columns)
+    return {"columns": columns, "rows": cells, "has_more": len(rows) > limit, "hidden_columns": hidden}
+
+
+def _are_numbers(values: list[Any]) -> bool:
+    kinds = {type(value) for value in values if value is not None}
+    return bool(kinds) and kinds <= {int, float}
+
+
+def _shortened(value: Any) -> Any:
+    """A number as it is, and any other value as its cell, so that large records are not kept."""
+    return value if type(value) in (int, float) else _cell(value)
+
+
+def _cell(value: Any) -> str | None:
+    if value is None:
+        return None
+    if isinstance(value, str):
+        return value if len(value) <= CELL_CHARS else value[: CELL_CHARS - 1] + MORE
+    if type(value) in (int, float):
+        return repr(value)
+    beginning, is_cut = excerpt(value, CELL_CHARS)
+    return as_line(beginning) + (MORE if is_cut else "")
