@@ -75,6 +75,7 @@ nav:
   - Guides:
       - Build:
           - Shared state: modelling.md
+          - Queries: queries.md
           - Messages: messages.md
           - Agents: agents.md
           - Crews: crews.md

@@ -23,7 +23,7 @@ from aiohttp import web
 
 from gossamer import InvalidValue, MeshError, Node
 
-from shop import Product, Shop
+from shop import Product, Shop, Total, span_of
 
 HERE = Path(__file__).parent
 REFRESH_S = 30  # an idle page also moves to the next day
@@ -95,28 +95,47 @@ class Site:
     async def live(self, request: web.Request) -> web.StreamResponse:
         """Send all that the page shows, now and after each change."""
         try:
-            day = date.fromisoformat(request.query["day"]) if request.query.get("day") else None
-            self.shop.report(day or date.today())
+            chosen = date.fromisoformat(request.query["day"]) if request.query.get("day") else None
+            span_of(chosen or date.today())
         except (ValueError, OverflowError):
             raise web.HTTPBadRequest(text="Enter a day such as 2027-01-31.") from None
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         await response.prepare(request)
         with suppress(ConnectionError):
             while True:
-                changed = self.changed
-                await response.write(b"data: %b\n\n" % msgspec.json.encode(self.view(day or date.today())))
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(changed.wait(), REFRESH_S)
+                await self.send_views(response, chosen)
         return response
 
-    def view(self, day: date) -> dict:
+    async def send_views(self, response: web.StreamResponse, chosen: date | None) -> None:
+        """Send the views of the ``chosen`` day. Without one, send those of today, and return when that is over."""
+        day = chosen or date.today()
+        results = self.shop.totals(day)
+        totals = await anext(results)
+
+        async def follow() -> None:
+            nonlocal totals
+            async for newer in results:
+                totals = newer
+                self.refresh()
+
+        following = asyncio.create_task(follow())
+        try:
+            while chosen or day == date.today():
+                changed = self.changed
+                await response.write(b"data: %b\n\n" % msgspec.json.encode(self.view(day, totals)))
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(changed.wait(), REFRESH_S)
+        finally:
+            following.cancel()
+
+    def view(self, day: date, totals: list[Total]) -> dict:
         latest = self.shop.undo_stack[-1] if self.shop.undo_stack else None
         return {
             "name": self.node.name,
             "is_till": self.shop.is_till,
             "is_offline": self.is_offline,
             "products": self.shop.price_list(),
-            "report": self.shop.report(day),
+            "report": self.shop.report(day, totals),
             "undo": latest and {"old": latest.old, "new": latest.new},
         }
 
@@ -154,7 +173,7 @@ async def serving(node: Node, port: int) -> AsyncIterator[None]:
     """Run ``node`` and its page."""
     async with asyncio.TaskGroup() as tasks, node:
         site = Site(Shop(node))
-        for changes in (site.shop.products.watch(), site.shop.sales.watch(), node.space().watch("tills")):
+        for changes in (site.shop.products.watch(), node.space().watch("tills")):
             tasks.create_task(site.follow(changes))  # a watch ends with its node
         tasks.create_task(site.follow(node.events()))  # an author has a name only once this node knows that member
         app = web.Application(middlewares=[site.check])

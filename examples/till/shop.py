@@ -1,6 +1,7 @@
 """The tables of a shop, and what a till or the office does with them. No call here waits for the network."""
 
 from collections import deque
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -10,6 +11,12 @@ from gossamer import Counter, Node, Range, RecordChange
 
 UNDO_STEPS_MAX = 20
 NEWEST_SALES_MAX = 8
+
+# A Decimal is a float in SQL, so the statement adds whole cents.
+TOTALS = """
+    SELECT till, count(*) AS count, sum(CAST(round(amount * 100) AS INTEGER)) AS cents
+    FROM sales WHERE at >= ? AND at < ? GROUP BY till
+"""
 
 
 @dataclass
@@ -27,6 +34,13 @@ class Sale:
     amount: Decimal
 
 
+@dataclass(frozen=True)
+class Total:
+    till: str
+    count: int = 0
+    cents: int = 0
+
+
 FIRST_PRODUCTS = {
     "coffee": Product("Coffee", Decimal("2.80"), 60),
     "croissant": Product("Croissant", Decimal("1.90"), 24),
@@ -42,7 +56,7 @@ class Shop:
         self.node = node
         self.is_till = node.name != "office"
         self.products = node.table("products", Product)
-        self.sales = node.table("sales", Sale, index=("at", "till", "amount"))
+        self.sales = node.table("sales", Sale, index="at")
         self.tills = node.set("tills")
         self.undo_stack: deque[RecordChange[Product]] = deque(maxlen=UNDO_STEPS_MAX)
 
@@ -80,16 +94,28 @@ class Shop:
             for id, product in self.products.select(order="name").items()
         ]
 
-    def report(self, day: date) -> dict:
-        """The sales of ``day``, in this machine's time zone."""
-        midnight = datetime.combine(day, time.min)
-        that_day = {"at": Range(midnight.astimezone(), (midnight + timedelta(days=1)).astimezone())}
+    def totals(self, day: date) -> AsyncIterator[list[Total]]:
+        """A live query: what each till has sold on ``day``, now and after each sale on any node."""
+        span = span_of(day)
+        return self.node.live(TOTALS, span.low, span.high, returns=Total)
+
+    def report(self, day: date, totals: list[Total]) -> dict:
+        """The figures of ``totals`` with the tills that have sold nothing, and the newest sales."""
+        by_till = {till: Total(till) for till in self.tills} | {total.till: total for total in totals}
         return {
             "day": day,
-            **self._totals(that_day),
-            "tills": [{"name": till, **self._totals({**that_day, "till": till})} for till in sorted(self.tills)],
-            "newest": list(self.sales.select(that_day, order="-at", limit=NEWEST_SALES_MAX).values()),
+            **figures(totals),
+            "tills": [{"name": till, **figures([by_till[till]])} for till in sorted(by_till)],
+            "newest": list(self.sales.select({"at": span_of(day)}, order="-at", limit=NEWEST_SALES_MAX).values()),
         }
 
-    def _totals(self, where: dict) -> dict:
-        return {"total": self.sales.sum("amount", where), "count": self.sales.count(where)}
+
+def span_of(day: date) -> Range:
+    """From midnight to midnight, in this machine's time zone."""
+    midnight = datetime.combine(day, time.min)
+    return Range(midnight.astimezone(), (midnight + timedelta(days=1)).astimezone())
+
+
+def figures(totals: list[Total]) -> dict:
+    cents = sum(total.cents for total in totals)
+    return {"total": Decimal(cents).scaleb(-2), "count": sum(total.count for total in totals)}
