@@ -6,6 +6,8 @@
   revert, and ``authors`` finds who wrote a field.
 - ``expiry`` trims a log, and ``filling`` stores an added field. ``ignored_writes`` and ``unstable_defaults`` find where
   a changed model and its older records do not fit.
-- ``query`` defines what a query means, and ``index`` answers it quickly. ``unfit`` logs what it leaves out.
+- ``query`` defines what a query means, and ``lookup`` answers it quickly. ``unfit`` logs what it leaves out.
+- ``index`` keeps a ``mirror_table`` equal to the records. It holds ``cells``, in the SQLite database of the ``mirror``.
+- ``statement`` runs SQL over that, with the columns of ``sql_tables``, and ``sql_results`` converts its rows.
 - ``rows`` joins these into a table of plain values. Programs use ``table``, and get a ``change`` from it.
 """
