@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from itertools import filterfalse
 
 from crdt.core.blocks import LIVE, position_of
 from crdt.core.errors import InvalidValue
@@ -70,11 +71,16 @@ def _first_id_at(moment: datetime) -> str:
     return timed_id(min(max(time_ms << LOGICAL_BITS, 0), _STAMP_MAX), bytes(4))
 
 
-def _keys_below(store: MapStore, end: str) -> Iterator[str]:
+def _keys_below(store: MapStore, end: str) -> list[str]:
     paged = store.paged
     if paged is None:
-        return (id for id in store.children if id < end)
-    return paged._merged(_stored_below(paged, end), [id for id in paged.changed_keys() if id < end])
+        return [id for id in store.children if id < end]
+    # Each layer hides those below it, and has None for the keys that earlier calls have removed.
+    ids = list(_stored_below(paged, end))
+    for layer in (paged.frozen, paged.written):
+        ids = [*filterfalse(layer.__contains__, ids)]
+        ids += [id for id, slot in layer.items() if slot is not None and id < end]
+    return ids
 
 
 def _stored_below(paged: Paged, end: str) -> Iterator[str]:
