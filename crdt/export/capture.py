@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from heapq import merge
-from itertools import chain, groupby, islice, repeat, takewhile
+from itertools import chain, islice, repeat, takewhile
 
 from crdt.core.marks import TABLE_MARKS
 from crdt.defaults.marks import shown_at
@@ -29,9 +28,7 @@ class Capture:
     def __init__(self, doc: DocumentWriter) -> None:
         self._doc = doc
         self.defaults = sorted(declared_paths(doc))
-        self._default_ids: dict[str, set[str]] = {}  # by key
-        for key, *below in self.defaults:
-            self._default_ids.setdefault(key, set()).update(below[:1])
+        self._default_records = {path[:2] for path in self.defaults}
         self.tables = table_keys(doc)
         self.keys = sorted({*doc._root.live_keys(), *self.tables})
         # An export has the marks after all values. Most records have the same ones, so a byte for each id saves
@@ -84,28 +81,21 @@ class Capture:
         return any(id.startswith("$") and self._record(key, id).content is not None for id in early)
 
     def _ids(self, key: str) -> Iterator[str]:
-        """Like ``_walk``. An export asks several times, so it keeps a few ids, which may lie among many tombstones."""
+        """Like ``ids_in``. An export asks five times, so it keeps a few ids, which may lie among many tombstones."""
         if key not in self._kept_ids:
-            ids = list(islice(self._walk(key), self._room + 1))
+            ids = list(islice(ids_in(self._doc, key), self._room + 1))
             is_whole = len(ids) <= self._room
             self._kept_ids[key] = ids if is_whole else None
             self._room -= len(ids) if is_whole else 0
         kept = self._kept_ids[key]
-        return self._walk(key) if kept is None else iter(kept)
-
-    def _walk(self, key: str) -> Iterator[str]:
-        """The ids of ``ids_in``, and those of defaults. A deleted default is exported, and has only a tombstone."""
-        defaults = sorted(self._default_ids.get(key, ()))
-        if not defaults:
-            return ids_in(self._doc, key)
-        return (id for id, _ in groupby(merge(ids_in(self._doc, key), defaults)))
+        return ids_in(self._doc, key) if kept is None else iter(kept)
 
     def _record(self, key: str, id: str) -> ExportedRecord:
         if key not in self.tables:
             return read_entry(self._doc, key, id)
         record = read_record(self._doc, key, id)
         # A later version may declare another field of a deleted default, which must not bring the record back.
-        if record.is_absent and not (record.marks == DELETED and id in self._default_ids.get(key, ())):
+        if record.is_absent and not (record.marks == DELETED and (key, id) in self._default_records):
             return NO_RECORD
         return record
 
