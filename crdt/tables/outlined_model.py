@@ -119,7 +119,7 @@ def _read_column(field: FieldOutline, plains: list[Value]) -> list[Any]:
     cls = field.type.cls
     if cls is None or field.type.limits:
         return [_read(field.type, value) for value in values]
-    converted: list[Any] = msgspec.convert(values, list[cls | None if field.type.is_optional else cls])  # type: ignore[misc, valid-type]
+    converted: list[Any] = msgspec.convert(values, list[cls | None if field.type.is_optional else cls])  # type: ignore[misc]
     return converted
 
 

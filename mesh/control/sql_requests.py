@@ -10,7 +10,7 @@ import asyncio
 import hashlib
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias, cast
 
 import msgspec
 
@@ -27,10 +27,10 @@ from mesh.control.table_requests import GivenTable, Target, opened
 from mesh.core.control_request import ControlStream
 from mesh.core.node import CoreNode
 from mesh.state.space import Space
-from mesh.state.sql import PAUSE_NS_MIN
-from mesh.transport.base import SECOND
 
 Cell: TypeAlias = Any  # None, a number, a text or bytes
+
+PAUSE_S = 0.02  # before a further run of a live query, so that a burst of writes shares one
 
 _encode = msgspec.msgpack.encode
 
@@ -83,12 +83,12 @@ class SqlQuery(SpaceQuery, frozen=True, kw_only=True):
                 # A run would be in vain now. For a statement that reads the time, each would even give a new result.
                 async with aclosing(space.watch()) as changes:
                     await anext(changes, None)
-            await asyncio.sleep(PAUSE_NS_MIN / SECOND)
+            await asyncio.sleep(PAUSE_S)
         state = _state_of(space)
         async with aclosing(space._live(self.statement, self.parameters, models)) as results:
             async for result in results:
                 for key in models.keys() & result.left_out.keys():
-                    space._remember_model(key, models[key].model, models[key].index)
+                    space._remember_model(key, cast("OutlinedModel", models[key].model), models[key].index)
                 parts, digest = await _packed(result)
                 if self.seen is None or self.seen.rows != digest:
                     return Found(result, _head(result, space._table_models() | models, Seen(state, digest)), parts)

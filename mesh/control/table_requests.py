@@ -30,7 +30,6 @@ from mesh.control.state_requests import Key
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name
 from mesh.core.node import CoreNode
 from mesh.state.space import Space
-from mesh.state.table import EXPIRED_IN_ONE_TURN
 from mesh.transport.identity import Origin
 from mesh.trust.policy import Need, space_need
 
@@ -39,6 +38,7 @@ Count: TypeAlias = Annotated[int, Meta(ge=0)]
 
 CATCH_UP_S = 5.0  # how long a member waits for a write that the client has made at another one; as for `confirm`
 CATCH_UP_POLL_S = 0.02
+EXPIRED_IN_ONE_TURN = 1024  # records
 
 
 class GivenTable(msgspec.Struct, frozen=True):
@@ -354,7 +354,8 @@ class ExpireRecords(TableWrite, frozen=True, tag="table-expire"):
         count = 0
         for at in range(0, len(ids), EXPIRED_IN_ONE_TURN):
             count += rows.expire(ids[at : at + EXPIRED_IN_ONE_TURN])
-            await space.flush()
+            await space.flush()  # so that the backlog of writes does not fill up
+            await asyncio.sleep(0)
         return count
 
 
@@ -416,7 +417,7 @@ class WriteBatch(TableWrite, frozen=True, tag="table-batch"):
             raise ValueError("the tables of a batch must be in one space")
 
     def write(self, rows: Rows, space: Space) -> int | None:
-        tables = [rows, *(other.rows(rows.doc) for other in self.others)]
+        tables = [rows, *(other.rows(space._doc) for other in self.others)]
         done = 0
         try:
             with space.transaction():

@@ -349,7 +349,7 @@ class ClientTable(Generic[Record]):
         if self._is_complete:
             return
         if stored := await self._stored([id]):
-            write(self._copy_of(stored))
+            write(Rows(self._copy_of(stored), self._key, self._model))
 
     async def _rehearse_puts(self, plains: dict[str, Value]) -> None:
         """Raise ``InvalidValue`` if the stored fields of an earlier model would hide one of these values."""
@@ -360,7 +360,7 @@ class ClientTable(Generic[Record]):
         except NoSuchRequest:  # a member of 0.5 must still take the records
             return
         converted = {id: plain for id, plain in stored.items() if self._is_converted(plain)}
-        copy = self._copy_of(converted).doc
+        copy = self._copy_of(converted)
         for id in converted:
             self._try_put(copy, id, plains[id])
 
@@ -392,12 +392,14 @@ class ClientTable(Generic[Record]):
             found = await self._read(partial(requests.GetRecords, ids=ids))
         return {id: plain for id, plain in found.items() if type(plain) is dict}
 
-    def _copy_of(self, stored: dict[str, Value], copy: Document | None = None) -> Rows:
-        """Return a local table with these records, in which a write can be tried with the real model."""
-        rows = Rows(Document("rehearsal", keep_history=False) if copy is None else copy, self._key, self._model)
+    def _copy_of(self, stored: dict[str, Value], copy: Document | None = None) -> Document:
+        """Put these records into ``copy`` or a new document, in which a write can be tried with the real model."""
+        if copy is None:
+            copy = Document("rehearsal", keep_history=False)
+        rows = Rows(copy, self._key, self._model)
         for id, plain in stored.items():
             rows.put(id, plain)
-        return rows
+        return copy
 
     def _own_change(self, value: list[Any]) -> RecordChange[Record]:
         return record_change(self._model, plain_change(value))

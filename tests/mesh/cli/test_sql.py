@@ -10,12 +10,14 @@ import signal
 import sys
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from crdt.table_files.formulas import unprotected
 from gossamer import Client
 from mesh.control import connection
+from mesh.control.socket_session import SocketSession
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_exports import serving
@@ -111,6 +113,7 @@ async def test_mistakes_get_their_cause(capsys: Capture) -> None:
             (("SELECT price FROM sales",), 1, "cents"),
             (("SELEC \x1b[2J",), 1, "syntax"),
             (("DELETE FROM sales",), 1, ""),
+            (("SELECT '\udcff'",), 1, "cannot be sent"),
             (("SELECT 1", "--space", "shp"), 1, "no space 'shp'"),
             (("SELECT 1", "--json", "--csv"), 2, "cannot be combined"),
             (("SELECT 1", "--model", f"{__name__}:Sale"), 2, "sales=app:Sale"),
@@ -122,15 +125,22 @@ async def test_mistakes_get_their_cause(capsys: Capture) -> None:
         assert len(node.table("sales", Sale)) == 1 and "shp" not in node.spaces()
 
 
-async def test_a_stream_that_has_ended_holds_no_socket() -> None:
-    def sockets_after_three() -> list[bool]:
-        with connection.Client(Path("data")) as client:
-            for _ in range(3):
-                list(client.stream("sql", statement="SELECT 1"))
-            return [session.is_open for session in client._streams]
+async def test_a_stream_that_has_ended_holds_no_socket(monkeypatch: pytest.MonkeyPatch) -> None:
+    sessions: list[SocketSession] = []
 
+    def noted(*arguments: Any) -> SocketSession:
+        sessions.append(SocketSession(*arguments))
+        return sessions[-1]
+
+    def stream_twice() -> None:
+        with connection.Client(Path("data")) as client:
+            for _ in range(2):
+                assert list(client.stream("sql", statement="SELECT 1"))
+            assert sessions and not any(session.is_open for session in sessions)
+
+    monkeypatch.setattr(connection, "SocketSession", noted)
     async with serving():
-        assert await asyncio.to_thread(sockets_after_three) == [False]
+        await asyncio.to_thread(stream_twice)
 
 
 @pytest.mark.slow
