@@ -35,6 +35,9 @@ from crdt.types.text import Text
 from datetime import datetime
 from datetime import timedelta
 from mesh.agent_types import Agent
+from mesh.client import Row
+from mesh.control.client.sql import T as T_____
+from mesh.control.client.table import ClientTable
 from mesh.control.client.table import Other as Other_
 from mesh.core.handles import T as T_
 from mesh.core.membership import Member
@@ -64,9 +67,9 @@ from mesh.extensions.tasks.api.handle import OnRead
 from mesh.extensions.tasks.api.handle import Result
 from mesh.extensions.tasks.api.handle import T as T__
 from mesh.extensions.tasks.execution.context import ChildOptions
-from mesh.extensions.tasks.execution.context import T as T______
+from mesh.extensions.tasks.execution.context import T as T_______
 from mesh.extensions.tasks.execution.step_options import P
-from mesh.extensions.tasks.execution.step_options import T as T_____
+from mesh.extensions.tasks.execution.step_options import T as T______
 from mesh.extensions.tasks.journal.entries import Priority
 from mesh.extensions.tasks.journal.head import State
 from mesh.extensions.tasks.journal.status import Status
@@ -111,6 +114,8 @@ __all__ = [
     "BlockingBlobs",
     "BlockingBounded",
     "BlockingClient",
+    "BlockingClientBatch",
+    "BlockingClientLiveQuery",
     "BlockingClientTable",
     "BlockingClientTableWatch",
     "BlockingCounter",
@@ -717,6 +722,21 @@ class BlockingClient:
         strict: bool = False,
         space: str = "main",
     ) -> BlockingClientTable[Record_]: ...
+    @overload
+    def sql(
+        self, statement: str, /, *parameters: Any, returns: None = None, space: str = "main"
+    ) -> list[dict[str, Any]]: ...
+    @overload
+    def sql(self, statement: str, /, *parameters: Any, returns: type[Row], space: str = "main") -> list[Row]: ...
+    @overload
+    def live(
+        self, statement: str, /, *parameters: Any, returns: None = None, space: str = "main"
+    ) -> BlockingClientLiveQuery[list[dict[str, Any]]]: ...
+    @overload
+    def live(
+        self, statement: str, /, *parameters: Any, returns: type[Row], space: str = "main"
+    ) -> BlockingClientLiveQuery[list[Row]]: ...
+    def batch(self) -> AbstractContextManager[BlockingClientBatch]: ...
     @property
     def blobs(self) -> BlockingBlobs: ...
 
@@ -1168,12 +1188,14 @@ class BlockingTable(Generic[Record_]):
     def edit(self, id: str) -> AbstractContextManager[Record_]: ...
     def update(self, records: Mapping[str, Record_] | Iterable[tuple[str, Record_]]) -> None: ...
     def defaults(self, records: Mapping[str, Record_]) -> None: ...
+    def fill(self, field: str, function: Callable[[Record_], Any]) -> int: ...
     def __delitem__(self, id: str) -> None: ...
     @overload
     def pop(self, id: str, /) -> Record_: ...
     @overload
     def pop(self, id: str, default: Other, /) -> Record_ | Other: ...
     def clear(self) -> None: ...
+    def expire(self, *, before: str | datetime) -> int: ...
     def watch(self) -> BlockingTableWatch[Record_]: ...
 
 class BlockingLiveQuery(Generic[T____]):
@@ -1428,6 +1450,20 @@ class BlockingClientTable(Generic[Record_]):
     def delete(self, id: str) -> None: ...
     def save(self, id: str, record: Record_, *, base: Record_) -> RecordChange[Record_]: ...
     def revert(self, change: RecordChange[Record_]) -> RecordChange[Record_]: ...
+    def fill(self, field: str, function: Callable[[Record_], Any]) -> int: ...
+    def expire(self, *, before: str | datetime) -> int: ...
+
+class BlockingClientLiveQuery(Generic[T_____]):
+    def __next__(self) -> T_____: ...
+    def aclose(self) -> None: ...
+    def __iter__(self) -> Self: ...
+
+class BlockingClientBatch:
+    def put(self, table: ClientTable[Record_] | BlockingClientTable[Record_], id: str, record: Record_) -> None: ...
+    def save(
+        self, table: ClientTable[Record_] | BlockingClientTable[Record_], id: str, record: Record_, *, base: Record_
+    ) -> None: ...
+    def delete(self, table: ClientTable[Any] | BlockingClientTable[Any], id: str) -> None: ...
 
 class BlockingLease:
     @property
@@ -1540,16 +1576,16 @@ class BlockingLostEvent:
 class BlockingTaskContext:
     @overload
     def step(
-        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T_____: ...
+        self, name: str, function: Callable[P, Awaitable[T______]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T______: ...
     @overload
-    def step(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...
+    def step(self, name: str, function: Callable[P, T______], /, *arguments: P.args, **named: P.kwargs) -> T______: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T_____: ...
+        self, name: str, function: Callable[P, Awaitable[T______]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T______: ...
     @overload
-    def once(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...
+    def once(self, name: str, function: Callable[P, T______], /, *arguments: P.args, **named: P.kwargs) -> T______: ...
     @property
     def restored(self) -> Any: ...
     def options(
@@ -1565,23 +1601,23 @@ class BlockingTaskContext:
     @overload
     def submit(
         self,
-        task: Callable[..., Awaitable[T______]],
+        task: Callable[..., Awaitable[T_______]],
         /,
         arguments: Any = None,
         *,
         returns: None = None,
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T______]: ...
+    ) -> BlockingTaskHandle[T_______]: ...
     @overload
     def submit(
         self,
-        task: Callable[..., T______],
+        task: Callable[..., T_______],
         /,
         arguments: Any = None,
         *,
         returns: None = None,
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T______]: ...
+    ) -> BlockingTaskHandle[T_______]: ...
     @overload
     def submit(
         self,
@@ -1589,9 +1625,9 @@ class BlockingTaskContext:
         /,
         arguments: Any = None,
         *,
-        returns: type[T______],
+        returns: type[T_______],
         **options: Unpack[ChildOptions],
-    ) -> BlockingTaskHandle[T______]: ...
+    ) -> BlockingTaskHandle[T_______]: ...
     @overload
     def submit(
         self,
@@ -1614,21 +1650,21 @@ class BlockingTaskContext:
         self,
         question: str,
         data: Any,
-        returns: type[T______],
+        returns: type[T_______],
         timeout: float | timedelta | None = None,
         *,
         name: str | None = None,
-    ) -> T______: ...
+    ) -> T_______: ...
     @overload
     def ask(
         self,
         question: str,
         data: Any = None,
         *,
-        returns: type[T______],
+        returns: type[T_______],
         timeout: float | timedelta | None = None,
         name: str | None = None,
-    ) -> T______: ...
+    ) -> T_______: ...
     @overload
     def ask(
         self,
@@ -1640,7 +1676,7 @@ class BlockingTaskContext:
         name: str | None = None,
     ) -> Any: ...
     @overload
-    def receive(self, name: str, timeout: float | timedelta | None = None, *, returns: type[T______]) -> T______: ...
+    def receive(self, name: str, timeout: float | timedelta | None = None, *, returns: type[T_______]) -> T_______: ...
     @overload
     def receive(self, name: str, timeout: float | timedelta | None = None, returns: Any = None) -> Any: ...
     def progress(self, fraction: float, text: str | None = None) -> None: ...
@@ -1659,13 +1695,13 @@ class BlockingTaskContext:
 class BlockingStepOptions:
     @overload
     def step(
-        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T_____: ...
+        self, name: str, function: Callable[P, Awaitable[T______]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T______: ...
     @overload
-    def step(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...
+    def step(self, name: str, function: Callable[P, T______], /, *arguments: P.args, **named: P.kwargs) -> T______: ...
     @overload
     def once(
-        self, name: str, function: Callable[P, Awaitable[T_____]], /, *arguments: P.args, **named: P.kwargs
-    ) -> T_____: ...
+        self, name: str, function: Callable[P, Awaitable[T______]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T______: ...
     @overload
-    def once(self, name: str, function: Callable[P, T_____], /, *arguments: P.args, **named: P.kwargs) -> T_____: ...
+    def once(self, name: str, function: Callable[P, T______], /, *arguments: P.args, **named: P.kwargs) -> T______: ...

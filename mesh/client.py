@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from copy import copy
 from datetime import timedelta
 from functools import partial
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Self, cast
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 
 from crdt.tables.change import Record
+from crdt.tables.sql_results import shaped_rows
 from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed
 from mesh.base.extensions import require
@@ -21,8 +23,10 @@ from mesh.base.secret_file import given_secret
 from mesh.base.simulated_process import suite_of
 from mesh.control.client import local_node
 from mesh.control.client.background import Background
+from mesh.control.client.batch import ClientBatch
 from mesh.control.client.connection import Connection
 from mesh.control.client.failover import TIMEOUT_S, Locate, Memory, Source, locate_by_address
+from mesh.control.client.sql import ClientLiveQuery, Statement
 from mesh.control.client.table import ClientTable, TableMemory
 from mesh.core.blocking import Blocking
 from mesh.core.membership import Member
@@ -39,6 +43,8 @@ if TYPE_CHECKING:
     from mesh.extensions.consensus.recipes.lease import Service
     from mesh.extensions.registries.registry import Registry
     from mesh.extensions.tasks.client import RemoteTasks
+
+Row = TypeVar("Row")
 
 
 class Client(Work):
@@ -199,6 +205,64 @@ class Client(Work):
         The member keeps the records and the ``index``, and does not need the class. This call does no I/O.
         """
         return ClientTable(self._connection, self._tables, space, key, model, index, strict)
+
+    @overload
+    async def sql(
+        self, statement: str, /, *parameters: Any, returns: None = None, space: str = "main"
+    ) -> list[dict[str, Any]]: ...
+    @overload
+    async def sql(self, statement: str, /, *parameters: Any, returns: type[Row], space: str = "main") -> list[Row]: ...
+    async def sql(self, statement: str, /, *parameters: Any, returns: Any = None, space: str = "main") -> list[Any]:
+        """Run a SELECT over the tables of ``space``, and return its rows. See ``Space.sql``.
+
+        The member runs it, and sees this client's earlier writes. Each table has the model of this client's latest
+        ``table()``, or else the one that the member was last given. The member cannot run a model's validators, so the
+        statement sees stored values, and the client logs a warning if they may differ from the model's.
+
+        It is repeated at another member if its own fails. A cancel or a lost connection interrupts it.
+        """
+        answer = await Statement(self._connection(), self._tables, space, statement, parameters).answer()
+        return shaped_rows(answer.columns, answer.rows, returns)
+
+    @overload
+    def live(
+        self, statement: str, /, *parameters: Any, returns: None = None, space: str = "main"
+    ) -> ClientLiveQuery[list[dict[str, Any]]]: ...
+    @overload
+    def live(
+        self, statement: str, /, *parameters: Any, returns: type[Row], space: str = "main"
+    ) -> ClientLiveQuery[list[Row]]: ...
+    def live(
+        self, statement: str, /, *parameters: Any, returns: Any = None, space: str = "main"
+    ) -> ClientLiveQuery[list[Any]]:
+        """Return an async iterator of the rows that ``sql`` gives: now, and again whenever they differ.
+
+        A slow reader skips intermediate results. It continues at another member if its own fails.
+        """
+        return ClientLiveQuery(Statement(self._connection(), self._tables, space, statement, parameters), returns)
+
+    @asynccontextmanager
+    async def batch(self) -> AsyncIterator[ClientBatch]:
+        """Collect writes to the tables of one space, and store them as one change at the end of the block.
+
+        Either all are written, in their order, or none, and no node ever shows a part of them. An exception in the
+        block writes nothing. Reads in the block do not see its writes, and it locks nothing.
+
+        The end of the block returns and raises like a write of a ``ClientTable``. It also raises ``KeyError`` if a
+        record to save or delete does not exist, and ``ChangeTooLarge``. A batch has at most 10,000 writes.
+        """
+        batch = ClientBatch(self._tables)
+        with batch._collecting():
+            yield batch
+        await batch._commit()
+
+    @contextmanager
+    def _blocking_batch(self, do: Callable[..., Any], /) -> Iterator[Any]:
+        """The usual end of a block does nothing once the client is closed, but this one must raise then."""
+        batch = ClientBatch(self._tables)
+        with batch._collecting():
+            yield do(lambda: batch)
+        do(batch._commit)
 
     @property
     def blobs(self) -> Blobs:

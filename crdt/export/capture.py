@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain, repeat, takewhile
+from itertools import chain, islice, repeat, takewhile
 
 from crdt.core.marks import TABLE_MARKS
 from crdt.defaults.marks import shown_at
@@ -11,10 +11,11 @@ from crdt.defaults.reconciliation import declared_paths
 from crdt.engine.writer import DocumentWriter
 from crdt.export.content import Content, content_of
 from crdt.export.records import DELETED, NO_RECORD, UNMARKED, ExportedRecord, Marks, read_record
-from crdt.tables.reading import ids_in, maps_of
+from crdt.tables.reading import ids_in
 from crdt.types.map import MapStore
 
 MAIN = "main"  # the space of an export that names none
+KEPT_IDS_MAX = 16_384  # of all maps, about 1 MiB; further ones are walked again each time
 UNKNOWN = 255  # in place of a code: the marks have to be read
 
 
@@ -34,6 +35,8 @@ class Capture:
         # reading the table twice.
         self._code_of: dict[Marks, int] = {}
         self._codes: dict[str, bytearray] = {}
+        self._kept_ids: dict[str, list[str] | None] = {}  # by key; None if they are too many
+        self._room = KEPT_IDS_MAX
         self.done = 0  # entries of top-level maps, for reports of progress
         self.total = sum(estimate_entries(doc, key) for key in self.keys)
 
@@ -52,7 +55,7 @@ class Capture:
     def records(self, key: str) -> Iterator[tuple[str, ExportedRecord]]:
         """The entries of a table or a plain map."""
         codes = bytearray()
-        for id in ids_in(self._doc, key):
+        for id in self._ids(key):
             self.done += 1
             record = self._record(key, id)
             codes.append(self._code(record.marks))
@@ -67,15 +70,25 @@ class Capture:
         """Yield the id and the marks of each record that has any."""
         known = list(self._code_of)
         codes = chain(self._codes.get(key, ()), repeat(UNKNOWN))
-        for id, code in zip(ids_in(self._doc, key), codes, strict=False):
+        for id, code in zip(self._ids(key), codes, strict=False):
             marks = self._record(key, id).marks if code == UNKNOWN else known[code]
             if marks != UNMARKED:
                 yield id, marks
 
     def has_tag(self, key: str) -> bool:
         """Whether one of the ``contents`` has an id that begins with ``$``."""
-        early = takewhile(lambda id: id[:1] <= "$", ids_in(self._doc, key))
+        early = takewhile(lambda id: id[:1] <= "$", self._ids(key))
         return any(id.startswith("$") and self._record(key, id).content is not None for id in early)
+
+    def _ids(self, key: str) -> Iterator[str]:
+        """Like ``ids_in``. An export asks five times, so it keeps a few ids, which may lie among many tombstones."""
+        if key not in self._kept_ids:
+            ids = list(islice(ids_in(self._doc, key), self._room + 1))
+            is_whole = len(ids) <= self._room
+            self._kept_ids[key] = ids if is_whole else None
+            self._room -= len(ids) if is_whole else 0
+        kept = self._kept_ids[key]
+        return ids_in(self._doc, key) if kept is None else iter(kept)
 
     def _record(self, key: str, id: str) -> ExportedRecord:
         if key not in self.tables:
@@ -105,4 +118,5 @@ def read_entry(doc: DocumentWriter, key: str, id: str) -> ExportedRecord:
 
 def estimate_entries(doc: DocumentWriter, key: str) -> int:
     """About how many ids ``ids_in`` yields, and never more. It takes constant time."""
-    return max((len(store.children) for store in maps_of(doc, key) if store is not None), default=0)
+    store = doc.find((key,), MapStore)
+    return 0 if store is None else len(store.children)
