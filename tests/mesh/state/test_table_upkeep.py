@@ -5,6 +5,7 @@ import os
 import re
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from itertools import chain
 from pathlib import Path
 from random import Random
 
@@ -86,11 +87,11 @@ def test_a_logger_keeps_its_newest_records_through_restarts_and_a_late_member(se
                 logger.crash()
                 logger.restart()
                 world.run_for(0.1)
-            assert list(readings_of(logger, model).select(order="celsius")) == sum(added, [])
+            assert list(readings_of(logger, model).select(order="celsius")) == [*chain(*added)]
         cut.remove()
         (new,) = world.spawn(1, config=COMPACTING)
         world.run_until(converged, within=120.0)
-        assert list(readings_of(new, model)) == [late, *sum(added, [])]
+        assert list(readings_of(new, model)) == [late, *chain(*added)]
 
         assert readings_of(new, model).expire(before=starts[-2]) == 1
         world.run_until(converged, within=120.0)
@@ -99,7 +100,7 @@ def test_a_logger_keeps_its_newest_records_through_restarts_and_a_late_member(se
             assert shown.pop(change.id, None) == change.old
             if change.new is not None:
                 shown[change.id] = change.new
-        assert sorted(shown) == sum(added, [])
+        assert sorted(shown) == [*chain(*added)]
         assert all(readings_of(host, model) == shown for host in (logger, away, new))
 
 

@@ -1,0 +1,126 @@
+"""Many records are converted as each of them would be alone, and the code of a model runs no more often for that."""
+
+import enum
+from dataclasses import make_dataclass
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from typing import Any, Literal
+from uuid import UUID
+
+import msgspec
+import pytest
+
+from gossamer import InvalidValue
+from gossamer.crdt import Document
+from tests.crdt.models import LIBRARIES, Colour, Item
+
+VALUES = {  # each is also tried in the fields of all other types
+    int: 1,
+    float: 1.5,
+    str | None: "1.50",
+    bytes: b"x",
+    Decimal: Decimal("1.50"),
+    datetime: datetime(2027, 1, 4, tzinfo=UTC),
+    date: date(2027, 1, 4),
+    UUID: UUID(int=1),
+    Colour: Colour.BLUE,
+    Literal["a", 2]: "a",
+    set[Colour]: {Colour.RED},
+    list[int]: [1],
+    tuple[int, str]: (1, "a"),
+    Item: Item("tea", 1, "cup"),
+    Any: {"a": [1]},
+}
+
+
+def model_of(library, annotation, check=None):
+    """Return a model with the field ``value``. ``check`` is its validator."""
+    if library == "pydantic":
+        pydantic = pytest.importorskip("pydantic")
+        validators = {"check": pydantic.model_validator(mode="after")(lambda it: check(it) or it)} if check else {}
+        model = pydantic.create_model("Record", value=(annotation, ...), __validators__=validators)
+    else:
+        define = msgspec.defstruct if library == "msgspec" else make_dataclass
+        model = define("Record", [("value", annotation)], namespace={"__post_init__": check} if check else {})
+    return model
+
+
+def outcome(model, write):
+    doc = Document("a")
+    table = doc.table("t", model)
+    try:
+        write(table)
+    except InvalidValue as wrong:
+        return str(wrong)
+    assert repr(table.where()) == repr({id: table[id] for id in table})
+    return doc.digest(), repr(table["a"])
+
+
+@pytest.mark.parametrize("library", ["dataclasses", "msgspec"])
+@pytest.mark.parametrize("annotation", VALUES, ids=str)
+def test_an_update_stores_and_refuses_what_assignments_do(library, annotation):
+    model = model_of(library, annotation)
+    for value in VALUES.values():
+        records = {"a": model(VALUES[annotation]), "b": model(value)}
+        together = outcome(model, lambda table, records=records: table.update(records))
+        assert together == outcome(
+            model, lambda table, records=records: [*map(table.__setitem__, "ab", records.values())]
+        )
+
+
+@pytest.mark.parametrize("library", LIBRARIES)
+def test_a_validator_runs_once_for_each_record_even_beside_an_invalid_one(library):
+    checked = []
+    refused = set()
+
+    def check(record):
+        checked.append(record.value)
+        if record.value in refused:
+            raise ValueError("refused")
+
+    model = model_of(library, int, check)
+    records = {str(number): model(value=number) for number in range(4)}
+    doc = Document("a")
+    table = doc.table("t", model)
+    checked.clear()
+    table.update(records)
+    assert checked == [0, 1, 2, 3]
+
+    checked.clear()
+    refused.add(2)
+    with pytest.raises(InvalidValue, match=r"(?s)^2: .*refused"):
+        doc.table("other", model).update(records)
+    again = [2] if library == "pydantic" else []  # a strict model might accept it as JSON
+    assert checked == [0, 1, 2, *again]
+
+    checked.clear()
+    assert len(table) == 3
+    assert sorted(checked) == [0, 1, 2, *again, 3]
+
+
+def test_so_does_the_hook_of_an_enum():
+    asked = []
+
+    class Size(enum.Enum):
+        SMALL = "small"
+
+        @classmethod
+        def _missing_(cls, value):
+            asked.append(value)
+            return cls.SMALL if value == "S" else None
+
+    doc = Document("a")
+    doc.table("t", model_of("dataclasses", str)).update({id: model_of("dataclasses", str)(id) for id in "SX"})
+    assert len(doc.table("t", model_of("dataclasses", Size))) == 1
+    assert sorted(asked) == ["S", "X"]
+
+
+@pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.parametrize("annotation", [list[int], Any])
+def test_a_record_shares_no_list_with_the_version_that_an_edit_has_read(library, annotation):
+    model = model_of(library, annotation)
+    table = Document("a").table("t", model)
+    table["a"] = model(value=[1])
+    with table.edit("a") as record:
+        record.value.append(2)
+    assert table["a"].value == [1, 2]
