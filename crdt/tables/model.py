@@ -13,13 +13,12 @@ import re
 from collections.abc import Hashable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import is_dataclass
-from datetime import date, datetime, time, timedelta
+from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
 from types import NoneType
 from typing import Any, Protocol, TypeAlias
-from uuid import UUID
 
 import msgspec
 
@@ -39,7 +38,6 @@ from crdt.typed.plain import SCALARS, unchecked_plain
 from crdt.typed.round_trip import changes, refuse_losses
 from crdt.types.placeholders import EMPTY
 
-FLAT_CLASSES = frozenset({*SCALARS, Decimal, date, datetime, time, timedelta, UUID})
 _TYPED_KINDS = frozenset({"leaf", "choice", "union", "list", "tuple", "dict", "structure"})
 
 # Matches one step in the path of a ``Mismatch``: an index, a key in brackets, or a dot and a name.
@@ -275,7 +273,7 @@ def _has_only_scalars(form: Form) -> bool:
         form = without_none(form.parts[0])
     if form.kind == "choice":
         return all(type(choice.value if isinstance(choice, Enum) else choice) in SCALARS for choice in form.choices)
-    return form.cls in FLAT_CLASSES
+    return form.kind == "leaf"
 
 
 def _has_code(form: Form) -> bool:

@@ -7,7 +7,6 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from types import NoneType
 from typing import Any
-from uuid import UUID
 
 import msgspec
 
@@ -16,7 +15,7 @@ from crdt.typed.fields import cached, fields_of, is_model, is_text
 
 SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
 _PLAIN = SCALARS | {dict, list, tuple}
-_LOSSLESS = SCALARS | {date, timedelta, Decimal, UUID}
+_LOSSLESS = SCALARS | {date, timedelta, Decimal}
 _COLLECTIONS = (list, tuple, set, frozenset)
 _TIMES = (datetime, time)
 _MINUTE = timedelta(minutes=1)
