@@ -26,7 +26,7 @@ from crdt.tables.reading import ABSENT, CHANGED, PARTS, maps_of
 from crdt.tables.writing import delete_record, remove_remnants, write_together
 from crdt.types.map import MapStore, delete
 
-EXPIRED_TOGETHER = 256  # records in one change, which takes some milliseconds on each replica
+EXPIRED_TOGETHER = 256  # records in one change, which a replica applies without a pause
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _STAMP_MAX = (1 << 64) - 1

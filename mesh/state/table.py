@@ -30,7 +30,7 @@ from mesh.transport.identity import Origin
 T = TypeVar("T")
 
 TAKEN_IN_ONE_TURN = 1024  # changes, which take about 5 ms
-EXPIRED_IN_ONE_TURN = 1024  # records, which take about 20 ms
+EXPIRED_IN_ONE_TURN = 256  # records, which take about 15 ms, or ten times that if they have lists or counters
 _WITHOUT_REFERENCES = 2  # the version of `marshal` in which equal values have equal bytes
 
 
