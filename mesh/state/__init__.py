@@ -15,6 +15,7 @@ The package uses these terms:
     floor     the position up to which a log is compacted; its *head* is the position up to which it is applied
     cut       one position in each log; in a commit, a range of keys to delete (``Cut``)
     trunk     a document without its large maps, which are stored in *blocks* and read on demand
+    packed    of a change: one operation creates many records, which release 0.5 cannot read
     spool     a buffer that moves to a file when it grows large
     visitor   a node without a disk; one that also has ``alone=False`` is a *guest*
     counted   of a member: confirmations and compactions take it into account (``members/quorum.py``)

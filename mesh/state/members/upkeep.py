@@ -71,7 +71,8 @@ class Upkeep:
         self._schedule_round()  # comes first, so that an error below does not end all clean-up
         # A compaction may have been due while the disk or the base was busy, with no commit since. One that began
         # after the writes below would miss them.
-        if self._compaction_timer is None and any(replica.may_compact() for replica in self._replicas.values()):
+        due = (replica.may_compact() or replica.may_migrate() for replica in self._replicas.values())
+        if self._compaction_timer is None and any(due):
             self._on_compaction_time()
         self._decisions.apply_new()
         self._decisions.clear_retired()
@@ -138,8 +139,10 @@ class Upkeep:
         self._compaction_timer = None
         for replica in self._replicas.values():
             replica.estimate()
+            if replica.may_migrate():
+                replica.perform(replica.migrate())
             if not replica.may_compact():
-                self.maybe_compact(replica)  # its estimate may be due later
+                self.maybe_compact(replica)  # its estimate, or the next step of its migration, may be due later
                 continue
             with contextlib.suppress(StorageFault):  # compaction can wait; nothing is lost by it
                 replica.compact(self._reports.stable(replica))

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Hashable, Mapping
+from typing import TypeVar
 
 from mesh.base.messages import BlocksWant
 from mesh.base.setting_names import how_to_set
@@ -20,6 +21,8 @@ from mesh.state.replica.replica import Replica
 from mesh.transport.base import StorageFault
 from mesh.transport.frame import span_of
 from mesh.transport.identity import NodeId
+
+T = TypeVar("T")
 
 logger = logging.getLogger("gossamer.node")
 
@@ -78,6 +81,12 @@ class HeldLogs:
         log = self.log_of(slot)
         return self.pruned_end(slot) if log is None else log.floor.seq
 
+    def last_packed(self, slot: Slot) -> int:
+        """Return the sequence number up to which a member of 0.5 cannot be sent the frames of a log."""
+        replica = self._replicas.get(slot.stream)
+        log = self.log_of(slot)
+        return 0 if replica is None or log is None else min(log.last_packed, replica.servable(log))
+
     def pruned_end(self, slot: Slot) -> int:
         """Return the last sequence number of a pruned log, or 0 if it is not pruned."""
         replica = self._replicas.get(slot.stream)
@@ -108,11 +117,20 @@ class HeldLogs:
 
         It is empty if this node may not vouch for the space. The peer then asks a writer.
         """
+        return self._snapshot(stream, Replica.snapshot)
+
+    def snapshot_of_format_5(
+        self, stream: str, needed: Mapping[str, int], waiter: Hashable, on_ready: Callable[[], None]
+    ) -> Whole | None:
+        """Like ``snapshot``, for a member of 0.5. See ``Replica.snapshot_of_format_5``."""
+        return self._snapshot(stream, lambda replica: replica.snapshot_of_format_5(needed, waiter, on_ready))
+
+    def _snapshot(self, stream: str, get: Callable[[Replica], T]) -> T | Whole:
         replica = self._replicas.get(stream)
         try:
             if replica is not None and self._vouches(replica):
                 self.check_size(replica)
-                return replica.snapshot()
+                return get(replica)
         except StorageFault:
             self._services.emit_dropped(DropReason.DISK_UNREADABLE)
         return Whole(Snapshot(stream, {}, b"").seal(self._services.identity, self._services.mesh))

@@ -14,7 +14,7 @@ document is rebuilt. ``Held`` is the event by which the protocol stack learns ho
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import assert_never
@@ -34,31 +34,33 @@ from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.pieces import Whole, named
-from mesh.state.replica.compaction import base, checkpoints, compactor, pruning
+from mesh.state.replica.compaction import base, checkpoints, compactor, migration, pruning
 from mesh.state.replica.indexes import Indexes
-from mesh.state.replica.joining import offers, rebuilding
+from mesh.state.replica.joining import format_5, offers, rebuilding
 from mesh.state.replica.logs import backup, forks, own_log, rejected_writes, retirement, revocation
 from mesh.state.replica.model import actions as do
 from mesh.state.replica.model.actions import Action, Actions
 from mesh.state.replica.model.fork_proof import Proof
 from mesh.state.replica.model.log import Log, follows
 from mesh.state.replica.model.owner import ReplicaOwner
-from mesh.state.replica.model.replay import Replay, changes_of, missing_cause
+from mesh.state.replica.model.replay import Replay, changes_of, has_packed, missing_cause
 from mesh.state.replica.model.snapshot import Snapshot
-from mesh.state.replica.model.state import SpaceState
+from mesh.state.replica.model.state import OfferedBase, SpaceState
 from mesh.state.replica.model.stored_blocks import BlockDamaged
 from mesh.state.replica.repair import bridge, losses
 from mesh.state.replica.watch import Watch
 from mesh.state.replica.writing.writer import LogWriter
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Put, Storage, StorageFault, Thread
 from mesh.transport.frame import SignedFrame, is_marked, parse, span_of
-from mesh.transport.identity import LOG_BYTES, NodeId, Origin
+from mesh.transport.identity import LOG_BYTES, SIGNATURE_BYTES, NodeId, Origin
 from mesh.trust.policy import SHUT_OUT, space_need
 from mesh.trust.privacy import of_space
 from mesh.trust.statements import is_own_space
 
 COMPACTION_EVERY_NS = SECOND  # the shortest time between two attempts to compact
 CHECKPOINT_EVERY_NS = SECOND // 20  # shorter, since a restart replays all that a bulk load wrote after the last one
+MIGRATION_PAUSE_NS = SECOND // 4  # the shortest time between two steps of a migration
+MIGRATION_RETRY_NS = 60 * SECOND  # after a step that has failed, or found no room
 BULK_BYTES = 256 << 10  # this much between two flushes counts as a bulk load: about a thousand records
 BULK_WAIT_NS = (
     SECOND // 4
@@ -75,9 +77,9 @@ class Replica:
     """
 
     __slots__ = (  # the dict lets the simulator replace methods to inject faults
-        "__dict__", "_compacted_ns", "_estimated_ns", "_is_new", "_is_retry_due", "_loose", "_resumed_ns", "_skipped",
-        "_stalled", "_to_retry", "_unswept", "doc", "early", "indexes", "logs", "name", "owner", "services", "state",
-        "title", "watches", "writer",
+        "__dict__", "_compacted_ns", "_estimated_ns", "_is_new", "_is_retry_due", "_loose", "_migration_due_ns",
+        "_resumed_ns", "_skipped", "_stalled", "_to_retry", "_unswept", "doc", "early", "indexes", "logs", "name",
+        "owner", "services", "state", "title", "watches", "writer",
     )  # fmt: skip
 
     def __init__(self, services: Services, owner: ReplicaOwner, name: str, disk: Storage | None = None) -> None:
@@ -96,6 +98,7 @@ class Replica:
         self.indexes = Indexes(services, self.state, self.writer)
         self._compacted_ns = -COMPACTION_EVERY_NS  # when a compaction was last attempted, in monotonic ns
         self._estimated_ns = 0  # when its cost was last estimated
+        self._migration_due_ns = 0  # the earliest time for the next step of its migration
         self._resumed_ns = 0  # when a generator of actions was last resumed after a wait
         self._to_retry: deque[Origin] = deque()  # logs whose next early frame may have become applicable
         self._is_retry_due = False  # a timer is set for them
@@ -149,6 +152,8 @@ class Replica:
         replay = Replay(self.doc, state.dropped)
         self._loose = [*loose, *replay.run(chained, self._on_read)]
         state.seqs = replay.seqs
+        for origin, seq in replay.last_packed.items():
+            self.logs[origin].last_packed = seq
         if is_unset(self._clock_ms()):
             self.doc.hlc.follow_ignored()  # otherwise new writes and ids would sort before all stored ones
         for origin, log in self.logs.items():
@@ -221,6 +226,7 @@ class Replica:
         doc.hlc.ahead_ms_max = int(self.services.config.clock_ahead_max_s * 1000)
         doc.hlc.now = max(doc.hlc.now, WEAK_STAMP_MAX)  # also with an unset clock, a write beats a weak one
         doc.actor_of = partial(retirement.actor_of, self.state)
+        doc.may_pack = self.owner.may_pack
         return doc
 
     def _clock_ms(self) -> int:
@@ -375,6 +381,8 @@ class Replica:
             rule = f"a purge rests only on earlier operations (one in the space {self.title!r} was skipped)"
             services.emit(PeerMisbehaved(log.slot.origin.node, rule))
         head = state.grow(log, frame)
+        if has_packed(changes):
+            log.last_packed = frame.last
         if log.unchecked and peer is not None:
             self.perform(own_log.mark_checked(state, log))  # the peer's history continues this disk's, so they agree
         state.seqs[log.actor] = head.seq
@@ -557,6 +565,21 @@ class Replica:
         )
         return is_wanted and state.may_replace_base
 
+    def may_migrate(self) -> bool:
+        """Whether blocks of format 5 can be converted now. A compaction of the logs comes first."""
+        is_rested = self.services.env.mono() >= self._migration_due_ns
+        return is_rested and migration.is_due(self.state) and not self.may_compact()
+
+    def migrate(self) -> Actions:
+        """Convert some blocks of format 5, if the volume has room for them."""
+        began_ns = self.services.env.mono()
+        self._migration_due_ns = began_ns + MIGRATION_RETRY_NS
+        if (yield from migration.step(self.state)):
+            # The thread competes with the program for the interpreter, so it rests as long as it has worked.
+            now = self.services.env.mono()
+            self._migration_due_ns = now + max(now - began_ns, MIGRATION_PAUSE_NS)
+            yield do.LogSaved(self.state.own.slot)  # schedules the next step, or a compaction that has waited
+
     def compaction_due_ns(self) -> int | None:
         """Return when to look at this space again, in monotonic ns, or ``None`` if only a commit can change that."""
         if self.may_compact():
@@ -565,6 +588,8 @@ class Replica:
             return self._compacted_ns + (CHECKPOINT_EVERY_NS if is_urgent else COMPACTION_EVERY_NS)
         if compactor.lacks_estimate(self.state):
             return self._estimated_ns + COMPACTION_EVERY_NS
+        if migration.is_due(self.state):
+            return self._migration_due_ns
         return None
 
     def estimate(self) -> None:
@@ -630,9 +655,35 @@ class Replica:
         The caller must close the result. Until then its pieces stay on disk.
         """
         whole = self._stored_snapshot()
-        if not self.state.base.blocks.maps:
+        stored = self.state.base
+        return self._offered(whole, OfferedBase(stored.signature, stored.blocks.maps, stored.blocks.read))
+
+    def snapshot_of_format_5(
+        self, needed: Mapping[str, int], waiter: Hashable, on_ready: Callable[[], None]
+    ) -> Whole | None:
+        """Like ``snapshot``, for a member of 0.5 that needs these positions of logs.
+
+        Returns ``None`` if it has to be made first. ``on_ready`` is called if that succeeds.
+        """
+        state = self.state
+        if not format_5.is_needed(state):
+            return self.snapshot()
+        made = format_5.find(state, needed)
+        if made is None:
+            if not self.writer.is_closed:
+                self.perform(format_5.make(state, needed, waiter, on_ready))
+            return None
+        for origin, stub in made.snapshot.stubs.items():
+            if origin in self.logs and stub.last > self.logs[origin].floor.seq:
+                self._on_send(self.logs[origin])
+        offer = OfferedBase(bytes(made.raw[-SIGNATURE_BYTES:]), made.snapshot.maps, made.snapshot.blocks.__getitem__)
+        return self._offered(Whole(made.raw), offer)
+
+    def _offered(self, whole: Whole, offer: OfferedBase) -> Whole:
+        """Keep the blocks of the snapshot ``whole`` for the peer that gets it."""
+        if not offer.maps:
             return whole
-        offer = offers.begin(self.state)
+        offers.begin(self.state, offer)
         return whole.closing_with(lambda: self.perform(offers.end(self.state, offer)))
 
     def _stored_snapshot(self) -> Whole:

@@ -127,9 +127,15 @@ def store_salvaged(state: SpaceState) -> Actions:
 
 
 def _read_salvaged(state: SpaceState) -> Snapshot | None:
+    stored = read_on_thread(state)
+    return None if stored is None else salvaged(state, stored)
+
+
+def read_on_thread(state: SpaceState) -> Snapshot | None:
+    """Return the base that the caller holds, or ``None`` if it is damaged. Raises ``StorageFault``."""
     with state.disk.reader() as disk:
         raw = pieces.load(disk, records.BASE, state.key, state.host.spool)
-    return None if raw is None else salvaged(state, Snapshot.parse(raw))
+    return None if raw is None else Snapshot.parse(raw)
 
 
 def repair(state: SpaceState) -> Actions:

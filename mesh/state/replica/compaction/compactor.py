@@ -140,7 +140,7 @@ def compact_checkpoint(state: SpaceState, pending: PendingCompaction) -> Actions
     unchecked: dict[Origin, list[Head]] = {origin: [] for origin in spans if state.logs[origin].unchecked}
     work: Callable[[], Snapshot | None]
     if pending.checkpoint.trunk is None:
-        work = partial(_replay, state, spans, sys.maxsize, dict(state.dropped), unchecked)
+        work = partial(replay, state, spans, sys.maxsize, dict(state.dropped), unchecked)
     else:
         holes = as_compacted(state.base.holes) if spans else state.base.holes
         work = partial(_encode, state, pending._replace(cut=replace(pending.cut, holes=holes)), spans, unchecked)
@@ -220,7 +220,7 @@ def compact(state: SpaceState, spans: Mapping[Origin, LogSpan], bytes_max: int =
     forks = dict(state.dropped)
     unchecked: dict[Origin, list[Head]] = {origin: [] for origin in spans if state.logs[origin].unchecked}
     with contextlib.suppress(StorageFault):  # compaction can wait; nothing is lost by it
-        work = partial(_replay, state, spans, share, forks, unchecked)
+        work = partial(replay, state, spans, share, forks, unchecked)
         new = yield from base.make(state, work, staying=maps_in(state.doc))
         if new is None:
             return
@@ -253,7 +253,7 @@ def _place(state: SpaceState, new: base.NewBase, unchecked: Mapping[Origin, list
             log.unchecked.compacted = compacted
 
 
-def _replay(
+def replay(
     state: SpaceState,
     spans: Mapping[Origin, LogSpan],
     share: int,

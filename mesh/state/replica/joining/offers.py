@@ -19,12 +19,10 @@ from mesh.transport.base import SECOND
 OFFERED_NS = 30 * SECOND  # how long a member of 0.5 may ask for blocks after their snapshot was sent
 
 
-def begin(state: SpaceState) -> OfferedBase:
-    """Keep the blocks of the present base until ``end``, because its snapshot is being sent."""
-    offer = OfferedBase(state.base.signature, state.base.blocks.maps)
+def begin(state: SpaceState, offer: OfferedBase) -> None:
+    """Keep the blocks of ``offer`` until ``end``, because its snapshot is being sent."""
     state.base.offers.append(offer)
     state.base.blocks.lend(offer.maps)
-    return offer
 
 
 def end(state: SpaceState, offer: OfferedBase) -> Actions:
@@ -45,15 +43,16 @@ def blocks(state: SpaceState, signature: bytes, wanted: bytes, perform: Callable
 
     Returns ``None`` if the offer has expired, or if ``wanted`` selects no block.
     """
-    maps = next((offer.maps for offer in state.base.offers if offer.signature == signature), None)
-    if maps is None:
+    offer = next((offer for offer in state.base.offers if offer.signature == signature), None)
+    if offer is None:
         return None
+    maps = offer.maps
     selected = select(maps, wanted)
     if not selected:
         return None
     starts = [0, *accumulate(block.size for block in selected)]
     state.base.blocks.lend(maps)
-    read = partial(_piece, selected, starts, state.base.blocks.read)
+    read = partial(_piece, selected, starts, offer.read)
     parts = (starts[-1] + pieces.PIECE_BYTES - 1) // pieces.PIECE_BYTES
     return Whole(parts.to_bytes(4), read, lambda: perform(base.end_loan(state, maps)), blocks_of=signature)
 

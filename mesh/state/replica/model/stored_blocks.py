@@ -13,6 +13,7 @@ them. A second record lists them, so that they also outlast a restart.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
@@ -59,6 +60,16 @@ class StoredBlocks:
         self.deltas: dict[bytes, Delta] = {}  # by the digests of their blocks, which count as stored
         self.kept: dict[Kind, set[bytes]] = {}  # for an unfinished join, whether they have arrived or not
         self.attempts = 0  # counts the calls of ``keep``
+        self._measured: tuple[Maps, Counter[int]] = (self.maps, Counter())  # the last result of ``bytes_by_format``
+
+    def bytes_by_format(self) -> Counter[int]:
+        """Return the size of the base's blocks of each format. It is computed once for each base."""
+        if self._measured[0] is not self.maps:
+            sizes = Counter[int]()
+            for block in blocks_in(self.maps):
+                sizes[block.format] += block.size
+            self._measured = self.maps, sizes
+        return self._measured[1]
 
     def open(self, maps: Maps) -> None:
         """Start from the stored base, which has ``maps``. Raises ``StorageFault``."""

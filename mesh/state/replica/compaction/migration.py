@@ -1,0 +1,78 @@
+"""Converts the blocks that 0.5 has stored or sent to the present format, which is quicker to read.
+
+Each step is a compaction without frames: a new base with the same state, in which a few blocks are replaced. So it
+needs no report from other members, and a crash leaves the old base or the new one (``base.py``). A base may have blocks
+of both formats for any time.
+
+No entry changes, so an index has nothing to read again. It only records the new list of blocks.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+
+from crdt.core.blocks import Block
+from crdt.engine import conversion
+from crdt.engine.paging import blocks_in
+from mesh.state.replica.compaction import base
+from mesh.state.replica.model.actions import Deciding, Reindex, TransactionEnd
+from mesh.state.replica.model.bundle import BundleWriter
+from mesh.state.replica.model.snapshot import Snapshot
+from mesh.state.replica.model.state import SpaceState
+from mesh.transport.base import StorageFault
+
+STEP_BYTES = 512 << 10  # of blocks: about 8,000 small records, which a compaction or a stop has to wait for
+STEP_MULTIPLE = 1  # a step converts at least this multiple of the size of the base, which it writes again
+STEP_BYTES_MIN = 64 << 10  # with less room than for this, the migration waits
+ROOM_SHARE = 8  # a step takes at most this fraction of the free space, and gives it back when it ends
+
+
+def is_due(state: SpaceState) -> bool:
+    """Whether the base has blocks of format 5, and a step can begin."""
+    if not state.base.blocks.bytes_by_format()[5]:
+        return False
+    return state.may_replace_base and not state.is_stale and state.incoming.sender is None
+
+
+def step(state: SpaceState) -> Deciding[bool]:
+    """Convert the first blocks of format 5, unless the volume has little room. Returns whether that has succeeded."""
+    step_bytes = _step_bytes(state)
+    if not step_bytes:
+        return False
+    replacements: dict[bytes, Block] = {}
+    with suppress(StorageFault):  # the migration can wait; nothing is lost by it
+        new = yield from base.make(state, partial(_convert, state, step_bytes, replacements))
+        if new is None:
+            return False
+        yield TransactionEnd("migration")
+        # On a volume that has filled meanwhile, the commit would wait for room, and delay those of the program.
+        if state.is_stale or state.base.is_outdated or new.needs_room:
+            yield from base.drop(state, new)
+            return False
+        conversion.switch(state.doc, replacements)
+        yield from base.place(state, new)
+        yield Reindex()
+        return state.base.blocks.maps is new.snapshot.maps
+    return False
+
+
+def _step_bytes(state: SpaceState) -> int:
+    """Return how much to convert now, which is 0 if the migration has to wait."""
+    stored = state.base.blocks
+    allowed = state.host.room().spare // ROOM_SHARE - state.base.size
+    # The replaced blocks stay for a reader, so the steps would add up and fill the volume.
+    least = stored.bytes_by_format()[5] if stored.has_loans or stored.kept else STEP_BYTES_MIN
+    return min(max(STEP_BYTES, STEP_MULTIPLE * state.base.size), allowed) if allowed >= least else 0
+
+
+def _convert(state: SpaceState, step_bytes: int, replacements: dict[bytes, Block]) -> Snapshot | None:
+    """Return the base with the blocks of one step converted, or ``None`` if it is damaged. Fills ``replacements``."""
+    old = base.read_on_thread(state)
+    if old is None:
+        return None
+    batches = conversion.in_batches((block for block in blocks_in(old.maps) if block.format == 5), step_bytes)
+    written = BundleWriter(state.host.spool())
+    replacements.update(conversion.convert(next(batches, []), 6, state.base.blocks.read, written.write))
+    return replace(old, maps=conversion.replaced_in(old.maps, replacements), blocks=written.finish())
