@@ -81,6 +81,28 @@ class Disk(MemoryStorage):
         return twin
 
 
+class Members:
+    """A member table in which every node has this version, and none is listed."""
+
+    others = 0
+
+    def __init__(self, table: Table) -> None:
+        self.is_present = table.peers.__contains__
+        self.left_for_good = set
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(())
+
+    def get(self, node: NodeId) -> Any:
+        return SimpleNamespace(record=SimpleNamespace(version=PROTOCOL_VERSION, status="", name="", keeping="yes"))
+
+    def is_up_to_date(self, node: NodeId) -> bool:
+        return True
+
+    def name_of(self, node: NodeId) -> str:
+        return node.short
+
+
 class Peer:
     """One node: its spaces, what they told, and a stack that pushes everything to everyone it is linked to."""
 
@@ -109,16 +131,8 @@ class Peer:
                 emit=self.facts.append, feed=self._feed, send=self._send, reach=self._reach, on_fault=self._on_fault,
             )
         )  # fmt: skip
-        member = SimpleNamespace(record=SimpleNamespace(version=PROTOCOL_VERSION, status="", name="", keeping="yes"))
-        members = SimpleNamespace(
-            get=lambda node: member,
-            is_present=table.peers.__contains__,
-            others=0,
-            name_of=lambda node: node.short,
-            left_for_good=set,
-        )
         self.network = services.network = SimpleNamespace(  # type: ignore[assignment]
-            table=members,
+            table=Members(table),
             post=self._reach,
             send_snapshot=partial(table.send_snapshot, self),
             on_part=lambda stream: None,

@@ -29,7 +29,7 @@ from tests.mesh.state.test_pieces import PowerCut
 pytestmark = pytest.mark.usefixtures("small_blocks")
 
 SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200))]
-COMPACTING = {"fold_frames": 8, "fold_bytes": 2048, "durable_every_s": 0.5, "absent_log_bytes_max": 4096}
+COMPACTING = {"fold_frames": 8, "fold_bytes": 512, "durable_every_s": 0.5, "absent_log_bytes_max": 1024}
 CONFIG = NodeConfig(state=StateConfig(**COMPACTING, gc_interval_s=7.0))
 
 
@@ -361,7 +361,8 @@ def model(tmp_path, monkeypatch):
 
 async def settled(node):
     await node.space().flush()
-    await eventually(lambda: state_of(node.space()).bytes < 2048 and state_of(node.space()).base.is_free)
+    replica = inside.replica(node.space())
+    await eventually(lambda: replica.state.base.is_free and not replica.may_compact())
     await node.space().ready()
 
 

@@ -116,7 +116,7 @@ def test_the_blocks_of_a_lost_base_stay_until_the_loss_is_accepted_and_compactio
         for _ in range(2):
             a.restart()
             write_much(world, a, written, rounds=4)
-            sales_in(a.node.space()).update(some_sales(range(2000, 2050), cents=len(written)))
+            sales_in(a.node.space()).update(some_sales(range(2000, 2400), cents=len(written)))
             world.run_for(5.0)
             in_use = list(blocks_in(state_of(a.node.space()).base.blocks.maps))
             assert in_use and len(stored_blocks(a) - kept) == len(in_use) and kept <= stored_blocks(a)
