@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from mesh.transport.frame import array_header
-from tests.fuzz import documents, histories, trust, wire
+from tests.fuzz import documents, histories, rows, trust, wire
 
 
 @dataclass(frozen=True)
@@ -26,6 +26,9 @@ TARGETS: dict[str, Target] = {
     "change": Target(documents.change, lambda: list(documents.reached()[1])),
     "items": Target(documents.items, _bodies),
     "snapshot": Target(documents.snapshot, documents.snapshots),
+    "row": Target(rows.row, rows.rows),
+    "block": Target(rows.block, rows.blocks),
+    "creations": Target(rows.creations, lambda: list(rows.reached()[1])),
     "value": Target(documents.value, documents.values),
     "json": Target(documents.json, documents.texts),
     "history": Target(histories.history, histories.seeds),
