@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypeAlias
 
-from crdt.core.blocks import Block, Read, Write, converted
+from crdt.core.blocks import Block, Format, Read, Write, converted
 from crdt.engine.paging import MapPath, Maps, pageable_maps
 from crdt.engine.writer import DocumentWriter
 
@@ -27,7 +27,7 @@ def in_batches(blocks: Iterable[Block], batch_bytes: int) -> Iterator[list[Block
         yield batch
 
 
-def convert(blocks: Iterable[Block], format: int, read: Read, write: Write) -> Replacements:
+def convert(blocks: Iterable[Block], format: Format, read: Read, write: Write) -> Replacements:
     """Write each of ``blocks`` in ``format``. Raises what ``read`` raises."""
     replacements = {}
     for block in blocks:
