@@ -80,7 +80,8 @@ class MirrorTable:
         # Each search names its SQLite index. The statistics for SQL may date from a time when the table was tiny.
         self._by_id = f"{self._table} INDEXED BY {self._index('id')}"
         by_name = {column.name: column for column in columns_of(model)}
-        self.indexed = [by_name.pop(field) for field in summary.indexed]
+        # An outline's ``absences`` can be indexed too, although SQL does not see them.
+        self.indexed = [by_name.pop(field, Column(field, "INTEGER")) for field in summary.indexed]
         self._others = [*by_name.values()]
         self._untyped = [at for at, column in enumerate(self.indexed) if not column.type]  # others are seldom opaque
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from crdt.core.errors import InvalidValue
 from crdt.core.value import Value
-from crdt.tables.unfit import log
+from crdt.tables import host
 from crdt.typed.conversion import Mismatch
 from crdt.typed.converter import Converter
 from crdt.typed.defaults import Keys, Made, made_parts
@@ -59,11 +59,9 @@ class UnstableDefaults:
         with suppress(InvalidValue):
             again = dict(made_parts(first.plain, self._convert(first.plain))).get(first.keys)
             if again is not None and _stored(again) != first.stored:
-                log.warning(
-                    "older records do not store the field %s.%s, and its `default_factory` gives them another value "
-                    "at each read: store one with `fill`, or give the field a constant default",
-                    cls.__name__,
-                    name,
+                host.warn(
+                    f"older records do not store the field {cls.__name__}.{name}, and its `default_factory` gives them "
+                    "another value at each read: store one with `fill`, or give the field a constant default"
                 )
 
 

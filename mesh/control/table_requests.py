@@ -171,7 +171,9 @@ class Select(TableRead, frozen=True, tag="table-select"):
     limit: Count | None = None
 
     async def prepare(self, space: Space) -> None:
-        await space._indexed(self.table.rows(space._doc))
+        rows = self.table.rows(space._doc)
+        rows.index().add_fields(self._absences())
+        await space._indexed(rows)
 
     def read(self, rows: Rows, space: Space | None) -> Any:
         query = self._query()
