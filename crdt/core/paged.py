@@ -38,7 +38,7 @@ from crdt.core.blocks import (
 from crdt.core.causal import STORES, Thaw
 from crdt.core.clock import SEQ_MAX
 from crdt.core.errors import InvalidBytes
-from crdt.core.rows import PACKED_NONE, decode_general, decode_row, is_null, is_row
+from crdt.core.rows import PACKED_NONE, decode_general, decode_row, is_null, is_row, single_write
 from crdt.core.slots import Slot, Slots, copy_slot, stores_in
 from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX
 
@@ -153,6 +153,15 @@ class Paged(MutableMapping[str, Slot]):
             slot = self._recent.pop(key, _UNKNOWN)
             self.written[key] = self._load(key) if slot is _UNKNOWN else slot
 
+    def pin_encoded(self, key: str) -> None:
+        """Like ``pin``, for an entry that is about to be deleted. A row or a register stays encoded."""
+        if key not in self.written:
+            body = self.encoded(key)
+            if body is not None and (is_row(body) or single_write(body) is not None):
+                self.written[key] = body
+            else:
+                self.pin(key)
+
     def __getitem__(self, key: str) -> Slot:
         slot: Slot | None = self.get(key)
         if slot is None:
@@ -247,15 +256,17 @@ class Paged(MutableMapping[str, Slot]):
         """Yield the keys in the order of their positions."""
         return self._merged(self.stored_keys(), in_steps(self.changed_keys(), position_of), position_of)
 
-    def keys_in_order(self, skips_null: bool = False) -> Iterator[str]:
+    def keys_in_order(self, skips_null: bool = False, only_live: bool = False) -> Iterator[str]:
         """Yield the keys sorted as strings. Blocks sort by length first, so this merges one run for each length.
 
-        ``skips_null`` leaves out the registers whose one write is None.
+        ``skips_null`` leaves out the registers whose one write is None, and ``only_live`` the keys that show nothing.
         """
         longest = min(len(self.blocks[-1].last), KEY_BYTES_MAX) if self.blocks else -1
         starts = [position_of("\0" * length) for length in range(longest + 2)]
-        runs = [self.stored_keys(start, end, without=NULL * skips_null) for start, end in pairwise(starts)]
+        runs = [self.stored_keys(start, end, LIVE * only_live, NULL * skips_null) for start, end in pairwise(starts)]
         keys = self._merged(merge(*runs), in_steps(self.changed_keys()))
+        if only_live:
+            keys = (key for key in keys if _may_show(self.written.get(key, self.frozen.get(key))))
         if not skips_null:
             return keys
         return (key for key in keys if not is_null_slot(self.written.get(key, self.frozen.get(key))))
@@ -348,6 +359,11 @@ def in_steps(keys: list[str], order: Any = None) -> Iterator[str]:
     runs = [sorted(keys[at : at + SORTED_KEYS], key=order) for at in range(0, len(keys), SORTED_KEYS)]
     ends = [key for run in runs for key in (run[0], run[-1])]
     return chain(*runs) if ends == sorted(ends, key=order) else merge(*runs, key=order)
+
+
+def _may_show(slot: Any) -> bool:
+    """Whether an entry may have a visible value, given what the layers in memory have of it."""
+    return slot is None or isinstance(slot, bytes) or any(store.is_live() for store in stores_in(slot))
 
 
 def is_null_slot(slot: Any) -> bool:

@@ -375,7 +375,10 @@ class DocumentWriter(Tree):
             else:
                 previous = path[:2]  # the fields of a record follow each other
             if store is not None and store.children.__class__ is Paged and type(key) is str:
-                store.children.pin(key)
+                if type(op) is Delete and len(path) == (3 if path[0].startswith(TABLE_MARKS) else 2):
+                    store.children.pin_encoded(key)
+                else:
+                    store.children.pin(key)
 
     def _perform(self, op: Op, dot: Dot, refs: Sequence[int], stamp: int) -> None:
         """Perform a local or remote operation outside a transaction. Missing objects on its path are created."""

@@ -71,9 +71,10 @@ def ids_in(doc: DocumentWriter, key: str) -> Iterator[str]:
     """The ids under which there may be a record, in their order. The table may change between two of them.
 
     A tombstone alone is no record, so it is skipped without being decoded. That of a default stays, for an export.
+    The emptied lists and counters of a deleted record are skipped too. They stay until garbage is collected.
     """
     table, records, parts = maps_of(doc, key)
-    runs: list[Iterable[str]] = [found.keys_in_order() for found in (table, parts) if found is not None]
+    runs: list[Iterable[str]] = [found.keys_in_order(only_live=True) for found in (table, parts) if found is not None]
     if records is not None:
         defaults = doc.find((DEFAULT_MARKS, key), MapStore)
         runs.append(records.keys_in_order(skips_null=True))

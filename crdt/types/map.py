@@ -13,13 +13,26 @@ import msgspec
 
 from crdt.core.actors import ActorTable
 from crdt.core.array_parts import PORTION, array_header, fields, runs
-from crdt.core.causal import Clock, Needs, Op, Owner, Ranks, Seen, Store, Thaw, enter_operation, register, resolve
+from crdt.core.causal import (
+    Clock,
+    Needs,
+    Op,
+    Owner,
+    Ranks,
+    Seen,
+    Store,
+    Thaw,
+    enter_operation,
+    is_seen,
+    register,
+    resolve,
+)
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes, InvalidValue
 from crdt.core.paged import Paged, in_steps, is_null_slot
 from crdt.core.path import SHORT_KEY, Step, as_wire, check_path
 from crdt.core.removal import Totals, TotalsPlain, check_totals, latest, read_totals, write_totals
-from crdt.core.rows import Row, SingleWrite, row_values, single_write
+from crdt.core.rows import Row, SingleWrite, actors_in, decode_row, is_row, row_values, single_write
 from crdt.core.slots import Slot, Slots
 from crdt.core.value import Value, check_every_packed, check_key, check_packed, sorted_keys, unpack
 from crdt.types.register import RegisterStore, Written
@@ -38,9 +51,16 @@ class Delete(Op, tag=10):
     def perform(self, store: MapStore, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         """Here ``store`` is the map that holds the key."""
         key = self.path if type(self.path) is str else self.path[-1]
+        seen = resolve(self.seen, refs)
+        paged = store.paged
+        if paged is not None and type(key) is str:
+            if _has_seen_all(paged.encoded(key), store.names, dot, seen):
+                paged.replace_encoded(key, None)
+                return True
+            paged.pin(key)
         totals = read_totals(self.totals, dot, refs, store.names)
         for child in store.at(key):
-            child.reset(dot, resolve(self.seen, refs), totals, ())
+            child.reset(dot, seen, totals, ())
         return True
 
     def check(self, needs: Needs) -> None:
@@ -52,6 +72,25 @@ class Delete(Op, tag=10):
 
 
 enter_operation(Delete)
+
+
+def _has_seen_all(body: bytes | None, names: ActorTable, by: Dot, seen: Seen) -> bool:
+    """Whether an encoded entry has only registers, and the author of the delete ``by`` had seen all their writes."""
+    if body is None:
+        return False
+    if is_row(body):
+        row = decode_row(body)
+        actors = row.actors
+        seqs = {} if row.lists else {rank: seq for rank, seq, _ in sorted(row.each_write())}
+    else:
+        write = single_write(body)
+        actors = tuple(actors_in(body))
+        seqs = {} if write is None else {write.rank: write.seq}
+    for rank, seq in seqs.items():
+        index = names.find(actors[rank])
+        if index is None or not is_seen(seq << INDEX_BITS | index, by, seen):
+            return False
+    return bool(seqs)
 
 
 def delete(doc: Owner, path: tuple[Step, ...]) -> None:
@@ -110,15 +149,16 @@ class MapStore(Slots, Store):
             return list(paged.live_keys())
         return sorted_keys(key for key in self.children if self.shown(key) is not None)
 
-    def keys_in_order(self, skips_null: bool = False) -> Iterator[str]:
+    def keys_in_order(self, skips_null: bool = False, only_live: bool = False) -> Iterator[str]:
         """All keys, live or not, in the order of Python's strings. The map may change between two of them.
 
-        ``skips_null`` may leave out registers whose one write is None.
+        ``skips_null`` may leave out registers whose one write is None, and ``only_live`` the keys that show nothing.
         """
         paged = self.paged
         if paged is not None:
-            return paged.keys_in_order(skips_null)
-        return in_steps([key for key, slot in self.children.items() if not (skips_null and is_null_slot(slot))])
+            return paged.keys_in_order(skips_null, only_live)
+        keys = in_steps([key for key, slot in self.children.items() if not (skips_null and is_null_slot(slot))])
+        return (key for key in keys if self.shown(key) is not None) if only_live else keys
 
     def present(self, keys: Sequence[str]) -> set[str]:
         """Return those of these valid keys that have an object, live or not."""
