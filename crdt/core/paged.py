@@ -278,7 +278,10 @@ class Paged(MutableMapping[str, Slot]):
 
     def notable_keys(self) -> Iterator[str]:
         """Yield the keys that may have garbage, a conflict or a bounded counter, in the order of their positions."""
-        return self._merged(self.stored_keys(flag=NOTABLE), in_steps(self.changed_keys(), position_of), position_of)
+        # Entries that are still encoded are rows or single writes, which are never notable.
+        layers = (self.written, self.frozen)
+        changed = [key for layer in layers for key, slot in layer.items() if not isinstance(slot, bytes)]
+        return self._merged(self.stored_keys(flag=NOTABLE), in_steps(changed, position_of), position_of)
 
     def has_live_key(self) -> bool:
         if self._live > len(self.written) + len(self.frozen):

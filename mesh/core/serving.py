@@ -5,13 +5,15 @@ A snapshot may be as large as the space, so it is only offered, and the peer req
 without the snapshot, and would be sent again after each interruption.
 
 A member of 0.5 gets the snapshot in parts instead: a first window, and the rest as it pulls them. The blocks that it
-lacks follow in a second transfer. A ``Whole`` is the content of one transfer, which is read part by part.
+lacks follow in a second transfer. A ``Whole`` is the content of one transfer, which is read part by part. Such a member
+also gets a snapshot in place of frames that it cannot read (``replica/joining/format_5.py``).
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from mesh.base.dispatch import Handled
 from mesh.base.messages import (
@@ -83,12 +85,14 @@ class Serving:
         """Send a new frame to ``peers``. A peer whose lane is full is reported, and has to request the frame later."""
         source = self._topics if self._topics.holds(held.slot) else self._spaces.logs
         raw = source.frame_at(held.slot, held.first)
+        is_packed = held.first <= self._spaces.logs.last_packed(held.slot)
         for peer in peers:
             if (link := self._links.get(peer)) is None:
                 continue
             if self._verifier.is_handing_on:
                 link.gather()  # more frames are about to be relayed, so the link sends them together
-            if raw is None or not link.try_send(Lane.BROADCAST, raw):
+            is_unreadable = is_packed and not self._members.is_up_to_date(peer)
+            if raw is None or is_unreadable or not link.try_send(Lane.BROADCAST, raw):
                 self._feed(PushRefused(peer, held.slot, held.head))
 
     def serve(self, peer: NodeId, slot: Slot, after: int) -> None:
@@ -234,11 +238,10 @@ class Serving:
                 answered[slot] = None
             return
         else:
-            found = self._spaces.logs.frames_after(slot, after, READ_BYTES)
+            is_unreadable = after < self._spaces.logs.last_packed(slot) and not self._members.is_up_to_date(peer)
+            found = None if is_unreadable else self._spaces.logs.frames_after(slot, after, READ_BYTES)
             if found is None:
-                self._begin(peer, queue, slot, self._spaces.logs.snapshot(slot.stream))
-                waiting = queue.deferred.get(slot.stream, queue.wanted)
-                waiting[slot] = self._spaces.logs.floor_of(slot)
+                self._replace_frames(peer, queue, slot, after)
                 return
             frames = found
             last = self._spaces.logs.last_of(found[-1]) if found else after
@@ -247,6 +250,26 @@ class Serving:
             queue.wanted[slot] = last
         else:
             self._feed(Served(peer, slot, after))
+
+    def _replace_frames(self, peer: NodeId, queue: _PeerQueue, slot: Slot, after: int) -> None:
+        """Send a snapshot in place of the frames that follow ``after``, and then the rest of the log."""
+        logs = self._spaces.logs
+        whole: Whole | None
+        if self._members.is_up_to_date(peer):
+            whole = logs.snapshot(slot.stream)
+            replaced = logs.floor_of(slot)
+        else:
+            serve_again = partial(self._serve_again, peer, queue, slot, after)
+            whole = logs.snapshot_of_format_5(slot.stream, {str(slot.origin): after + 1}, (peer, slot), serve_again)
+            replaced = max(logs.floor_of(slot), logs.last_packed(slot))
+        if whole is not None:
+            self._begin(peer, queue, slot, whole)
+            queue.deferred.get(slot.stream, queue.wanted)[slot] = replaced
+
+    def _serve_again(self, peer: NodeId, queue: _PeerQueue, slot: Slot, after: int) -> None:
+        if self._queues.get(peer) is queue:  # otherwise the link has ended
+            queue.wanted.setdefault(slot, after)
+            self.go(peer)
 
     def _begin(self, peer: NodeId, queue: _PeerQueue, slot: Slot, whole: Whole) -> None:
         """Send the stream's snapshot in answer to a request for ``slot``, unless the peer was just sent it.

@@ -163,6 +163,7 @@ class Spaces:
             awaited=self.confirmations.awaited,
             count_holders=self._count_holders,
             has_ended=self.writers.has_ended,
+            may_pack=self.quorum.may_pack,
             name_of=self.quorum.name_of,
         )
 
@@ -215,7 +216,7 @@ class Spaces:
                 if log.head.seq:
                     self._services.feed(Held(log.slot, 0, log.head, None, 0))
                     replica.perform(forks.on_grown(replica.state, log))
-            if replica.state.compaction.checkpoint is not None:
+            if replica.state.compaction.checkpoint is not None or replica.may_migrate():
                 self._upkeep.maybe_compact(replica)
 
     def retire(self, node: NodeId, danger: Danger) -> None:
@@ -557,6 +558,7 @@ class Spaces:
 
     def _recount(self, came: Iterable[NodeId] = ()) -> None:
         """Notify the parts that the counted members may have changed, and that some ``came`` online."""
+        self.quorum.on_recount()
         self._member_count = 1 + len(self.quorum.counted())
         self.writers.members_changed(list(came))
         self._reports.members(came)

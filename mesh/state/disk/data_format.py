@@ -5,7 +5,7 @@
     3  task records that name their keepers
     4  snapshots with pruned logs
     5  large maps in blocks
-    6  tasks with undos, and clean-ups that can be retried
+    6  tasks with undos, clean-ups that can be retried, packed changes, and blocks with rows or stored as deltas
 
 Formats 1 and 2 stored no number. Raise ``FORMAT`` when a node may store something that the last release would misread.
 
