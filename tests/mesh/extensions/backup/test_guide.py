@@ -20,7 +20,7 @@ from tests.test_docs import ROOT, blocks
 
 NAMES = ("office", "hall", "cellar", "attic", "porch")
 ON_LOOPBACK = {"GOSSAMER_NO_DISCOVERY": "1", "GOSSAMER_LISTEN": "127.0.0.1:0"}
-GUIDE = re.findall(r"^gossamer (.*)", (ROOT / "docs/backup.md").read_text(encoding="utf-8"), re.M)
+*GUIDE, CHECK, ACCEPT_LOSS = re.findall(r"^gossamer (.*)", (ROOT / "docs/backup.md").read_text(encoding="utf-8"), re.M)
 
 
 def start_all(nodes: Nodes) -> list[subprocess.Popen[str]]:
@@ -138,6 +138,8 @@ def test_the_guide_word_for_word_with_default_directories(tmp_path: Path, monkey
             run(command)
             with running(f"up office --data {folder}"):
                 assert run("get price") == "10"
+        run(CHECK)
+        run(ACCEPT_LOSS)
 
 
 def test_the_program_of_the_guide(tmp_path: Path, monkeypatch, capsys) -> None:

@@ -99,6 +99,7 @@ async def test_an_attempt_is_freed_without_the_garbage_collector() -> None:
 def test_disks_have_no_more_than_finished_tasks_may_take_while_a_member_is_away(world: World, monkeypatch) -> None:
     kept_max, rounds, of_each = 60, 15, 20
     monkeypatch.setattr("mesh.extensions.records.retention.YOUNG_MS", 0)
+    monkeypatch.setattr("mesh.extensions.records.removals.RIVALS_MS", 0)  # it must stay below that
     nodes = world.spawn(3, config=NodeConfig(state=StateConfig(finished_tasks_bytes_max=1000 * kept_max)))
     for each in nodes:
         each.node.add(echoes())
