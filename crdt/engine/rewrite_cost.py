@@ -13,7 +13,7 @@ from crdt.core.blocks import Block, index_at, position_of
 from crdt.core.paged import Paged
 from crdt.core.slots import Slot, stores_in
 from crdt.engine.differences import ELEMENT_BYTES, weight_of
-from crdt.engine.paging import Maps, pageable_maps
+from crdt.engine.paging import Maps, blocks_in, pageable_maps
 from crdt.engine.writer import DocumentWriter
 
 SAMPLE_KEYS = 256  # changed keys of one map that are examined, in about a millisecond
@@ -21,10 +21,11 @@ WEIGHT_MAX = 1024  # an entry with more elements is taken to be as large as befo
 
 
 class RewriteCost(NamedTuple):
-    """The bytes of stored entries that would be written again, and of those that were deleted or have shrunk."""
+    """The bytes of stored entries that would be written again, that were deleted or have shrunk, and of all."""
 
     written: int = 0
     freed: int = 0
+    total: int = 0
 
 
 def rewrite_cost(doc: DocumentWriter, stored: Maps) -> RewriteCost:
@@ -40,7 +41,7 @@ def rewrite_cost(doc: DocumentWriter, stored: Maps) -> RewriteCost:
             cost = _cost_of_changes(paged)
             written += cost.written
             freed += cost.freed
-    return RewriteCost(written, freed)
+    return RewriteCost(written, freed, sum([block.size for block in blocks_in(stored)]))
 
 
 def _cost_of_changes(paged: Paged) -> RewriteCost:

@@ -48,7 +48,8 @@ class StateConfig:
     fold_frames: int = 1024
     # It is also compacted once that frees this many bytes of frames and deleted records. In both cases it must free at
     # least the size of the last snapshot, and half of the records of large tables and maps that it writes again. Those
-    # records no longer count at eight times either setting.
+    # records no longer count at eight times either setting. If they are smaller in all, their size takes the place of
+    # this setting, down to an eighth of it.
     fold_bytes: int = 1 << 20
     # If a compaction would free more bytes than this, it does not wait for members that are offline or store nothing
     # new. They get a snapshot later. The default is between two and three times the size of `fold_frames` small frames.

@@ -61,7 +61,7 @@ COMPACTION_EVERY_NS = SECOND  # the shortest time between two attempts to compac
 CHECKPOINT_EVERY_NS = SECOND // 20  # shorter, since a restart replays all that a bulk load wrote after the last one
 MIGRATION_PAUSE_NS = SECOND // 4  # the shortest time between two steps of a migration
 MIGRATION_RETRY_NS = 60 * SECOND  # after a step that has failed, or found no room
-BULK_BYTES = 256 << 10  # this much between two flushes counts as a bulk load: about a thousand records
+BULK_BYTES = 48 << 10  # this much between two flushes counts as a bulk load: about a thousand records
 BULK_WAIT_NS = (
     SECOND // 4
 )  # the longest that such a flush waits for its compaction; a slower compaction gains by larger batches

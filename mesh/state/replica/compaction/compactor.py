@@ -33,7 +33,7 @@ from mesh.transport.identity import Origin
 
 READ_BYTES = 4 << 20  # one compaction reads this many bytes of frames, or twice the size of the base if that is more
 REWRITTEN_MULTIPLE = 2  # a compaction may rewrite this many bytes of blocks for each byte that it frees
-DEFERRED_MULTIPLE = 8  # of ``fold_bytes`` and ``fold_frames``: by default about 30,000 small records
+DEFERRED_MULTIPLE = 8  # of ``fold_bytes`` and ``fold_frames``: by default about 150,000 small records
 MEASURE_EVERY_BYTES = 64 << 10  # the volume is measured whenever the logs have changed by this much
 FEW_MEMBERS = 16  # with more members, the cost of asking them before a compaction is considered too
 ASKED_SHARE = 32  # a compaction must then save this multiple of the bytes in those requests and answers
@@ -58,7 +58,10 @@ def is_worth(state: SpaceState, members: int, frames: int, size: int) -> bool:
     cost = state.compaction.cost
     log_weight = size + FRAME_WEIGHT * frames
     freed = log_weight + cost.freed
-    if freed < config.fold_bytes and frames < config.fold_frames:
+    bytes_min = config.fold_bytes
+    if cost.total:  # a new member replays the log, so that of a small table should not outgrow its blocks
+        bytes_min = min(bytes_min, max(bytes_min // DEFERRED_MULTIPLE, cost.total))
+    if freed < bytes_min and frames < config.fold_frames:
         return False
     # Changed entries stay in memory, and are replayed after a crash. So their number is bounded at any price.
     is_long = log_weight >= DEFERRED_MULTIPLE * config.fold_bytes or frames >= DEFERRED_MULTIPLE * config.fold_frames
