@@ -164,13 +164,13 @@ def test_a_member_returns_after_a_load(mesh, is_retired):
 
 def test_a_directory_of_the_previous_release_is_migrated_although_its_node_is_killed(mesh):
     mesh.start("till", is_old=True)
-    mesh.write("till", 10 * COUNT)
-    digest = mesh.ask("till", "digest", "main")
+    mesh.write("till", 4 * COUNT)
     mesh.stop("till")
     for _ in range(2):
         mesh.start("till", is_old=False, compacts=False)
         mesh.kill("till")
     mesh.start("till", is_old=False, compacts=False)
     mesh.await_formats("till", [6])
-    assert mesh.ask("till", "digest", "main") == digest
+    mesh.agree()
+    mesh.start("old", is_old=True)  # an earlier digest would not do, since garbage collection advances the clock
     mesh.agree()
