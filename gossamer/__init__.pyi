@@ -23,7 +23,9 @@ from mesh.base.state_config import (StateConfig)
 from mesh.base.urls.url import (Url)
 from mesh.blocking_types import (BlockingClient, BlockingNode)
 from mesh.client import (Client)
+from mesh.control.client.batch import (ClientBatch)
 from mesh.control.client.errors import (MeshUnreachable)
+from mesh.control.client.sql import (ClientLiveQuery)
 from mesh.control.client.table import (ClientTable)
 from mesh.control.client.table_watch import (ClientTableWatch)
 from mesh.control.socket_extension import (ControlSocket)
@@ -131,6 +133,7 @@ from mesh.state.replica.logs.rejected_writes import (LostWrite)
 from mesh.state.replica.watch import (Watch)
 from mesh.state.space import (Space, Transaction)
 from mesh.state.store import (Scan, Store)
+from mesh.state.sql import (LiveQuery)
 from mesh.state.table import (Table, TableWatch)
 from mesh.transport.base import (Announcement, Discovery, Env, Hint, Timer)
 from mesh.transport.config import (DialerConfig)
@@ -146,31 +149,31 @@ __all__ = [
     "AuditConfig", "AuditLogAltered", "Backend", "BacklogFull", "Backup", "BackupError", "BackupMember", "BlobDamaged",
     "BlobNotDeleted", "BlobRef", "Blobs", "BlobsFull", "BlockingClient", "BlockingNode", "BodyInvalid", "BoundExceeded",
     "Bounded", "Broker", "Busy", "Call", "CallInfo", "CannotListen", "Capability", "CertificateExpiring",
-    "ChainTooLong", "ChangeTooLarge", "ChildTask", "Client", "ClientTable", "ClientTableWatch", "ClockAhead",
-    "ClockUnset", "Closed", "Compacted", "ConsensusFull", "ConsensusRefused", "ControlSocket", "Conversation",
-    "CoreNode", "Counter", "CrdtError", "Cursor", "DataOfAnotherMesh", "DeadLetter", "DialerConfig", "Discovery",
-    "DropReason", "Dropped", "Env", "EventLoopBlocked", "Expired", "Extension", "ExtensionContext", "Fact", "Fatal",
-    "FieldChange", "Flag", "FrameSourcesConfig", "Group", "HandlerFailed", "Hint", "Holder", "HyParViewConfig",
-    "InvalidUrl", "InvalidValue", "InvitationReused", "KeepersUnreachable", "KeyChange", "KeyEntry", "KeyList",
-    "KeyTaken", "KeyValues", "KeyWatch", "LanesConfig", "Lease", "LeaseExpired", "LeaseLost", "LeaseNotReleased",
-    "LinkLost", "LinkOpened", "List", "Listener", "LocalBackend", "Lock", "LockTimeout", "LogForked", "LogRenewed",
-    "LostEvent", "LostWrite", "MajorityOverridden", "Map", "MayHaveHappened", "MayNotListen", "Member", "MemberDown",
-    "MemberGone", "MemberRevoked", "MemberSuspect", "MemberUp", "MembersMissing", "MemoryArchive", "MemoryBroker",
-    "MemoryRegistry", "MeshBackend", "MeshError", "MeshUnreachable", "Message", "MessageContext", "MessageDeadLettered",
-    "MessageEnvelope", "MessagingConfig", "MissingExtra", "Misuse", "Multi", "NameInUse", "Namespace", "NoEndpoint",
-    "NoHandler", "NoProvider", "NoQuorum", "NoSuchLetter", "Node", "NodeConfig", "NodeId", "NodeRestored",
-    "NotAMessage", "NotAdmitted", "NotAsked", "NotAwaited", "NotConfirmed", "NotHandedOver", "NotPermitted",
-    "NotPrivate", "NotReached", "NotSupported", "NotUncertain", "ObjectRemoved", "Origin", "OutboxFull",
-    "OutcomeUnknown", "Part", "PartitionConfig", "PartitionHealed", "PartitionSuspected", "Peer", "PeerMisbehaved",
-    "PeerRefused", "PendingLetter", "PlumtreeConfig", "Pool", "Principal", "ProberConfig", "ProvidersBusy",
-    "PublishFull", "Quota", "QuotaExceeded", "QuotaOverdrawn", "QuotaReclaimed", "QuotaRevoked", "Range", "Record",
-    "RecordChange", "RecordFenced", "RecordsRefused", "Register", "Registry", "RegistryEntry", "Remote", "Reply",
-    "Request", "RequestTimeout", "RetryAfter", "RightDenied", "Route", "RouteCounts", "RouteEnded", "RouteLost",
-    "RouteNotDurable", "RouteRejected", "RouteResumed", "RouteStopped", "RouteWaiting", "RowRefused", "Scan",
-    "ScoreWeights", "Set", "SignalsFull", "Space", "SpaceDropped", "SpaceNotReady", "SpaceReadOnly", "SpaceRemoved",
-    "SpaceRestoring", "SpaceStalled", "StackConfig", "StateConfig", "StateDamaged", "StateDiverged", "StateIncomplete",
-    "StateLost", "StateRepaired", "StepOptions", "StorageFailed", "StorageFault", "StorageInUse", "Store",
-    "Subscription", "SuspicionConfig", "SwimConfig", "Table", "TableWatch", "TaskCanceled", "TaskContext",
+    "ChainTooLong", "ChangeTooLarge", "ChildTask", "Client", "ClientBatch", "ClientLiveQuery", "ClientTable",
+    "ClientTableWatch", "ClockAhead", "ClockUnset", "Closed", "Compacted", "ConsensusFull", "ConsensusRefused",
+    "ControlSocket", "Conversation", "CoreNode", "Counter", "CrdtError", "Cursor", "DataOfAnotherMesh", "DeadLetter",
+    "DialerConfig", "Discovery", "DropReason", "Dropped", "Env", "EventLoopBlocked", "Expired", "Extension",
+    "ExtensionContext", "Fact", "Fatal", "FieldChange", "Flag", "FrameSourcesConfig", "Group", "HandlerFailed", "Hint",
+    "Holder", "HyParViewConfig", "InvalidUrl", "InvalidValue", "InvitationReused", "KeepersUnreachable", "KeyChange",
+    "KeyEntry", "KeyList", "KeyTaken", "KeyValues", "KeyWatch", "LanesConfig", "Lease", "LeaseExpired", "LeaseLost",
+    "LeaseNotReleased", "LinkLost", "LinkOpened", "List", "Listener", "LiveQuery", "LocalBackend", "Lock",
+    "LockTimeout", "LogForked", "LogRenewed", "LostEvent", "LostWrite", "MajorityOverridden", "Map", "MayHaveHappened",
+    "MayNotListen", "Member", "MemberDown", "MemberGone", "MemberRevoked", "MemberSuspect", "MemberUp",
+    "MembersMissing", "MemoryArchive", "MemoryBroker", "MemoryRegistry", "MeshBackend", "MeshError", "MeshUnreachable",
+    "Message", "MessageContext", "MessageDeadLettered", "MessageEnvelope", "MessagingConfig", "MissingExtra", "Misuse",
+    "Multi", "NameInUse", "Namespace", "NoEndpoint", "NoHandler", "NoProvider", "NoQuorum", "NoSuchLetter", "Node",
+    "NodeConfig", "NodeId", "NodeRestored", "NotAMessage", "NotAdmitted", "NotAsked", "NotAwaited", "NotConfirmed",
+    "NotHandedOver", "NotPermitted", "NotPrivate", "NotReached", "NotSupported", "NotUncertain", "ObjectRemoved",
+    "Origin", "OutboxFull", "OutcomeUnknown", "Part", "PartitionConfig", "PartitionHealed", "PartitionSuspected",
+    "Peer", "PeerMisbehaved", "PeerRefused", "PendingLetter", "PlumtreeConfig", "Pool", "Principal", "ProberConfig",
+    "ProvidersBusy", "PublishFull", "Quota", "QuotaExceeded", "QuotaOverdrawn", "QuotaReclaimed", "QuotaRevoked",
+    "Range", "Record", "RecordChange", "RecordFenced", "RecordsRefused", "Register", "Registry", "RegistryEntry",
+    "Remote", "Reply", "Request", "RequestTimeout", "RetryAfter", "RightDenied", "Route", "RouteCounts", "RouteEnded",
+    "RouteLost", "RouteNotDurable", "RouteRejected", "RouteResumed", "RouteStopped", "RouteWaiting", "RowRefused",
+    "Scan", "ScoreWeights", "Set", "SignalsFull", "Space", "SpaceDropped", "SpaceNotReady", "SpaceReadOnly",
+    "SpaceRemoved", "SpaceRestoring", "SpaceStalled", "StackConfig", "StateConfig", "StateDamaged", "StateDiverged",
+    "StateIncomplete", "StateLost", "StateRepaired", "StepOptions", "StorageFailed", "StorageFault", "StorageInUse",
+    "Store", "Subscription", "SuspicionConfig", "SwimConfig", "Table", "TableWatch", "TaskCanceled", "TaskContext",
     "TaskDuplicated", "TaskEvent", "TaskFailed", "TaskHandle", "TaskList", "TaskOver", "TaskStatus", "TaskSummary",
     "TasksEvicted", "TasksFull", "Text", "TimelineEntry", "Timer", "TooFewCopies", "TooManySpaces", "TookTooLong",
     "TopicMessage", "Trace", "Traced", "Transaction", "TransactionOpen", "TransactionSpansAwait", "TryAgain", "Turn",

@@ -18,9 +18,11 @@ from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.cuts import Cuts
 from mesh.state.detached import Detachment
+from mesh.state.disk.index_files import remove_old_indexes
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.other_records import Batch
+from mesh.state.disk.volume import directory_of
 from mesh.state.disk_status import DiskStatus
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import Directory
@@ -161,6 +163,7 @@ class Spaces:
             awaited=self.confirmations.awaited,
             count_holders=self._count_holders,
             has_ended=self.writers.has_ended,
+            may_pack=self.quorum.may_pack,
             name_of=self.quorum.name_of,
         )
 
@@ -183,6 +186,8 @@ class Spaces:
         for name in records.streams(self._services.storage, tables):
             self._preloaded[name] = Replica.load(self._services, self._owner, name)
         self._detachment.load_smallest(list(self._preloaded.values()))
+        if (directory := directory_of(self._services.storage)) is not None:
+            remove_old_indexes(directory)
 
     def open(self) -> None:
         """Activate the spaces that ``read`` has loaded, and announce their logs. Raises ``StorageFault``."""
@@ -211,7 +216,7 @@ class Spaces:
                 if log.head.seq:
                     self._services.feed(Held(log.slot, 0, log.head, None, 0))
                     replica.perform(forks.on_grown(replica.state, log))
-            if replica.state.compaction.checkpoint is not None:
+            if replica.state.compaction.checkpoint is not None or replica.may_migrate():
                 self._upkeep.maybe_compact(replica)
 
     def retire(self, node: NodeId, danger: Danger) -> None:
@@ -427,6 +432,7 @@ class Spaces:
             replica.perform(revocation.on_statements(replica.state))
             if denial := replica.read_denial():
                 replica.watches.fail(denial)
+                replica.indexes.end_live_queries(denial)
         ends_a_right = Revocation | Withdrawal | Closure | Privacy | Dismissal
         if any(isinstance(signed.statement, ends_a_right) for signed in added):
             self._decisions.apply_new()
@@ -552,6 +558,7 @@ class Spaces:
 
     def _recount(self, came: Iterable[NodeId] = ()) -> None:
         """Notify the parts that the counted members may have changed, and that some ``came`` online."""
+        self.quorum.on_recount()
         self._member_count = 1 + len(self.quorum.counted())
         self.writers.members_changed(list(came))
         self._reports.members(came)

@@ -119,9 +119,12 @@ OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
     "Multi": lambda node, _: node.multi_value(fresh()),
     "Flag": lambda node, _: node.flag(fresh()),
     "Set": lambda node, _: filled(node.set(fresh()), "add", "a"),
+    "LiveQuery": lambda node, _: node.live("SELECT 1"),
     "Table": lambda node, _: filled(node.table(fresh(), Card), "update", {"a": Card()}),
     "TableWatch": lambda node, _: watching_table(node),
     "ClientTable": lambda node, opened: filled(client_of(node, opened).table(fresh(), Card), "put", "a", Card()),
+    "ClientBatch": lambda node, opened: opened.enter_context(client_of(node, opened).batch()),
+    "ClientLiveQuery": lambda node, opened: client_of(node, opened).live("SELECT 1"),
     "ClientTableWatch": lambda node, opened: watching_table(client_of(node, opened)),
     "Map": lambda node, _: filled(node.map(fresh()), "update", {"a": 1}),
     "List": lambda node, _: filled(node.list(fresh()), "extend", "aa"),
@@ -147,6 +150,7 @@ OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
 
 # A value for each required parameter, by its name.
 ARGUMENTS: dict[str, Any] = {
+    "statement": "SELECT 1",
     "model": Card,
     "id": "a",
     "record": Card(),
@@ -189,10 +193,19 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Client.task": lambda it, _: it.task(it.submit("ask").id),
     "Space.defaults": lambda it, _: it.defaults({fresh(): 1}),
     "Table.get": lambda it, _: it.get("a"),
+    "ClientBatch.put": lambda it, node: it.put(node.table(fresh(), Card), "a", Card()),
+    "ClientBatch.save": lambda it, node: it.save(node.table(fresh(), Card), "a", Card("milk"), base=Card()),
+    "ClientBatch.delete": lambda it, node: it.delete(node.table(fresh(), Card), "a"),
+    "Client.sql": lambda it, _: it.sql("SELECT 1"),
+    "Client.live": lambda it, _: it.live("SELECT 1"),
+    "ClientTable.expire": lambda it, _: it.expire(before="a"),
+    "ClientTable.fill": lambda it, _: it.fill("rank", lambda card: 1),
     "ClientTable.get": lambda it, _: it.get("a"),
     "ClientTableWatch.__aenter__": lambda it, _: use(it),
     "Table.save": lambda it, _: it.save("a", Card("milk"), base=Card()),
     "ClientTable.save": lambda it, _: it.save("a", Card("milk"), base=Card()),
+    "Table.expire": lambda it, _: it.expire(before="b"),
+    "Table.fill": lambda it, _: it.fill("title", str),
     "Table.pop": lambda it, _: it.pop("a"),
     "Space.restore": lambda it, _: it.restore(it.export()),
     "Space.close": lambda it, _: it.close(),
@@ -233,6 +246,7 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
 # The node receives these calls, and refuses them as it would with ``await``.
 REFUSED: dict[str, type[Exception]] = {
     "Node.redeliver": NoSuchLetter, "Node.retire": ValueError, "Node.start": RuntimeError,
+    **dict.fromkeys(["ClientBatch.put", "ClientBatch.save", "ClientBatch.delete"], TypeError),  # a node's table
     "TaskHandle.resolve": TaskOver, "TaskHandle.retry": TaskOver,
     **dict.fromkeys(["Voters.remove", "Voters.replace", "Voters.choose", "Voters.recover"], ConsensusRefused),
 }  # fmt: skip
