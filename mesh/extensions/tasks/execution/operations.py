@@ -361,7 +361,8 @@ class Step:
     def _encode(self, value: Any) -> None:
         """Encode what the function has returned. Raises ``UnfitValue``."""
         # Behind a `partial` or a callable object, programs expect plain values if the result misses its annotation.
-        is_hint = inspect.isroutine(self._function) or inspect.isclass(self._function)
+        is_partial = isinstance(self._function, partial)  # Python 3.14 counts it as a routine
+        is_hint = not is_partial and (inspect.isroutine(self._function) or inspect.isclass(self._function))
         is_once = self._operation.is_once
         encode = partial(values.encode_result, wanted=self._wanted, is_hint=is_hint, has_had_effect=is_once)
         try:
