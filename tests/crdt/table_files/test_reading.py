@@ -99,7 +99,7 @@ def test_cells_are_read(annotation: Any, cells: list[str], values: list[Any]) ->
         (Literal["mb", "MB"], ["Mb"], "can mean several choices"),
         (list[str], ["a, b"], "is not JSON"),
         (list[float], ["[NaN]"], "NaN cannot be stored"),
-        (list[int], ["[" * 5000], "too deep"),
+        (list[int], ["[" * 5000 + "]" * 5000], "too deep"),
         (list[int], ['[1, "a"]'], "value[1]: Expected `int`"),
         (Line, ['{"name": "", "price": 1, "code": "", "prize": 2}'], "no field 'prize'"),
         (Annotated[int, msgspec.Meta(ge=0)], ["-1"], ">= 0"),
