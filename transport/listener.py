@@ -87,6 +87,7 @@ class WebSocketListener:
         """Stop accepting connections, and shut down aiohttp's handlers."""
         await self.close()
         await self._server.shutdown(CLOSE_S)
+        await asyncio.sleep(0)  # aiohttp cancels the tasks of its handlers, but does not wait for their end
 
     async def _serve(self, request: BaseRequest) -> StreamResponse:
         assert isinstance(request.protocol, _Handler)
