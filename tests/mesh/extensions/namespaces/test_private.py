@@ -30,7 +30,7 @@ from gossamer import (
 )
 from mesh.control.requests import CORE, requests_in
 from mesh.control.responder import authorized
-from mesh.control.table_requests import Target
+from mesh.control.table_requests import TableRead, Target
 from mesh.control.trust_requests import Cut
 from mesh.core.control_request import ControlQuery, ControlStream, NotSo
 from mesh.core.extension import Extension
@@ -214,6 +214,7 @@ def test_no_request_of_the_page_or_a_client_shows_private_data(world: World) -> 
     id, ref = team.work()
     known = {"id": id, "ref": ref, "pattern": "**", "filters": {}, "since_ms": 0, "key": "a", "reader": ""}
     known |= {"space": f"hr/{mark('space')}", "what": "page"}
+    known |= {"ids": [id], "field": "added", "statement": "SELECT * FROM notes"}
     known["request"] = {"do": "drop-space", "space": known["space"]}
     note = make_dataclass("Note", [("text", str)])
     team.ann.node.space(known["space"]).table("notes", note)[id] = note(mark("value"))
@@ -239,8 +240,8 @@ def test_no_request_of_the_page_or_a_client_shows_private_data(world: World) -> 
                 fields = {name: known[name] for name in kind.__struct_fields__ if name in known}
                 if tag == "task-list":
                     del fields["key"]  # it would match no task
-                if tag.startswith("table-"):
-                    fields["table"] = "notes" if tag == "table-export" else table
+                if "table" in kind.__struct_fields__:
+                    fields["table"] = table if issubclass(kind, TableRead) else "notes"
                 requests.append(kind(**fields))
                 if "namespace" in kind.__struct_fields__:
                     requests.append(kind(**fields, namespace=HR))
