@@ -22,8 +22,8 @@ from tests.mesh.state.bench import Peer, Table
 KIB = 1 << 10
 
 
-def sized(base_size=0, written=0, freed=0):
-    compaction = SimpleNamespace(cost=RewriteCost(written, freed))
+def sized(base_size=0, written=0, freed=0, total=0):
+    compaction = SimpleNamespace(cost=RewriteCost(written, freed, total))
     base = SimpleNamespace(size=base_size)
     return SimpleNamespace(config=StateConfig(), base=base, compaction=compaction, logs=range(10))
 
@@ -41,6 +41,20 @@ def sized(base_size=0, written=0, freed=0):
 )
 def test_a_compaction_is_worth_its_price(frames: int, size: int, base_size: int, members: int, is_worth: bool) -> None:
     assert compactor.is_worth(sized(base_size), members, frames, size) is is_worth
+
+
+@pytest.mark.parametrize(
+    ("size", "total", "is_worth"),
+    [
+        (400 * KIB, 300 * KIB, True),
+        (200 * KIB, 300 * KIB, False),
+        (100 * KIB, 10 * KIB, False),  # a tiny table is not compacted for every few writes
+        (1024 * KIB, 50_000 * KIB, True),  # a large one waits only for `fold_bytes`
+        (400 * KIB, 0, False),  # a space without blocks
+    ],
+)
+def test_the_log_of_a_small_table_does_not_outgrow_its_blocks(size: int, total: int, is_worth: bool) -> None:
+    assert compactor.is_worth(sized(total=total), 2, 1, size) is is_worth
 
 
 @pytest.mark.parametrize(
