@@ -86,7 +86,7 @@ def _find_encoding(source: Source, notices: list[str]) -> str:
 
 
 def _is_utf_8(source: Source) -> bool:
-    """Whether the file is UTF-8, even if damaged, as after a cut. As Windows-1252, its valid part would be garbled."""
+    """Whether the file is UTF-8, even if damaged or truncated. As Windows-1252, its valid part would be garbled."""
     decoder = codecs.getincrementaldecoder("utf-8")("ignore")
     invalid_bytes = 0
     valid_letters = 0
