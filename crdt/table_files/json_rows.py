@@ -120,7 +120,10 @@ class _Scanner:
                 problem = Problem("a number is too long, or a value is nested too deeply", "correct it", self._line)
             else:
                 size = end - self._at
-                self._advance(end)
+                # A bare number that the buffer has cut is valid too, also if the cut is behind its "e-".
+                if len(self._buffer) - end <= len("e-") and size <= ROW_CHARS_MAX and self._read_more():
+                    continue
+                self._advance(self._at + size)
                 return value, size
             raise BadFile([problem], unit="line")
 

@@ -10,7 +10,7 @@ from datetime import date
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from crdt.table_files.problems import BadFile
@@ -54,6 +54,7 @@ def test_the_borders_in_a_csv_file_change_nothing(sales: list[Sale], saving: Sav
     st.integers(1, 20),
     st.integers(0, 200),
 )
+@example([{"place": "", "value": 0.0}, {"value": 2.5886872443619482e-55, "place": ""}], False, "\n", 1, 41)
 def test_json_is_read_in_blocks(objects: list[Any], is_array: bool, line_end: str, block: int, cut: int) -> None:
     lines = [json.dumps(objects, indent=1)] if is_array else [json.dumps(each, ensure_ascii=False) for each in objects]
     content = "\n".join(lines).replace("\n", line_end).encode()
