@@ -214,6 +214,21 @@ def single_values(bodies: Sequence[bytes | None]) -> Sequence[bytes | None]:
     return [register.objects.only.writes.only.value for register in registers]
 
 
+def latest_writes(body: bytes | None) -> dict[str, int]:
+    """Return the latest sequence number of each actor in a row without lists, or in a register with one write.
+
+    The result is empty for any other body, whose deletion takes more than forgetting it.
+    """
+    if body is not None and is_row(body):
+        row = decode_row(body)
+        return {} if row.lists else {row.actors[rank]: seq for rank, seq, _ in sorted(row.each_write())}
+    try:
+        register = _decode_register(body or b"")
+    except (msgspec.MsgspecError, ValueError):
+        return {}
+    return {register.actors[0]: register.objects.only.writes.only.seq}
+
+
 def is_null(body: bytes) -> bool:
     """Whether it is a register whose one write is None, such as the tombstone of a record."""
     write = single_write(body) if body.endswith(PACKED_NONE) else None

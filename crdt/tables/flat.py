@@ -25,9 +25,8 @@ from crdt.core.path import SHORT_KEY
 from crdt.core.rows import (
     FIELDS_MAX,
     PACKED_NONE,
-    actors_in,
-    decode_row,
     is_row,
+    latest_writes,
     register_body,
     row_values,
     single_values,
@@ -316,13 +315,10 @@ def _authors(body: bytes | None, mark: bytes | None) -> Any:
     The result is None unless it is a row of a few authors without lists, whose elements would leave tombstones.
     """
     write = single_write(mark)
-    if body is None or mark is None or not is_row(body) or write is None or write.value != NO_PARTS:
+    if body is None or not is_row(body) or write is None or write.value != NO_PARTS:
         return None
-    row = decode_row(body)
-    if row.lists or len(row.actors) > FEW_KEYS:
-        return None
-    of_fields = {row.actors[rank]: seq for rank, seq, _ in sorted(row.each_write())}
-    return of_fields, {actors_in(mark)[0]: write.seq}
+    of_fields = latest_writes(body)
+    return (of_fields, latest_writes(mark)) if 0 < len(of_fields) <= FEW_KEYS else None
 
 
 def _seen(doc: DocumentWriter, seqs: dict[str, int]) -> tuple[int, ...]:

@@ -32,7 +32,7 @@ from crdt.core.errors import InvalidBytes, InvalidValue
 from crdt.core.paged import Paged, in_steps, is_null_slot
 from crdt.core.path import SHORT_KEY, Step, as_wire, check_path
 from crdt.core.removal import Totals, TotalsPlain, check_totals, latest, read_totals, write_totals
-from crdt.core.rows import Row, SingleWrite, actors_in, decode_row, is_row, row_values, single_write
+from crdt.core.rows import Row, SingleWrite, latest_writes, row_values, single_write
 from crdt.core.slots import Slot, Slots
 from crdt.core.value import Value, check_every_packed, check_key, check_packed, sorted_keys, unpack
 from crdt.types.register import RegisterStore, Written
@@ -76,18 +76,9 @@ enter_operation(Delete)
 
 def _has_seen_all(body: bytes | None, names: ActorTable, by: Dot, seen: Seen) -> bool:
     """Whether an encoded entry has only registers, and the author of the delete ``by`` had seen all their writes."""
-    if body is None:
-        return False
-    if is_row(body):
-        row = decode_row(body)
-        actors = row.actors
-        seqs = {} if row.lists else {rank: seq for rank, seq, _ in sorted(row.each_write())}
-    else:
-        write = single_write(body)
-        actors = tuple(actors_in(body))
-        seqs = {} if write is None else {write.rank: write.seq}
-    for rank, seq in seqs.items():
-        index = names.find(actors[rank])
+    seqs = latest_writes(body)
+    for actor, seq in seqs.items():
+        index = names.find(actor)
         if index is None or not is_seen(seq << INDEX_BITS | index, by, seen):
             return False
     return bool(seqs)
