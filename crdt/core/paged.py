@@ -100,7 +100,7 @@ class Paged(MutableMapping[str, Slot]):
     one that was deleted.
     """
 
-    __slots__ = ("_count", "_live", "_recent", "blocks", "frozen", "pager", "written")
+    __slots__ = ("_count", "_live", "_near", "_recent", "blocks", "frozen", "pager", "written")
 
     def __init__(self, pager: Pager, blocks: Sequence[Block], written: Layer) -> None:
         """At most one of ``blocks`` and ``written`` has entries."""
@@ -109,6 +109,7 @@ class Paged(MutableMapping[str, Slot]):
         self.frozen: Layer = {}
         self.written = written
         self._recent: dict[str, Slot | None] = {}  # the temporary copies, with the most recently read one last
+        self._near = 0  # the index of the block of the last look-up, where the next one often is
         self._count = len(written) + sum([block.count for block in blocks])
         self._live = sum([block.live for block in blocks])  # visible entries, in the blocks alone
 
@@ -142,9 +143,12 @@ class Paged(MutableMapping[str, Slot]):
             position = position_of(key)
         except (TypeError, ValueError):  # no map has such a key
             return None
-        block = blocks[index_at(blocks, position)]
+        block = blocks[self._near % len(blocks)]
         if not block.first <= position <= block.last:
-            return None
+            self._near = near = index_at(blocks, position)
+            block = blocks[near]
+            if not block.first <= position <= block.last:
+                return None
         return self.pager.cache.body(block, self.pager.read, key)
 
     def pin(self, key: str) -> None:

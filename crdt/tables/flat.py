@@ -36,7 +36,7 @@ from crdt.core.value import Value, are_plain, unpack
 from crdt.engine.creations import NO_PARTS, RECORDS_MAX, Creations, PackedCreations
 from crdt.engine.paging import page_if_large
 from crdt.engine.writer import NAMES_UNCHECKED, DocumentWriter
-from crdt.tables.reading import PARTS, SHAPES_CACHED, StoredRecord, created_parts, maps_of
+from crdt.tables.reading import ABSENT, PARTS, SHAPES_CACHED, StoredRecord, created_parts, maps_of
 from crdt.tables.shape import REGISTER, Shape
 from crdt.types.map import Delete, MapStore
 from crdt.types.register import RegisterStore, Write
@@ -73,11 +73,14 @@ def plain_records(doc: DocumentWriter, key: str, ids: Sequence[str]) -> list[Val
     table, marks = paged
     parts = doc.find((TABLE_MARKS + key, PARTS), MapStore)
     edited = () if parts is None else parts.present(ids)
-    rows = zip(ids, row_values(table.all_encoded(ids)), single_values(marks.all_encoded(ids)), strict=True)
+    packed_marks = single_values(marks.all_encoded(ids))
+    deleted = [id for id, mark in zip(ids, packed_marks, strict=True) if mark == PACKED_NONE]
+    gone = {*deleted} - table.present(deleted)  # the others have remnants, or a value that a plain map has written
+    rows = zip(ids, row_values(table.all_encoded(ids)), packed_marks, strict=True)
     return [
         fields
         if fields and id not in edited and (mark == NO_PARTS or _add_empty_lists(fields, mark))
-        else plain_record(doc, key, id)
+        else (ABSENT if id in gone else plain_record(doc, key, id))
         for id, fields, mark in rows
     ]
 
@@ -215,18 +218,21 @@ def _list_indices(shape: Shape, plain: Value) -> bytes | None:
     return lists if len(lists) < len(plain) else None
 
 
-def _rows(plains: Sequence[Value]) -> list[list[Value]]:
-    """Return the values of the first records, as long as these have the same fields in the same order."""
+def _rows(plains: Sequence[Value]) -> list[tuple[Value, ...]]:
+    """Return the values of the first records, as long as these have the same fields in the same order.
+
+    They are tuples, which Python's garbage collector soon stops tracking.
+    """
     fields = [*plains[0]]
     rows = []
     for plain in plains:
         if [*plain] != fields:
             break
-        rows.append([*plain.values()])
+        rows.append(tuple(plain.values()))
     return rows
 
 
-def _sizes(rows: list[list[Value]]) -> list[int]:
+def _sizes(rows: list[tuple[Value, ...]]) -> list[int]:
     """Return the size of each encoded row, or nothing if one has an invalid value."""
     try:
         return [*map(len, map(_encode, rows))] if are_plain([*chain.from_iterable(rows)]) else []

@@ -188,6 +188,7 @@ class Rows:
         if not delete_rows(self.doc, self.key, [id]):
             self.existing(id)
             delete_record(self.doc, self.key, id)
+        self._update_indexes()
 
     def clear(self) -> None:
         """Delete all records, and leave their tombstones."""
