@@ -11,6 +11,7 @@ from enum import Flag
 from types import NoneType
 from typing import Any, Literal, TypeAlias
 
+from crdt.tables.shape import options_of
 from crdt.typed.converter import converter_of
 from crdt.typed.fields import constant_defaults, keys_of, model_fields, pydantic_leaf
 from crdt.typed.forms import Field, Form
@@ -95,15 +96,6 @@ def id_column_beside(names: Collection[str]) -> str:
     while loosely(name) in taken:
         name = f"record_{name}"
     return name
-
-
-def options_of(form: Form) -> list[Form]:
-    """The forms in which a value of ``form`` can be stored."""
-    if form.kind in ("union", "custom"):
-        return [option for part in form.parts for option in options_of(part)]
-    if getattr(form.cls, "__pydantic_root_model__", False):
-        return options_of(form.fields[0].form)
-    return [form]
 
 
 def _column(cls: Any, field: Field) -> Column:

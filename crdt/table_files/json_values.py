@@ -14,9 +14,8 @@ from decimal import Decimal, InvalidOperation
 from typing import Any
 
 from crdt.core.value import Value
-from crdt.table_files.columns import options_of
 from crdt.table_files.problems import BadCell, quoted
-from crdt.tables.shape import fields_by_key
+from crdt.tables.shape import options_at
 from crdt.typed.forms import Form
 
 TAGS = ("$bytes", "$float", "$dict")
@@ -77,7 +76,7 @@ def from_json(value: Any, options: Sequence[Form]) -> Value:
         case str() if {option.cls for option in options} - {type(None)} == {bytes}:
             return read_bytes(value)
         case list():
-            return [from_json(item, _options_at(options, index)) for index, item in enumerate(value)]
+            return [from_json(item, options_at(options, index)) for index, item in enumerate(value)]
         case dict():
             return _object(value, options)
     return value
@@ -116,17 +115,4 @@ def _object(value: dict[str, Any], options: Sequence[Form]) -> Value:
             return float(text)
         case {"$dict": dict(entries)}:
             value = entries
-    return {key: from_json(entry, _options_at(options, key)) for key, entry in value.items()}
-
-
-def _options_at(options: Sequence[Form], step: str | int) -> list[Form]:
-    """The forms of the item or entry at ``step``."""
-    parts: list[Form] = []
-    for form in options:
-        if form.kind in ("list", "dict"):
-            parts.append(form.parts[-1])
-        elif isinstance(step, int):
-            parts += form.parts[step : step + 1]
-        elif field := fields_by_key(form).get(step):
-            parts.append(field.form)
-    return [option for part in parts for option in options_of(part)]
+    return {key: from_json(entry, options_at(options, key)) for key, entry in value.items()}

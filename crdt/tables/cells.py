@@ -23,6 +23,7 @@ import msgspec
 
 from crdt.tables.model import stored_form
 from crdt.tables.query import NO_VALUE, UNORDERED, order_key, sort_key
+from crdt.typed.plain import unchecked_plain
 
 Cell: TypeAlias = int | float | str | bytes | None
 Affinity: TypeAlias = Literal["TEXT", "INTEGER", "REAL", ""]  # the declared type of a column, to which SQLite converts
@@ -59,6 +60,7 @@ _FLOAT_END = 1 << 53  # floats hold all integers below this
 _EXACT_DAYS = 20_000  # the seconds of shorter durations are distinct floats
 _MICROSECOND = timedelta(microseconds=1)
 _SOME_DAY = date(2000, 1, 2)
+_CONVERTED = (Decimal, datetime, time, timedelta)  # their cells differ from their stored forms
 _json = msgspec.json.Encoder(order="sorted").encode
 
 
@@ -98,10 +100,23 @@ def cell_of(value: Any) -> Cell:
         return time.isoformat(_in_utc(value) or value)
     if isinstance(value, timedelta):
         return value.total_seconds()
-    plain = stored_form(value)
+    try:
+        parts = _with_cells(unchecked_plain(value, (bytes, *_CONVERTED)))
+    except Exception:  # noqa: BLE001 - ``stored_form`` has the better error
+        parts = value
+    plain = stored_form(parts)
     if isinstance(value, set | frozenset):
         plain.sort(key=order_key)
     return _json(plain).decode() if type(plain) in (list, dict) else cell_of(plain)
+
+
+def _with_cells(value: Any) -> Any:
+    """Convert the values in lists and dicts like columns, so that SQL can compare the two."""
+    if type(value) in (list, tuple):
+        return [*map(_with_cells, value)]
+    if type(value) is dict:
+        return {key: _with_cells(entry) for key, entry in value.items()}
+    return cell_of(value) if isinstance(value, _CONVERTED) else value
 
 
 def cells_of(values: Sequence[Any], affinity: Affinity) -> Sequence[Cell]:

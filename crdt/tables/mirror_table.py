@@ -142,8 +142,8 @@ class MirrorTable:
         return [*zip(*columns, strict=True)]
 
     def _values(self, column: Column, records: Sequence[Any], plains: Sequence[Any]) -> list[Any]:
-        if column.stored_key is not None:
-            return [self._model.normalised(plain).get(column.stored_key) for plain in plains]
+        if column.read is not None:
+            return [*map(column.read, plains)]
         if "." in column.name:  # `attrgetter` would split it
             return [getattr(record, column.name) for record in records]
         return [*map(attrgetter(column.name), records)]

@@ -24,7 +24,7 @@ from crdt.core.errors import InvalidValue
 from crdt.core.value import Value
 from crdt.tables.model import Model, stored_form
 from crdt.tables.shape import Shape, is_marker
-from crdt.typed.fields import TYPES_CACHED, declared_defaults, keys_of, model_fields, pydantic_leaf
+from crdt.typed.fields import TYPES_CACHED, declared_defaults, empty_defaults, keys_of, model_fields, pydantic_leaf
 from crdt.typed.forms import Form
 
 LEAVES: dict[str, type] = {
@@ -152,6 +152,7 @@ class _TypeWriter:
     def _describe_fields(self, form: Form, above: tuple[Form, ...]) -> tuple[FieldOutline, ...]:
         declared = model_fields(form.cls)
         defaults = {name: field.default for name, field in declared.items()} or declared_defaults(form.cls)
+        defaults |= empty_defaults(form.cls)
         by_alias = getattr(form.cls, "model_config", {}).get("serialize_by_alias")
         fields = []
         for name, key, part, is_required in form.fields:

@@ -39,10 +39,10 @@ class OutlinedModel:
     def record(self, plain: Value) -> Any:
         """Return the scalar fields as attributes. Raises ``InvalidValue`` if ``plain`` does not fit."""
         fields = _read(self._type, self.normalised(plain) if self.shape.is_nested else plain)
-        try:
-            values = {name: fields[field.key] for name, field in self.columns.items()}
-        except KeyError as lacking:
-            raise InvalidValue(f"only the model knows the default of {lacking}") from None
+        for field in self._type.fields:
+            if field.key not in fields:
+                raise InvalidValue(f"only the model knows the default of {field.key!r}")
+        values = {name: fields[field.key] for name, field in self.columns.items()}
         for name, absence in self.absences.items():
             values[absence] = self.columns[name].key not in plain
         return SimpleNamespace(**values)
@@ -62,6 +62,10 @@ class OutlinedModel:
 
     def normalised(self, plain: Value) -> Value:
         return self._defaults | known_fields(self.shape, plain) if type(plain) is dict else plain
+
+    def field_value(self, field: FieldOutline, plain: Value) -> Any:
+        """Return a field of a record that fits, with its nested scalars in their classes."""
+        return _read(field.type, self.normalised(plain)[field.key])
 
     def column_value(self, name: str, plain: Value) -> Any:
         """``plain`` as the column ``name`` would hold it, whatever the limits of its field. Raises ``InvalidValue``."""

@@ -6,6 +6,7 @@ chooses a counter or a text instead, as in ``Annotated[int, Counter]``. A ``Form
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum, auto
@@ -134,6 +135,28 @@ def fields_by_key(form: Form) -> dict[str, Field]:
     if form.kind == "model":
         return {key: fields[name] for key, name in keys_of(form.cls).items() if name is not None}
     return fields
+
+
+def options_of(form: Form) -> list[Form]:
+    """The forms in which a value of ``form`` can be stored."""
+    if form.kind in ("union", "custom"):
+        return [option for part in form.parts for option in options_of(part)]
+    if getattr(form.cls, "__pydantic_root_model__", False):
+        return options_of(form.fields[0].form)
+    return [form]
+
+
+def options_at(options: Sequence[Form], step: str | int) -> list[Form]:
+    """The forms of the item or entry at ``step``."""
+    parts: list[Form] = []
+    for form in options:
+        if form.kind in ("list", "dict"):
+            parts.append(form.parts[-1])
+        elif isinstance(step, int):
+            parts += form.parts[step : step + 1]
+        elif field := fields_by_key(form).get(step):
+            parts.append(field.form)
+    return [option for part in parts for option in options_of(part)]
 
 
 def without_none(form: Form) -> Form:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from decimal import Decimal
+from types import NoneType
 from typing import Any, NamedTuple
 
 import msgspec
@@ -12,7 +13,7 @@ import msgspec
 from crdt.core.errors import InvalidValue
 from crdt.tables.cells import Cell
 from crdt.tables.model import stored_form
-from crdt.tables.shape import without_none
+from crdt.tables.shape import options_at, options_of, without_none
 from crdt.tables.sql_tables import ID_COLUMN
 from crdt.typed.conversion import Mismatch
 from crdt.typed.converter import converter_of
@@ -80,8 +81,19 @@ def _restorer(form: Form) -> Callable[[Cell], Any]:
     if form.cls is timedelta:
         return lambda cell: stored_form(timedelta(seconds=cell)) if isinstance(cell, int | float) else cell
     if all(option.kind in _NESTED for option in (form.parts if form.kind == "union" else [form])):
-        return lambda cell: msgspec.json.decode(cell) if type(cell) is str else cell
+        options = options_of(form)
+        return lambda cell: _with_durations(msgspec.json.decode(cell), options) if type(cell) is str else cell
     return lambda cell: cell
+
+
+def _with_durations(value: Any, options: list[Form]) -> Any:
+    """Restore the durations in decoded JSON. Models accept the cells of all other values."""
+    if type(value) is list:
+        return [_with_durations(item, options_at(options, index)) for index, item in enumerate(value)]
+    if type(value) is dict:
+        return {key: _with_durations(entry, options_at(options, key)) for key, entry in value.items()}
+    is_duration = type(value) in (int, float) and {option.cls for option in options} - {NoneType} == {timedelta}
+    return stored_form(timedelta(seconds=value)) if is_duration else value
 
 
 def _decimal_text(value: float) -> str:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
-from typing import NamedTuple
+from functools import lru_cache, partial
+from typing import Any, NamedTuple
 
 from crdt.core.errors import InvalidValue
+from crdt.core.value import Value
 from crdt.tables.cells import Affinity
 from crdt.tables.model import Model, PlainModel
 from crdt.tables.outline import TypeOutline, outline_of
@@ -30,21 +32,20 @@ class TableModel(NamedTuple):
 
 
 class Column(NamedTuple):
-    """A field. ``stored_key`` is set if the model's records lack it, so that it is read from the stored value."""
+    """A field. ``read`` takes it from a stored record, if the model's records lack it."""
 
     name: str
     type: Affinity
-    stored_key: str | None = None
+    read: Callable[[Value], Any] | None = None
 
 
 @lru_cache(TYPES_CACHED)
 def columns_of(model: PlainModel) -> list[Column]:
     """Return a column for each field of ``model``, in their order."""
     if isinstance(model, OutlinedModel):
-        return [
-            Column(field.name, _affinity(field.type), None if field.name in model.columns else field.key)
-            for field in model.outline.type.fields
-        ]
+        fields = model.outline.type.fields
+        nested = {field.name: partial(model.field_value, field) for field in fields if field.name not in model.columns}
+        return [Column(field.name, _affinity(field.type), nested.get(field.name)) for field in fields]
     assert isinstance(model, Model)
     affinities = {}
     with suppress(InvalidValue):  # an enum has a member that cannot be stored

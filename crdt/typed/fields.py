@@ -19,6 +19,7 @@ import msgspec
 from msgspec import UNSET
 
 TYPES_CACHED = 1024  # a guess: more than a program has; bounds the memory of one that creates classes as it runs
+_COLLECTIONS = (list, dict, set, frozenset, tuple)
 TEXT_TYPES = (PurePath, ipaddress.IPv4Address, ipaddress.IPv6Address, ipaddress.IPv4Network, ipaddress.IPv6Network)
 _PYDANTIC_LEAVES: dict[str, type] = {
     **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
@@ -51,6 +52,15 @@ def has_fields(cls: type) -> bool:
 @cached
 def factories_of(cls: Any) -> dict[str, Any]:
     """The functions that make the defaults of ``cls``, by attribute name, except those of empty collections."""
+    return {name: factory for name, factory in _all_factories(cls).items() if factory not in _COLLECTIONS}
+
+
+def empty_defaults(cls: Any) -> dict[str, Any]:
+    """The defaults of ``cls`` that a factory makes, and that are always an empty collection."""
+    return {name: factory() for name, factory in _all_factories(cls).items() if factory in _COLLECTIONS}
+
+
+def _all_factories(cls: Any) -> dict[str, Any]:
     if issubclass(cls, msgspec.Struct) or hasattr(cls, "__attrs_attrs__"):
         found = {name: getattr(default, "factory", None) for name, default in declared_defaults(cls).items()}
     else:
@@ -61,11 +71,7 @@ def factories_of(cls: Any) -> dict[str, Any]:
         else:
             fields = model_fields(cls)
         found = {name: field.default_factory for name, field in fields.items()}
-    return {
-        name: factory
-        for name, factory in found.items()
-        if callable(factory) and factory not in (list, dict, set, frozenset, tuple)
-    }
+    return {name: factory for name, factory in found.items() if callable(factory)}
 
 
 def declared_defaults(cls: Any) -> dict[str, Any]:

@@ -36,9 +36,9 @@ def plain(value: Any) -> Any:
     return simple
 
 
-def unchecked_plain(value: Any) -> Any:
-    """Like ``plain``, for a caller that finds losses itself."""
-    return msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=_simpler)
+def unchecked_plain(value: Any, kept: tuple[type, ...] = (bytes,)) -> Any:
+    """Like ``plain``, for a caller that finds losses itself. Values of the ``kept`` classes are not converted."""
+    return msgspec.to_builtins(value, builtin_types=kept, enc_hook=_simpler)
 
 
 def _check_losses(value: Any) -> Any:

@@ -117,9 +117,33 @@ async def test_fields_and_parameters_convert_alike_and_come_back_in_a_class(node
 
 async def test_an_outline_shows_the_same_values_as_its_model(node):
     node.table("things", Thing)["x"] = Thing()
-    outlined = outlined_model(outline_of(model_of(Thing)).encode())
-    result = await inside.sql(node.space(), "SELECT * FROM things", models={"things": TableModel(outlined)})
+    result = await sql_by_outline(node, "SELECT * FROM things", Thing)
     assert [dict(zip(result.columns, row, strict=True)) for row in result.rows] == [THING]
+
+
+async def sql_by_outline(node, statement, model):
+    outlined = outlined_model(outline_of(model_of(model)).encode())
+    return await inside.sql(node.space(), statement, models={"things": TableModel(outlined)})
+
+
+@pytest.mark.parametrize("name", [name for name in vars(Thing()) if name not in ("raw", "note", "tags", "place")])
+async def test_a_value_converts_alike_in_a_list_and_in_a_nested_model(node, name):
+    value = getattr(Thing(), name)
+    box = make_dataclass("Box", [("own", type(value)), ("listed", list[type(value)]), ("thing", Thing)])
+    node.table("things", box)["x"] = box(value, [value], Thing())
+    equal = f"SELECT own = json_extract(listed, '$[0]') AND own = json_extract(thing, '$.{name}') AS same FROM things"
+    assert await node.sql(equal) == [{"same": 1}]
+    assert (await sql_by_outline(node, equal, box)).rows == [(1,)]
+    assert await node.sql("SELECT _id FROM things WHERE own IN (SELECT value FROM json_each(?))", [value])
+    assert await node.sql("SELECT * FROM things", returns=box) == [box(value, [value], Thing())]
+
+
+@pytest.mark.parametrize(("factory", "rows"), [(list, [("[]",)]), (lambda: ["new"], [])])
+async def test_an_outline_knows_an_added_list_or_leaves_its_record_out(node, factory, rows):
+    node.table("things", Place)["x"] = Place("Bonn", 0)
+    tagged = make_dataclass("Tagged", [("tags", list[str], field(default_factory=factory))], bases=(Place,))
+    result = await sql_by_outline(node, "SELECT tags FROM things", tagged)
+    assert (result.rows, result.left_out) == (rows, {"things": 1 - len(rows)})
 
 
 async def test_rows_become_any_class_with_named_fields(node):
