@@ -17,6 +17,7 @@ from crdt.tables.shape import options_at, options_of, without_none
 from crdt.tables.sql_tables import ID_COLUMN
 from crdt.typed.conversion import Mismatch
 from crdt.typed.converter import converter_of
+from crdt.typed.fields import written_key
 from crdt.typed.forms import Form
 from crdt.typed.hints import type_name
 from crdt.typed.packing import describe
@@ -56,7 +57,8 @@ def _builder(columns: Sequence[str], returns: Any) -> Callable[[Sequence[Cell]],
                 f"{type_name(returns)} has no field {name!r:.80}: leave that column out, or rename it with AS to one "
                 f"of {', '.join(fields)}"
             )
-    used = [(at, fields[name].key, _restorer(fields[name].form)) for at, name in enumerate(columns) if name in fields]
+    keys = {name: written_key(root.cls, name) if root.kind == "model" else field.key for name, field in fields.items()}
+    used = [(at, keys[name], _restorer(fields[name].form)) for at, name in enumerate(columns) if name in fields]
     is_positional = root.kind == "structure" and root.is_positional
     order = [field.key for field in root.fields if field.name][: len(used)]
     if is_positional and {*order} != {key for _, key, _ in used}:

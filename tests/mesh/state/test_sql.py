@@ -170,6 +170,18 @@ async def test_rows_become_any_class_with_named_fields(node):
             await node.sql(statement, returns=returns)
 
 
+@pytest.mark.parametrize("by_alias", [True, False])
+async def test_a_renamed_field_of_pydantic_gets_its_column(node, by_alias):
+    pydantic = pytest.importorskip("pydantic")
+
+    class Renamed(pydantic.BaseModel):
+        model_config = {"serialize_by_alias": by_alias}
+        city: str = pydantic.Field("nowhere", alias="town")
+
+    node.table("places", Renamed)["x"] = Renamed(town="Bonn")
+    assert await node.sql("SELECT * FROM places", returns=Renamed) == [Renamed(town="Bonn")]
+
+
 async def test_pandas_takes_the_rows(node):
     pandas = pytest.importorskip("pandas")
     frame = pandas.DataFrame(await node.sql("SELECT till, cents FROM sales"))
