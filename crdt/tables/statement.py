@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import marshal
 import sqlite3
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any, NamedTuple
@@ -66,6 +66,7 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
             empty.execute(view(key, fields[key], f"SELECT {cells} FROM main.{quoted(stub)}"))
         allowed = _open_table_functions(empty)
         _restrict(empty, VALUE_BYTES_MAX, lambda table: read.setdefault(table))
+        _refuse_named_parameters(empty, text)
         try:
             program = empty.execute(f"EXPLAIN {text}", [None] * parameters).fetchall()
         except (sqlite3.Error, ValueError) as wrong:
@@ -80,6 +81,18 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
         raise InvalidValue(f"it selects nothing. {_READ_ONLY}")
     tables = tuple(key for stub, key in stubs.items() if stub in read)
     return Checked(text, tables, min(VALUE_BYTES_MAX, ROW_BYTES_MAX // width))
+
+
+def _refuse_named_parameters(empty: Connection, text: str) -> None:
+    """Older versions of Python would bind a dict to ``:name`` as one value, which then matches nothing."""
+    asked: defaultdict[str, None] = defaultdict(lambda: None)
+    with suppress(sqlite3.Error, ValueError):  # a `?` has no name, and the caller reports all other errors
+        empty.execute(f"EXPLAIN {text}", asked).close()
+    for name in asked:
+        if not name.isdigit():
+            raise InvalidValue(
+                f"the parameter {name!r:.80} has a name: write `?` for each value, or `?1` to repeat one"
+            )
 
 
 def view(key: str, fields: Sequence[str], select: str) -> str:

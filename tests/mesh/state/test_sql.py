@@ -216,6 +216,7 @@ async def test_a_table_is_read_through_its_latest_model(node, caplog):
         ("SELECT sents FROM sales", "no such column.*'_id', 'till', 'cents'"),
         ("SELECT a.till, b.till FROM sales a, sales b", "2 columns named 'till'"),
         ("SELECT ?", "bindings"),
+        ("SELECT :till", "'till' has a name"),
         ("SELECT 1; SELECT 2", "one SELECT"),
         ("", "one SELECT"),
         ("SELECT '\0'", "one SELECT"),
