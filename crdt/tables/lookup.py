@@ -12,7 +12,7 @@ from decimal import Decimal
 from itertools import islice
 from typing import Any
 
-from crdt.tables.cells import HASHED, IN_RECORD, NONE, UNHASHABLE, is_exact, key_of, least_key
+from crdt.tables.cells import HASHED, IN_RECORD, NONE, UNHASHABLE, Key, is_exact, key_of, least_key
 from crdt.tables.flat import READ_TOGETHER
 from crdt.tables.mirror_table import MirrorTable, Span
 from crdt.tables.query import Query, Range
@@ -81,7 +81,12 @@ class Lookup:
     def count(self) -> int:
         if self._rest.conditions:
             return sum(map(len, self._matching(self._table.ids(self._narrowest_first()))))
-        return self._table.count(self._narrowest_first()) if self._spans else self._table.summary.valid
+        match self._spans:
+            case []:
+                return self._table.summary.valid
+            case [Span(column, only=Key() as key)]:
+                return self._table.count_key(column, key)
+        return self._table.count(self._narrowest_first())
 
     def values(self, field: str) -> list[Any]:
         """The values of ``field`` in the records that match, in the order of their ids, or others with their sum."""

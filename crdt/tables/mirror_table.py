@@ -27,6 +27,7 @@ from crdt.tables.sql_tables import Column, columns_of
 
 ROWS_TOGETHER = 64  # that one statement inserts, or fetches in a walk downwards
 PARAMETERS_MAX = 999  # of one statement, in SQLite before 3.32
+FREQUENT_ROWS = 1024  # the count of a key with this many rows is kept once a query has asked for it
 ANALYSED_ROWS = 400  # of each SQLite index, for the statistics of its planner; SQLite's manual suggests this number
 
 Row: TypeAlias = tuple[Any, ...]
@@ -75,6 +76,7 @@ class MirrorTable:
         self.summary = summary
         self.uncommitted = 0  # how many rows have changed since the last commit
         self._model = model
+        self._frequent: list[dict[tuple[Cell, str], int]] = [{} for _ in summary.indexed]  # counts, by column and key
         self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
         self._table = quoted(name)
         # Each search names its SQLite index. The statistics for SQL may date from a time when the table was tiny.
@@ -211,6 +213,12 @@ class MirrorTable:
                 total = kinds.pop(detail[0], 0) + step * count
                 if total:
                     kinds[detail[0]] = total
+        for at, counts in enumerate(self._frequent):
+            keys = map(itemgetter(_FIRST_DETAIL - 1 + 3 * at, _FIRST_DETAIL + 3 * at), rows) if counts else ()
+            for key, count in Counter(filter(counts.__contains__, keys)).items():
+                counts[key] += step * count
+                if counts[key] < FREQUENT_ROWS:
+                    del counts[key]
 
     def _replace_unfit(self, stored: list[str], unfit: list[str]) -> int:
         if not stored and not unfit:
@@ -233,6 +241,14 @@ class MirrorTable:
             parameters.append(limit)
         (count,) = self.database.execute(select, parameters).fetchone()
         return int(count)
+
+    def count_key(self, column: int, key: Key) -> int:
+        """The number of rows with a key that is not opaque. Only the first call walks a frequent one."""
+        counts = self._frequent[column]
+        count = counts.get(key) or self.count([Span(column, only=key)])
+        if count >= FREQUENT_ROWS:
+            counts[key] = count
+        return count
 
     def kinds(self, spans: Sequence[Span], column: int) -> set[str]:
         """The kinds of the values in ``column``, in the rows that are in all ``spans``."""

@@ -104,6 +104,23 @@ def test_an_index_changes_no_result_and_no_refusal(annotation, rng):
         assert (counted[0], summed[0]) == (counted[1], summed[1]), where
 
 
+@pytest.mark.parametrize("annotation", AWKWARD, ids=str)
+@some
+@given(rng=st.randoms(use_true_random=True))
+def test_the_kept_count_of_a_frequent_value_follows_writes(annotation, rng):
+    model = MODELS[annotation]
+    values = [value for value in AWKWARD[annotation] if value == value]
+    values = rng.sample(values, min(3, len(values)))
+    table = Document("a").table("t", model, index=("group", "value"))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("crdt.tables.mirror_table.FREQUENT_ROWS", 2)
+        for _ in range(6):
+            table.pop(rng.choice("abcdefgh"), None)
+            table.update({id: model(rng.choice(values), 0) for id in rng.sample("abcdefgh", 3)})
+            stored = [record.value for record in table.values()]
+            assert [table.count({"value": value}) for value in values] == [*map(stored.count, values)]
+
+
 @dataclass
 class Ticket:
     status: Status
