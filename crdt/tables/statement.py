@@ -56,7 +56,7 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
     """Compile a statement with this many ``parameters``. Raises ``InvalidValue``."""
     obstacles = _obstacles(fields)
     named = [key for key in fields if key not in obstacles and _may_name(text, key)]
-    read: dict[str, None] = {}
+    read: set[tuple[str, str]] = set()
     with closing(Connection(cached_statements=0)) as empty:
         empty.text_factory = lambda raw: raw.decode(errors="replace")  # the compiled form shows literal bytes as text
         stubs = {f"stub:{number}": key for number, key in enumerate(named)}
@@ -65,7 +65,7 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
             cells = ", ".join(["cell"] * (1 + len(fields[key])))
             empty.execute(view(key, fields[key], f"SELECT {cells} FROM main.{quoted(stub)}"))
         allowed = _open_table_functions(empty)
-        _restrict(empty, VALUE_BYTES_MAX, lambda table: read.setdefault(table))
+        _restrict(empty, VALUE_BYTES_MAX, read.add)
         _refuse_named_parameters(empty, text)
         try:
             program = empty.execute(f"EXPLAIN {text}", [None] * parameters).fetchall()
@@ -79,7 +79,9 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
             width = second
     if not width:
         raise InvalidValue(f"it selects nothing. {_READ_ONLY}")
-    tables = tuple(key for stub, key in stubs.items() if stub in read)
+    if any((key, "ROWID") in read and "ROWID" not in fields[key] for key in named):  # some builds would give NULL
+        raise InvalidValue(f"no such column: rowid. {_known(fields, named, obstacles)}")
+    tables = tuple(key for stub, key in stubs.items() if any(table == stub for table, _ in read))
     return Checked(text, tables, min(VALUE_BYTES_MAX, ROW_BYTES_MAX // width))
 
 
@@ -156,10 +158,10 @@ def _open_table_functions(connection: Connection) -> set[str]:
     return names
 
 
-def _restrict(connection: Connection, value_bytes_max: int, on_read: Callable[[str], None]) -> None:
+def _restrict(connection: Connection, value_bytes_max: int, on_read: Callable[[tuple[str, str]], None]) -> None:
     def authorize(action: int, table: Any, name: Any, *_: object) -> int:
         if action == sqlite3.SQLITE_READ:
-            on_read(table)
+            on_read((table, name))
         is_unsafe = action == sqlite3.SQLITE_FUNCTION and name in _UNSAFE_FUNCTIONS
         return sqlite3.SQLITE_OK if action in _READING and not is_unsafe else sqlite3.SQLITE_DENY
 

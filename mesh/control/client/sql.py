@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Any, Generic, TypeVar, cast
 
 from crdt.core.errors import InvalidValue
-from crdt.tables.cells import cell_of
+from crdt.tables.cells import parameter_cells
 from crdt.tables.sql_results import shaped_rows
 from mesh.base.callbacks import log
 from mesh.base.errors import Closed
@@ -31,7 +31,7 @@ class Statement:
         self._memory = memory
         self._space = space
         self._text = text
-        self._parameters = tuple(map(cell_of, parameters))
+        self._parameters = parameter_cells(text, parameters)
 
     async def answer(self, seen: Seen | None = None) -> SqlAnswer:
         """Return its result, once that differs from ``seen``. Each member that fails meanwhile is replaced."""

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from crdt.core.errors import InvalidValue
-from crdt.tables.cells import Cell, cell_of
+from crdt.tables.cells import Cell, parameter_cells
 from crdt.tables.index import Index
 from crdt.tables.rows import Rows
 from crdt.tables.sql_tables import TableModel, columns_of
@@ -66,7 +66,7 @@ class Request:
             raise InvalidValue(f"a statement must be a string, got {type(text).__name__}")
         if len(text.encode(errors="replace")) > STATEMENT_BYTES_MAX:
             raise InvalidValue(f"the statement exceeds {STATEMENT_BYTES_MAX:,} bytes: pass large values as parameters")
-        return cls(text, tuple(map(cell_of, parameters)), models)
+        return cls(text, parameter_cells(text, parameters), models)
 
 
 class _Job:

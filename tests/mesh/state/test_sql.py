@@ -175,7 +175,7 @@ async def test_a_renamed_field_of_pydantic_gets_its_column(node, by_alias):
     pydantic = pytest.importorskip("pydantic")
 
     class Renamed(pydantic.BaseModel):
-        model_config = {"serialize_by_alias": by_alias}
+        model_config = pydantic.ConfigDict(serialize_by_alias=by_alias)
         city: str = pydantic.Field("nowhere", alias="town")
 
     node.table("places", Renamed)["x"] = Renamed(town="Bonn")
@@ -215,6 +215,7 @@ async def test_a_table_is_read_through_its_latest_model(node, caplog):
         ("SELECT * FROM sails", "no such table.*known tables are 'sales'"),
         ("SELECT sents FROM sales", "no such column.*'_id', 'till', 'cents'"),
         ("SELECT a.till, b.till FROM sales a, sales b", "2 columns named 'till'"),
+        ("SELECT rowid FROM sales", "no such column.*'_id'"),
         ("SELECT ?", "bindings"),
         ("SELECT :till", "'till' has a name"),
         ("SELECT 1; SELECT 2", "one SELECT"),
@@ -232,6 +233,15 @@ async def test_a_table_is_read_through_its_latest_model(node, caplog):
 async def test_a_wrong_statement_is_explained(node, statement, text):
     with pytest.raises(InvalidValue, match=text):
         await node.sql(statement)
+
+
+async def test_parameters_that_would_match_nothing_in_silence_are_refused(node):
+    with pytest.raises(InvalidValue, match="argument of its own"):
+        await node.sql("SELECT * FROM sales WHERE till = ?", ("a",))
+    with pytest.raises(InvalidValue, match="json_each"):
+        await node.sql("SELECT * FROM sales WHERE till in ( ? )", ["a", "b"])
+    listed = "SELECT count(*) AS n FROM sales WHERE _id IN (SELECT value FROM json_each(?))"
+    assert await node.sql(listed, sales_in(node.space()).keys()) == [{"n": 10}]
 
 
 async def test_names_that_sqlite_would_confuse_are_refused_and_others_work(node):
