@@ -356,9 +356,9 @@ class _Decoders:
 
     def refresh(self) -> None:
         """Build the decoders again if operations were registered meanwhile."""
-        if self._known == len(OPERATIONS):
+        known = len(OPERATIONS)
+        if self._known == known:
             return
-        self._known = len(OPERATIONS)
         operations: Any = functools.reduce(operator.or_, (*_PACKED, *map(OPERATIONS.get, sorted(OPERATIONS))))
         item = msgspec.defstruct("Item", [("ops", tuple[operations, ...])], bases=(Item,), array_like=True, gc=False)
         body: Any = Annotated[list[item], Meta(max_length=ITEMS_MAX)]  # type: ignore[valid-type]
@@ -367,6 +367,7 @@ class _Decoders:
         self.item = msgspec.msgpack.Decoder(item).decode
         self.body = msgspec.msgpack.Decoder(body).decode
         self.change = msgspec.msgpack.Decoder(change).decode
+        self._known = known  # last, since another thread would take it as a sign that the decoders are ready
 
 
 def _not_yet(raw: Any) -> Any:
