@@ -8,7 +8,8 @@ registers in a hidden map:
   Of two concurrent creations, the later one *replaces* what the earlier one put into a list, a text or a counter.
 - ``parts/ID/…`` has a path and a kind for each part that an edit has added, and None as the kind if one has removed it.
   A removal wins. An entry of a dict that one edit has added and another has removed leaves no mark.
-- ``changed/ID/FIELD`` records who last edited a field that is not a register (``authors``). It affects no value.
+- ``changed/ID/FIELD`` records who last edited a field that is not a register (``authors``), or is ``FILLED``. A
+  record that has lost its creation to ``expire`` is absent if it has only fields that a concurrent ``fill`` has written.
 
 An edit that is concurrent with a delete leaves remnants in the map, which the marks hide. A record without marks is a
 default, or was written through a plain map.
@@ -43,6 +44,7 @@ from crdt.types.text import TextStore
 
 PARTS = "parts"
 CHANGED = "changed"
+FILLED = "filled"
 ABSENT: Any = object()  # stands for a missing record or field, since None is a valid value
 SHAPES_CACHED = 256  # most records of a table are created with the same parts
 
@@ -103,7 +105,7 @@ class StoredRecord:
         marks = doc._root.child(TABLE_MARKS + key, MapStore)
         is_deleted = marks is not None and not self._read_marks(marks, id)
         if type(store) is MapStore:
-            if not is_deleted:
+            if not is_deleted and not self._has_only_filled_fields(store):
                 self.value = self._with_empty_parts(self._fields(store, ()))
         elif store is not None:  # written as one value through a plain map
             if not (is_deleted and is_weak(store)):
@@ -140,6 +142,14 @@ class StoredRecord:
                     self.parts[path] = kind
             self.created_with = frozenset(self.parts)
         return self.created_with is not None
+
+    def _has_only_filled_fields(self, store: MapStore) -> bool:
+        key, id = self.path
+        changed = self.doc.find((TABLE_MARKS + key, CHANGED, id), MapStore) if self.created_with is None else None
+        if changed is None:
+            return False
+        marks = [changed.child(field, RegisterStore) for field in store.children if store.shown(field) is not None]
+        return bool(marks) and all(mark is not None and mark.value(self.doc.actors) == FILLED for mark in marks)
 
     def _fields(self, store: MapStore, above: Keys) -> dict[str, Value]:
         fields = {}

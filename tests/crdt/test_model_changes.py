@@ -53,7 +53,7 @@ def test_a_later_fill_loses_to_every_write_and_appears_once(seed):
     old, new = model_with(library, ("title",)), model_with(library, ("title", name))
     clock = count(START_MS, 1000).__next__ if rng.random() < 0.7 else None
     docs = [Document(actor, clock) for actor in rng.sample("abc", 3)]
-    docs[0].table("t", old).update({id: old() for id in ("corrected", "deleted", "edited", "untouched")})
+    docs[0].table("t", old).update({id: old() for id in ("a-expired", "corrected", "deleted", "edited", "untouched")})
     sync(*docs)
     office, *tablets = (doc.table("t", new) for doc in docs)
     _, default, edits = FIELDS[name]
@@ -62,14 +62,16 @@ def test_a_later_fill_loses_to_every_write_and_appears_once(seed):
     with office.edit("corrected") as record:
         setattr(record, name, deepcopy(correction))
     del office["deleted"]
+    assert office.expire(before="b") == 1
     docs[0].table("t", old)["edited"] = old(title="edited")
-    assert [tablet.fill(name, lambda _: deepcopy(filled)) for tablet in tablets] == [4, 4]
+    assert [tablet.fill(name, lambda _: deepcopy(filled)) for tablet in tablets] == [5, 5]
     sync(*docs)
 
     expected = {"corrected": correction, "edited": filled, "untouched": filled}
     for table in (office, *tablets):
         assert {id: getattr(record, name) for id, record in table.items()} == expected
         assert table["edited"].title == "edited"
+        assert "a-expired" not in table and not table.invalid()
         assert table.fill(name, pytest.fail) == 0
     later = edits[0](filled, 3)
     with tablets[0].edit("untouched") as record:
