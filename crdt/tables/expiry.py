@@ -31,6 +31,7 @@ EXPIRED_TOGETHER = 256  # records in one change, which a replica applies without
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _STAMP_MAX = (1 << 64) - 1
 _ADDED_ID = re.compile("[0-9a-v]{19}[0g]")  # 12 bytes in base32hex, which leave only one bit for the last letter
+_DATE = re.compile(r"\d{4}-\d")
 
 
 def timed_id(stamp: int, suffix: bytes) -> str:
@@ -62,6 +63,10 @@ def earlier_ids(doc: DocumentWriter, key: str, before: str | datetime) -> list[s
     for store in (*maps_of(doc, key), doc.find((TABLE_MARKS + key, CHANGED), MapStore)):
         if store is not None:
             found.update(_keys_below(store, end))
+    if isinstance(before, str) and _DATE.match(before) and any(map(_ADDED_ID.fullmatch, found)):
+        raise InvalidValue(
+            f"as an id, {before!r:.80} would delete records of `add` whatever their age: pass a datetime, not a text"
+        )
     return sorted(found if isinstance(before, str) else filter(_ADDED_ID.fullmatch, found))
 
 

@@ -178,6 +178,14 @@ def test_a_limit_that_is_no_id_and_no_instant_is_refused(before):
     assert len(table) == 1
 
 
+def test_a_date_in_a_text_deletes_no_record_of_add():
+    readings = Document("a", lambda: int(NOON.timestamp() * 1000)).table("readings", Reading)
+    id = readings.add(Reading())
+    with pytest.raises(InvalidValue, match="pass a datetime"):
+        readings.expire(before="2020-01-01")
+    assert list(readings) == [id]
+
+
 def test_an_expired_default_stays_deleted_when_a_later_version_adds_a_field():
     old, new = Document("x"), Document("y")
     table = old.table("t", Reading)
