@@ -87,7 +87,8 @@ class SqlQuery(SpaceQuery, frozen=True, kw_only=True):
         state = _state_of(space)
         async with aclosing(space._live(self.statement, self.parameters, models)) as results:
             async for result in results:
-                for key in models.keys() & result.left_out.keys():
+                # A client sends all its tables each time, so those that it does not read only fill gaps.
+                for key in models.keys() - (space._table_models().keys() - result.left_out.keys()):
                     space._remember_model(key, cast("OutlinedModel", models[key].model), models[key].index)
                 parts, digest = await _packed(result)
                 if self.seen is None or self.seen.rows != digest:
@@ -98,7 +99,7 @@ class SqlQuery(SpaceQuery, frozen=True, kw_only=True):
         """To a statement, a table without a model is unknown, although its user sees its records."""
         known = space._table_models() | models
         for key in stored_tables(space._doc):
-            if key not in known and key.casefold() in self.statement.casefold():
+            if key not in known and f"no such table: {key}.".casefold() in str(wrong).casefold():
                 return InvalidValue(
                     f"{wrong}. This node has no model for the table {key!r}: open it with `client.table()`, or give "
                     f"`gossamer sql` the option --model {key}=MODULE:CLASS"

@@ -258,6 +258,7 @@ class _Import:
     async def write(self) -> None:
         request = self._request
         async with self._context.node._borrow(request.space) as space:
+            space._remember_model(request.table, self._model)
             batches = _Batches(_rows_in(self._spooled), self._context)
             try:
                 while not batches.is_done:

@@ -105,6 +105,17 @@ async def test_a_model_can_be_given_and_is_remembered(capsys: Capture) -> None:
             assert "stored values of the table 'sales'" in err and "leaves out 1 of the records" in err
 
 
+async def test_the_models_of_an_import_and_of_unread_tables_are_remembered(capsys: Capture) -> None:
+    Path("sales.csv").write_text("item,cents\ntea,120\n")
+    async with serving() as node:
+        assert await gossamer("table", "import", "sales", "sales.csv", "--model", f"{__name__}:Sale") == 0
+        node.map("stock")["1"] = {"item": "tea"}
+        assert await gossamer("sql", "SELECT 1", "--model", f"stock={__name__}:Sale") == 0
+        capsys.readouterr()
+        assert await gossamer("sql", "SELECT sales.cents FROM sales JOIN stock USING (item)", "--json") == 0
+        assert json.loads(capsys.readouterr().out) == [{"cents": 120}]
+
+
 async def test_mistakes_get_their_cause(capsys: Capture) -> None:
     async with serving() as node:
         node.table("sales", Sale)["1"] = Sale("tea")
