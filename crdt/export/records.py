@@ -12,7 +12,7 @@ from crdt.defaults.marks import Keys, shown_at
 from crdt.engine.writer import DocumentWriter
 from crdt.export.content import NIL, Content, content_of, fingerprint
 from crdt.export.writes import delete_key, finish, write_key
-from crdt.tables.reading import CHANGED, PARTS, Kind, StoredRecord
+from crdt.tables.reading import ABSENT, CHANGED, PARTS, Kind, StoredRecord
 from crdt.tables.writing import created_part, remove_remnants
 from crdt.types.map import MapStore, delete
 from crdt.types.objects import Map
@@ -52,6 +52,8 @@ def read_record(doc: DocumentWriter, key: str, id: str) -> ExportedRecord:
     marks = DELETED
     if writes != [NIL]:
         stored = StoredRecord(doc, key, id)
+        if stored.value is ABSENT and not writes:  # it has expired, whatever a concurrent fill has left
+            return NO_RECORD
         parts: list[Any] = sorted((path, kind) for path, kind in stored.parts.items() if kind is not None)
         marks = Marks("created" if writes else None, tuple(parts))
         if type(store) is MapStore:

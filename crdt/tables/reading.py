@@ -9,7 +9,7 @@ registers in a hidden map:
 - ``parts/ID/…`` has a path and a kind for each part that an edit has added, and None as the kind if one has removed it.
   A removal wins. An entry of a dict that one edit has added and another has removed leaves no mark.
 - ``changed/ID/FIELD`` records who last edited a field that is not a register (``authors``), or is ``FILLED``. A
-  record that has lost its creation to ``expire`` is absent if it has only fields that a concurrent ``fill`` has written.
+  record whose creation ``expire`` has removed is absent if it has only fields from a concurrent ``fill``.
 
 An edit that is concurrent with a delete leaves remnants in the map, which the marks hide. A record without marks is a
 default, or was written through a plain map.

@@ -73,6 +73,7 @@ def test_a_later_fill_loses_to_every_write_and_appears_once(seed):
         assert table["edited"].title == "edited"
         assert "a-expired" not in table and not table.invalid()
         assert table.fill(name, pytest.fail) == 0
+    assert "a-expired" not in docs[0].export()
     later = edits[0](filled, 3)
     with tablets[0].edit("untouched") as record:
         setattr(record, name, deepcopy(later))

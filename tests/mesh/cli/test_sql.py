@@ -106,7 +106,7 @@ async def test_a_model_can_be_given_and_is_remembered(capsys: Capture) -> None:
 
 
 async def test_the_models_of_an_import_and_of_unread_tables_are_remembered(capsys: Capture) -> None:
-    Path("sales.csv").write_text("item,cents\ntea,120\n")
+    await asyncio.to_thread(Path("sales.csv").write_text, "item,cents\ntea,120\n")
     async with serving() as node:
         assert await gossamer("table", "import", "sales", "sales.csv", "--model", f"{__name__}:Sale") == 0
         node.map("stock")["1"] = {"item": "tea"}
