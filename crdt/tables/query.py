@@ -126,8 +126,9 @@ def sort_key(value: Any) -> SortKey:
 
 
 def order_key(value: Any) -> SortKey:
-    """Like ``sort_key``, for the order of a result. Enums are ordered by their values, although no range has them."""
-    return sort_key(value.value if isinstance(value, Enum) else value)
+    """Like ``sort_key``, for the order of a result. An enum that is no text or number is ordered by its value."""
+    key = sort_key(value)
+    return sort_key(value.value) if key[0] == UNORDERED and isinstance(value, Enum) else key
 
 
 def require_one_kind(field: str, examples: Mapping[str, str], wanted: Range | None = None) -> None:
