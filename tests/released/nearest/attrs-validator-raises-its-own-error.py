@@ -1,0 +1,32 @@
+"""A validator needs a list that is not loaded yet. Right: the program gets its exception, and later the whole sum."""
+
+import attrs
+
+from gossamer.crdt import Document
+
+CURRENCIES = {"EUR"}
+
+
+class UnknownCurrency(Exception):
+    pass
+
+
+def known(_, __, currency):
+    if currency not in CURRENCIES:
+        raise UnknownCurrency(currency)
+
+
+@attrs.define
+class Sale:
+    currency: str = attrs.field(validator=known)
+    cents: int = 1
+
+
+sales = Document("till").table("sales", Sale)
+sales["1"] = Sale("EUR")
+CURRENCIES.clear()
+try:
+    raise AssertionError(sales.sum("cents"))
+except UnknownCurrency:
+    CURRENCIES.add("EUR")
+assert sales.sum("cents") == 1
