@@ -72,7 +72,7 @@ def _typed(form: Form, value: Any, memo: _Memo) -> Any:
         case "model" | "text":
             return _build_custom(form.cls, value)
         case "custom":
-            return _decode(form, build(form.parts[0], value, memo))
+            return _build_stored(form, value, memo)
         case "leaf":
             return msgspec.convert(value, form.constrained(form.cls))
         case "choice":
@@ -105,6 +105,16 @@ def _build_custom(cls: Any, value: Any) -> Any:
 
 def _build_field(form: Form, value: Any) -> Any:
     return build(form, value, {})
+
+
+def _build_stored(form: Form, value: Any, memo: _Memo) -> Any:
+    try:
+        stored = build(form.parts[0], value, memo)
+    except Mismatch:
+        if form.custom.keeps_others:
+            return value
+        raise
+    return _decode(form, stored)
 
 
 def _decode(form: Form, stored: Any) -> Any:

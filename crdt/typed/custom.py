@@ -21,12 +21,16 @@ ARRAY_KINDS = "biufcmMSU"  # of dtypes whose bytes are the whole value: no point
 
 @dataclass(frozen=True, slots=True)
 class CustomType:
-    """``encode`` returns a value of the type ``stored``, and ``decode`` takes one. ``schema`` replaces that type's."""
+    """``encode`` returns a value of the type ``stored``, and ``decode`` takes one. ``schema`` replaces that type's.
+
+    ``keeps_others``: a value of another type is read as it is, since 0.5 stored anything under this annotation.
+    """
 
     stored: Any
     encode: Callable[[Any], Any]
     decode: Callable[[Any], Any]
     schema: dict[str, Any] | None = None
+    keeps_others: bool = False
 
 
 REGISTERED: dict[type, CustomType] = {}
@@ -43,7 +47,7 @@ def custom_type(cls: type, arguments: tuple[Any, ...] = ()) -> CustomType | None
         if base in REGISTERED:
             return REGISTERED[base]
     if (standard := time_base(cls)) is not None:
-        return CustomType(standard, partial(as_base, standard), partial(rebuilt_as, cls, standard))
+        return CustomType(standard, partial(as_base, standard), partial(rebuilt_as, cls, standard), keeps_others=True)
     numpy = sys.modules.get("numpy")  # a program that has one of its classes has imported it
     if numpy is None:
         return None
@@ -52,9 +56,9 @@ def custom_type(cls: type, arguments: tuple[Any, ...] = ()) -> CustomType | None
         items = _item_types(dtype_arguments[0] if dtype_arguments else Any)
         return CustomType(NumpyArray | list[Any], _encode_array, partial(_decode_array, items))
     if issubclass(cls, numpy.datetime64):
-        return CustomType(datetime | date, partial(from_numpy, datetime), cls)
+        return CustomType(datetime | date, partial(from_numpy, datetime), cls, keeps_others=True)
     if issubclass(cls, numpy.timedelta64):  # before the integers, since numpy counts it as one
-        return CustomType(timedelta, partial(from_numpy, timedelta), cls)
+        return CustomType(timedelta, partial(from_numpy, timedelta), cls, keeps_others=True)
     scalars = {numpy.bool_: bool, numpy.integer: int, numpy.floating: float, numpy.str_: str, numpy.bytes_: bytes}
     stored = next((plain for base, plain in scalars.items() if issubclass(cls, base)), None)
     if stored is None or cls is numpy.longdouble:
