@@ -12,8 +12,7 @@ A cell and its detail are a *key*. Equal values have equal keys, and the keys of
 from __future__ import annotations
 
 import math
-import re
-from collections.abc import KeysView, Sequence, ValuesView
+from collections.abc import Sequence
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -22,7 +21,6 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from crdt.core.errors import InvalidValue
 from crdt.tables.model import stored_form
 from crdt.tables.query import NO_VALUE, UNORDERED, order_key, sort_key
 from crdt.typed.plain import unchecked_plain
@@ -63,7 +61,6 @@ _EXACT_DAYS = 20_000  # the seconds of shorter durations are distinct floats
 _MICROSECOND = timedelta(microseconds=1)
 _SOME_DAY = date(2000, 1, 2)
 _CONVERTED = (Decimal, datetime, time, timedelta)  # their cells differ from their stored forms
-_IN_ONE_PARAMETER = re.compile(r"\bIN\s*\(\s*\?\d*\s*\)", re.IGNORECASE)
 _json = msgspec.json.Encoder(order="sorted").encode
 
 
@@ -120,20 +117,6 @@ def _with_cells(value: Any) -> Any:
     if type(value) is dict:
         return {key: _with_cells(entry) for key, entry in value.items()}
     return cell_of(value) if isinstance(value, _CONVERTED) else value
-
-
-def parameter_cells(statement: str, parameters: Sequence[Any]) -> tuple[Cell, ...]:
-    """Convert the parameters of a statement like columns. Raises ``InvalidValue``.
-
-    It refuses the two habits from other libraries that would bind one text of JSON, and so match nothing.
-    """
-    if len(parameters) == 1 and type(parameters[0]) is tuple:
-        raise InvalidValue("pass each parameter as an argument of its own, not in a tuple. For JSON, pass a list")
-    listed = [[*value] if isinstance(value, KeysView | ValuesView | range) else value for value in parameters]
-    has_list = any(isinstance(value, list | tuple | set | frozenset) for value in listed)
-    if has_list and _IN_ONE_PARAMETER.search(statement):
-        raise InvalidValue("`IN (?)` compares with one value: for a list, write `IN (SELECT value FROM json_each(?))`")
-    return tuple(map(cell_of, listed))
 
 
 def cells_of(values: Sequence[Any], affinity: Affinity) -> Sequence[Cell]:

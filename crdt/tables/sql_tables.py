@@ -1,21 +1,24 @@
-"""How a table appears in SQL: the model through which it is read, and its columns."""
+"""How a table appears in SQL: the model through which it is read, its columns, and the parameters for them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterable, KeysView, Sequence, ValuesView
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 from crdt.core.errors import InvalidValue
 from crdt.core.value import Value
-from crdt.tables.cells import Affinity
+from crdt.tables.cells import Affinity, Cell, cell_of
 from crdt.tables.model import Model, PlainModel
 from crdt.tables.outline import TypeOutline, outline_of
 from crdt.tables.outlined_model import OutlinedModel
 from crdt.typed.fields import TYPES_CACHED
 
 ID_COLUMN = "_id"
+_JSON_OF_PARAMETER = re.compile(r"json\w*\s*\(\s*\?", re.IGNORECASE)
+_COMPARED = r"""[]"`]?\s*([=!<>]+|is(\s+not)?)\s*\?"""  # with a parameter; it follows the name of a column
 _AFFINITIES: dict[str, Affinity] = {
     **dict.fromkeys(("int", "bool"), "INTEGER"),
     **dict.fromkeys(("float", "Decimal", "timedelta"), "REAL"),
@@ -58,3 +61,21 @@ def _affinity(outline: TypeOutline) -> Affinity:
         return _AFFINITIES.get(outline.kind, "")
     classes = {type(choice) for choice in outline.choices if choice is not None}
     return "TEXT" if classes == {str} else "INTEGER" if classes == {int} else ""
+
+
+def parameter_cells(statement: str, parameters: Sequence[Any], models: Iterable[PlainModel]) -> tuple[Cell, ...]:
+    """Convert the parameters of a statement about tables with these ``models``. Raises ``InvalidValue``.
+
+    A list becomes one text of JSON. Other libraries take all parameters as a list, or expand it for ``IN``. So it is
+    refused, instead of matching nothing, unless a function or a column of the statement can be meant for JSON.
+    """
+    listed = [[*value] if isinstance(value, KeysView | ValuesView | range) else value for value in parameters]
+    has_list = any(isinstance(value, list | tuple | set | frozenset) for value in listed)
+    if has_list and not _JSON_OF_PARAMETER.search(statement):
+        nested = [column.name for model in models for column in columns_of(model) if not column.type]
+        if not any(re.search(rf"\b{re.escape(name)}{_COMPARED}", statement, re.IGNORECASE) for name in nested):
+            raise InvalidValue(
+                "a list or a tuple is one parameter: pass each value as an argument of its own, or write "
+                "`IN (SELECT value FROM json_each(?))`, or `json(?)` for a list as a whole"
+            )
+    return tuple(map(cell_of, listed))

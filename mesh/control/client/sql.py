@@ -7,8 +7,9 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Any, Generic, TypeVar, cast
 
 from crdt.core.errors import InvalidValue
-from crdt.tables.cells import parameter_cells
+from crdt.tables.outlined_model import outlined_model
 from crdt.tables.sql_results import shaped_rows
+from crdt.tables.sql_tables import parameter_cells
 from mesh.base.callbacks import log
 from mesh.base.errors import Closed
 from mesh.control.client.connection import Attempt, Connection
@@ -31,7 +32,8 @@ class Statement:
         self._memory = memory
         self._space = space
         self._text = text
-        self._parameters = parameter_cells(text, parameters)
+        models = (outlined_model(table.outline) for table in memory.tables.get(space, {}).values())
+        self._parameters = parameter_cells(text, parameters, models)
 
     async def answer(self, seen: Seen | None = None) -> SqlAnswer:
         """Return its result, once that differs from ``seen``. Each member that fails meanwhile is replaced."""

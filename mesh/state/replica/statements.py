@@ -13,10 +13,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from crdt.core.errors import InvalidValue
-from crdt.tables.cells import Cell, parameter_cells
+from crdt.tables.cells import Cell
 from crdt.tables.index import Index
 from crdt.tables.rows import Rows
-from crdt.tables.sql_tables import TableModel, columns_of
+from crdt.tables.sql_tables import TableModel, columns_of, parameter_cells
 from mesh.base.errors import Closed, TransactionSpansAwait
 from mesh.base.reader import Readers
 from mesh.state.base.services import Services
@@ -66,7 +66,7 @@ class Request:
             raise InvalidValue(f"a statement must be a string, got {type(text).__name__}")
         if len(text.encode(errors="replace")) > STATEMENT_BYTES_MAX:
             raise InvalidValue(f"the statement exceeds {STATEMENT_BYTES_MAX:,} bytes: pass large values as parameters")
-        return cls(text, parameter_cells(text, parameters), models)
+        return cls(text, parameter_cells(text, parameters, (given.model for given in models().values())), models)
 
 
 class _Job:

@@ -236,10 +236,11 @@ async def test_a_wrong_statement_is_explained(node, statement, text):
 
 
 async def test_parameters_that_would_match_nothing_in_silence_are_refused(node):
-    with pytest.raises(InvalidValue, match="argument of its own"):
-        await node.sql("SELECT * FROM sales WHERE till = ?", ("a",))
-    with pytest.raises(InvalidValue, match="json_each"):
-        await node.sql("SELECT * FROM sales WHERE till in ( ? )", ["a", "b"])
+    node.table("things", Thing)
+    for condition in ("till = ?", "till IN (?)", "tags IS NOT NULL AND till = ?"):
+        for values in (("a",), ["a"], {"a", "b"}):
+            with pytest.raises(InvalidValue, match="argument of its own"):
+                await node.sql(f"SELECT tags FROM sales, things WHERE {condition}", values)
     listed = "SELECT count(*) AS n FROM sales WHERE _id IN (SELECT value FROM json_each(?))"
     assert await node.sql(listed, sales_in(node.space()).keys()) == [{"n": 10}]
 
