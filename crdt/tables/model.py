@@ -86,7 +86,7 @@ class Model:
         # Some models cannot read the stored form as it is: keys are stored as strings, and another version of the
         # model may have written further fields.
         is_strict = any(map(_forbids_unknown, converter.forms))
-        self._needs_fitting = shapes.has_items or any(map(_has_int_keys, converter.forms)) or (is_strict and is_nested)
+        self._needs_fitting = shapes.has_items or any(map(has_int_keys, converter.forms)) or (is_strict and is_nested)
         self._forbids_unknown = is_strict
         # msgspec builds each typed container anew. Other records share parts of the plain value, or their validators
         # change it.
@@ -348,7 +348,7 @@ def _as_value(plain: Any) -> Value:
     }
 
 
-def _has_int_keys(form: Form) -> bool:
+def has_int_keys(form: Form) -> bool:
     return form.kind == "dict" and isinstance(form.parts[0].cls, type) and issubclass(form.parts[0].cls, int)
 
 
@@ -368,7 +368,7 @@ def _fitted(form: Form, shape: Shape, plain: Value, is_in_item: bool = False) ->
     if type(plain) is not dict:
         return plain
     if form.kind == "dict":
-        keys = [int(key) if _has_int_keys(form) and _INTEGER.fullmatch(str(key)) else key for key in plain]
+        keys = [int(key) if has_int_keys(form) and _INTEGER.fullmatch(str(key)) else key for key in plain]
         entries = [_fitted(form.parts[1], shape.entries or REGISTER, entry) for entry in plain.values()]
         return dict(zip(keys, entries, strict=True))
     fields = fields_by_key(form)

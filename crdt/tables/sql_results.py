@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from decimal import Decimal
@@ -12,7 +13,7 @@ import msgspec
 
 from crdt.core.errors import InvalidValue
 from crdt.tables.cells import Cell
-from crdt.tables.model import stored_form
+from crdt.tables.model import has_int_keys, stored_form
 from crdt.tables.shape import options_at, options_of, without_none
 from crdt.tables.sql_tables import ID_COLUMN
 from crdt.typed.conversion import Mismatch
@@ -84,18 +85,24 @@ def _restorer(form: Form) -> Callable[[Cell], Any]:
         return lambda cell: stored_form(timedelta(seconds=cell)) if isinstance(cell, int | float) else cell
     if all(option.kind in _NESTED for option in (form.parts if form.kind == "union" else [form])):
         options = options_of(form)
-        return lambda cell: _with_durations(msgspec.json.decode(cell), options) if type(cell) is str else cell
+        return lambda cell: _from_json(msgspec.json.decode(cell), options) if type(cell) is str else cell
     return lambda cell: cell
 
 
-def _with_durations(value: Any, options: list[Form]) -> Any:
-    """Restore the durations in decoded JSON. Models accept the cells of all other values."""
+def _from_json(value: Any, options: list[Form]) -> Any:
+    """Restore the durations, bytes and integer keys in decoded JSON. Models accept all other values as they are."""
     if type(value) is list:
-        return [_with_durations(item, options_at(options, index)) for index, item in enumerate(value)]
+        return [_from_json(item, options_at(options, index)) for index, item in enumerate(value)]
     if type(value) is dict:
-        return {key: _with_durations(entry, options_at(options, key)) for key, entry in value.items()}
-    is_duration = type(value) in (int, float) and {option.cls for option in options} - {NoneType} == {timedelta}
-    return stored_form(timedelta(seconds=value)) if is_duration else value
+        has_numbers = any(map(has_int_keys, options))
+        return {
+            int(key) if has_numbers else key: _from_json(entry, options_at(options, key))
+            for key, entry in value.items()
+        }
+    classes = {option.cls for option in options} - {NoneType}
+    if type(value) is str and classes == {bytes}:
+        return base64.b64decode(value)
+    return stored_form(timedelta(seconds=value)) if type(value) in (int, float) and classes == {timedelta} else value
 
 
 def _decimal_text(value: float) -> str:

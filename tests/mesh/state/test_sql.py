@@ -146,6 +146,16 @@ async def test_an_outline_knows_an_added_list_or_leaves_its_record_out(node, fac
     assert (result.rows, result.left_out) == (rows, {"things": 1 - len(rows)})
 
 
+async def test_bytes_and_keys_that_are_numbers_come_back_from_json(node):
+    pydantic = pytest.importorskip("pydantic")
+    fields = {"parts": list[bytes], "sizes": dict[int, timedelta]}
+    checked = pydantic.create_model("Checked", **{name: (kind, ...) for name, kind in fields.items()})
+    for model in (make_dataclass("Plain", fields.items()), checked):
+        record = model(parts=[b"ab"], sizes={1: timedelta(hours=1)})
+        node.table("things", model)["x"] = record
+        assert await node.sql("SELECT * FROM things", returns=model) == [record]
+
+
 async def test_rows_become_any_class_with_named_fields(node):
     pydantic = pytest.importorskip("pydantic")
 
