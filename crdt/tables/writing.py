@@ -312,7 +312,10 @@ def expand_plain_value(stored: StoredRecord) -> None:
 def _removed_since(shape: Shape, origin: EditOrigin, stored: StoredRecord) -> set[Keys]:
     """The parts that others have removed since the program has read the record."""
     if origin.base is not None:
-        return set(_removed_parts(shape, origin.base, origin.current))
+        # A field that is not stored was not removed, whatever its default is.
+        lacking = shape.fields.keys() - stored.value.keys()
+        current = {key: value for key, value in origin.current.items() if key not in lacking}
+        return set(_removed_parts(shape, origin.base, current))
     if origin.stored is stored:
         return set()
     earlier = origin.stored.parts
