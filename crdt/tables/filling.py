@@ -10,13 +10,13 @@ from typing import Any
 import msgspec
 
 from crdt.core.errors import InvalidValue
-from crdt.core.marks import TABLE_MARKS
+from crdt.core.marks import TABLE_MARKS, key_for
 from crdt.core.value import Value, pack
 from crdt.engine.writer import DocumentWriter
 from crdt.tables.edits import is_equal
 from crdt.tables.ignored_writes import ignored_write
 from crdt.tables.model import Model, stored_form
-from crdt.tables.reading import CHANGED, FILLED, StoredRecord
+from crdt.tables.reading import CHANGED, FILLED, PARTS, StoredRecord
 from crdt.tables.shape import Shape
 from crdt.tables.writing import expand_plain_value, weak_stamp, write_together
 from crdt.typed.packing import describe
@@ -118,6 +118,8 @@ def fill_field(doc: DocumentWriter, key: str, field: str, shape: Shape, values: 
         try:
             expand_plain_value(stored)
             delete(doc, (key, id, field))  # a remnant that the table hides, and that would be in the way
+            for path in sorted(path for path in stored.parts if path[:1] == (field,)):
+                delete(doc, (TABLE_MARKS + key, PARTS, id, key_for(list(path))))  # a restore has marked it as removed
             assign(doc, (key, id, field), values[id])
             if stored.created_with is not None:
                 assign(doc, (TABLE_MARKS + key, CHANGED, id, field), FILLED)

@@ -81,6 +81,21 @@ def test_a_later_fill_loses_to_every_write_and_appears_once(seed):
     assert getattr(office["untouched"], name) == later
 
 
+@pytest.mark.parametrize("name", [name for name in FIELDS if name != "title"])
+def test_a_fill_works_again_after_a_restore_has_removed_its_field(name):
+    old, new = model_with(LIBRARIES[0], ("title",)), model_with(LIBRARIES[0], ("title", name))
+    doc, table = upgraded(new, old())
+    _, default, edits = FIELDS[name]
+    filled = edits[0](default, 1)
+    export = doc.export()
+    for _ in range(2):
+        assert table.fill(name, lambda _: deepcopy(filled)) == 1
+        assert getattr(table["p"], name) == filled
+        with table.edit("p") as record:
+            setattr(record, name, edits[0](filled, 2))
+        doc.restore(export)
+
+
 def test_the_first_of_two_fills_wins():
     clock = count(START_MS, 1000).__next__
     docs = [Document(actor, clock) for actor in "ab"]
