@@ -165,7 +165,7 @@ class Photo:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("through", ["full", "other", "restarted"])
+@pytest.mark.parametrize("through", ["full", "other", "restarted", "away"])
 @pytest.mark.parametrize("kind", ["map", "table"])
 async def test_deleted_keys_free_a_volume_that_another_member_has_filled(
     small_disk: Path, tmp_path: Path, kind: str, through: str, caplog: pytest.LogCaptureFixture, monkeypatch
@@ -207,6 +207,10 @@ async def test_deleted_keys_free_a_volume_that_another_member_has_filled(
             if through == "full":
                 await succeeds(lambda: asyncio.sleep(0, delete(full)))
                 await full.space().flush()
+            elif through == "away":
+                await full.stop()
+                delete(other)
+                await full.start()
             else:
                 delete(other)
             await succeeds(write)

@@ -29,11 +29,9 @@ def shrink(state: SpaceState) -> Actions:
     # Other writes than deletes would be lost, and each loss would outdate the compaction.
     state.is_shrinking = True
     try:
-        if not (yield from _compact_whole(state)) and (yield from _compact_part(state)):
-            while (yield from _compact_part(state)):
-                pass
+        # Deletes may arrive meanwhile, so the whole is tried again after each part.
+        while not (yield from _compact_whole(state)) and (yield from _compact_part(state)):
             state.compaction.shrunk_at = 0
-            yield from _compact_whole(state)
     finally:
         state.is_shrinking = False
 
@@ -81,8 +79,8 @@ def _compact_part(state: SpaceState) -> Deciding[bool]:
         yield from compactor.compact(state, spans, part_bytes)
     if state.base.signature == signature:
         return False
+    yield from _settle(state)  # a rebuild would outdate the compaction of a successor
     if state.base.blocks.deltas:  # they cannot be expanded while the document reads their sources
-        yield TransactionEnd("shrink")
         yield Rebuild(is_forced=True)
     return True
 
