@@ -335,7 +335,8 @@ async def test_an_index_leaves_the_last_space_to_the_records(small_disk):
             await node.space().ready()
 
         await write(4000)
-        await until(lambda: index_bytes() > 1 << 20)
+        await node.sql("SELECT count(*) FROM words")  # so few rows are otherwise committed only with a compaction
+        assert index_bytes() > 1 << 20
         (small_disk / "other").write_bytes(bytes(shutil.disk_usage(small_disk).free - (3 << 19)))
         for _ in range(40):
             await succeeds(lambda: write(50))
