@@ -376,6 +376,7 @@ async def test_a_statement_in_a_transaction_is_refused_and_shows_nothing_of_it(n
 
 
 @pytest.mark.posix
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # that is the case under test
 async def test_a_child_that_is_forked_during_a_statement_reads_its_tables(any_node):
     sales = sales_in(any_node.space())
     endless = await begun(any_node)
