@@ -12,6 +12,7 @@ from gossamer import AuditConfig, ControlSocket, Node, NodeConfig, create_backup
 from mesh.control.connection import Client
 from mesh.control.errors import NoNode, Refused
 from mesh.extensions.audit.extension import AuditExtension
+from tests.mesh.cli.fake import eventually
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.backup.test_files import node_in
 
@@ -101,6 +102,7 @@ async def test_a_copied_key_is_logged_and_named_by_doctor_and_by_the_change_to_i
         node_in(tmp_path / "b", invite=invites["b"], bootstrap=a.addresses, **options) as b,
     ):
         await asyncio.gather(a.wait_for_members(2), b.wait_for_members(2))
+        await eventually((tmp_path / "b" / "control.sock").exists)
         findings = await run("doctor", "--data", str(tmp_path / "b"))
         assert "a has copied this node's private key in 2 backups" in findings
         closing = await run("admin", "close", "--key", key, "--data", str(tmp_path / "a"))
