@@ -159,7 +159,19 @@ class _Values(msgspec.Struct, array_like=True, gc=False):
     values: dict[str, Any]
 
 
+class _Writers(msgspec.Struct, array_like=True, gc=False):
+    """A row whose values stay encoded."""
+
+    actors: tuple[str, ...]
+    values: Raw
+    seq: int
+    stamp: int
+    writes: bytes | list[tuple[int, int, int]]
+    lists: bytes
+
+
 _decode_values = msgspec.msgpack.Decoder(_Values).decode
+_decode_writers = msgspec.msgpack.Decoder(_Writers).decode
 
 
 def row_values(bodies: Iterable[bytes | None]) -> list[dict[str, Value] | None]:
@@ -220,8 +232,12 @@ def latest_writes(body: bytes | None) -> dict[str, int]:
     The result is empty for any other body, whose deletion takes more than forgetting it.
     """
     if body is not None and is_row(body):
-        row = decode_row(body)
-        return {} if row.lists else {row.actors[rank]: seq for rank, seq, _ in sorted(row.each_write())}
+        row = _decode_writers(body)
+        if row.lists:
+            return {}
+        if isinstance(row.writes, bytes):
+            return {row.actors[0]: row.seq + max(row.writes)}
+        return {row.actors[rank]: seq for rank, seq, _ in sorted(row.writes)}
     try:
         register = _decode_register(body or b"")
     except (msgspec.MsgspecError, ValueError):

@@ -56,6 +56,8 @@ class Stale:
             if op.path[:2] == previous or not op.shows:  # the fields of a record follow each other
                 continue
             subject = subject_of(as_keys(op.path))
+            if subject == previous:  # and so does its mark
+                continue
             previous = subject
             self.invalidate(subject)
             if marks is not None and subject:

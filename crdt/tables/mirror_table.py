@@ -178,7 +178,8 @@ class MirrorTable:
         deleted = [*before.values()]
 
         write = self.database.write
-        write(f"DELETE FROM {self._by_id} WHERE id = ?", [row[:1] for row in deleted])
+        if deleted:
+            write(f"DELETE FROM {self._by_id} WHERE id IN ({_marks(deleted)})", [[*map(_id_of, deleted)]])
         if updated:  # in place, so that an edit does not reorder the result of a statement without ORDER BY
             write(f"UPDATE {self._by_id} SET {self._assignments()} WHERE id = ?", [(*it[1:], it[0]) for it in updated])
         if inserted:
