@@ -1,6 +1,7 @@
 """Fills the figures of a run into the templates.
 
 ``{bench: what}`` is our figure. ``{bench: what; a; b}`` is a row's cells with ours and those of the references.
+A reference without a name leaves its cell empty.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ def texts(run: Run) -> dict[Path, str]:
 def _fill(template: str, run: Run) -> str:
     def cells(placeholder: re.Match[str]) -> str:
         name, *references = placeholder[1].split("; ")
-        return " | ".join(run.text(name, who) for who in (US, *references))
+        return " | ".join(who and run.text(name, who) for who in (US, *references))
 
     text = Path(__file__).with_name(template).read_text(encoding="utf-8")
     text = text.replace("{machine}", run.machine).replace("{versions}", run.versions)

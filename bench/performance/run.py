@@ -18,7 +18,8 @@ SAVED = Path(__file__).with_name("run.json")
 US = "gossamer"
 BENCHES = (
     "discovery", "broadcast", "replication", "join", "messages", "agents", "letters", "tasks", "consensus",
-    "crdt rates states", "tables", "tables --large", "embedded registers", "sim", "size --plots docs/plots", "idle",
+    "crdt rates states", "tables", "tables --large", "sql", "embedded registers", "sim", "size --plots docs/plots",
+    "idle",
 )  # fmt: skip
 LIBRARIES = ("eclipse-zenoh", "pyzmq", "ray", "dbos", "temporalio", "pycrdt", "loro", "simloop")
 SERVERS = ("etcd", "nats-server", "temporal")
