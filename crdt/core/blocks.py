@@ -8,7 +8,7 @@ The keys are not compressed, since most look-ups of a new key only need to learn
 The hash of a key decides whether a block begins there. So replicas with the same entries have the same blocks, in
 whatever steps they got there, and need to exchange only those that differ. Other boundaries are valid too.
 
-Blocks of format 5 lack their number, rows and the flag ``NULL``. Their entries are converted as they are read.
+Blocks of format 5 lack their number, rows and the flags ``OF_VALUE``. Their entries are converted as they are read.
 
 Source  content-defined chunking, Muthitacharoen et al. 2001 (LBFS), applied to sorted keys as in Noms' prolly trees.
 """
@@ -31,7 +31,8 @@ import msgspec
 from msgspec import Meta
 
 from crdt.core.errors import InvalidBytes
-from crdt.core.rows import as_general, as_row, is_null
+from crdt.core.rows import PACKED_NONE, as_general, as_row, single_write
+from crdt.core.value import pack
 
 # The average number of entries in a block. An edit rewrites its whole block, which costs about 4 KB on disk and on a
 # link, and 0.5 ms during log compaction.
@@ -49,6 +50,9 @@ SEPARATOR = "\ud800"  # between the keys in a cache. No key has it, since UTF-8 
 LIVE = 1  # the flag of an entry that has a visible value
 NOTABLE = 2  # it has garbage, a conflict or a bounded counter. Searches for those skip all other entries
 NULL = 4  # it is a register whose one write is None. So a table skips the tombstones of its records
+EMPTY = 8  # the same with an empty list, as in the mark of a flat record. So a scan need not inflate the marks
+OF_VALUE = NULL | EMPTY
+_FLAGS_BY_VALUE = {PACKED_NONE: NULL, pack([]): EMPTY}
 
 Format: TypeAlias = Literal[5, 6]
 FORMAT: Format = 6
@@ -102,9 +106,15 @@ class Contents(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=
         flags: Iterable[int] = self.flags
         bodies = _bodies_in(self.compressed)
         if self.format != FORMAT:
-            flags = [flag & ~NULL | NULL * is_null(body) for flag, body in zip(flags, bodies, strict=True)]
+            flags = [flag & ~OF_VALUE | flag_of_value(body) for flag, body in zip(flags, bodies, strict=True)]
             bodies = [*map(as_row, bodies)]
         return [*zip(map(position_of, self.keys), self.keys, flags, bodies, strict=True)]
+
+
+def flag_of_value(body: bytes) -> int:
+    """Return ``NULL``, ``EMPTY`` or 0."""
+    write = single_write(body) if body[-1:] in _FLAGS_BY_VALUE else None
+    return 0 if write is None else _FLAGS_BY_VALUE.get(write.value, 0)
 
 
 def _bodies_in(compressed: bytes) -> list[bytes]:
@@ -131,7 +141,7 @@ def encode_entries(entries: Sequence[_Entry], format: Format = FORMAT) -> bytes:
     """Return the block with these sorted entries."""
     _, keys, flags, bodies = zip(*entries, strict=True) if entries else ((), (), (), ())
     if format != FORMAT:
-        flags = tuple(flag & ~NULL for flag in flags)
+        flags = tuple(flag & ~OF_VALUE for flag in flags)
         bodies = tuple(map(as_general, bodies))
     packed = _encode(bodies)
     compressed = zlib.compress(packed, 1 if len(packed) <= COMPRESSED_BYTES_MAX else 0)
@@ -321,7 +331,9 @@ class BlockCache:
         cached = self._get(block.digest, read)
         keys = cached.keys.split(SEPARATOR)[1:-1]
         if block.format != FORMAT:
-            without &= ~NULL  # it had no meaning, so nobody has checked it
+            if flag & OF_VALUE:  # these had no meaning, so nobody has checked them
+                return []
+            without &= ~OF_VALUE
         wanted = {flags for flags in set(cached.flags) if flags & (flag | without) == flag}
         return keys if wanted.issuperset(cached.flags) else [*compress(keys, map(wanted.__contains__, cached.flags))]
 

@@ -225,6 +225,15 @@ class Paged(MutableMapping[str, Slot]):
             found.update(self.pager.cache.present(block, self.pager.read, inside))
         return found
 
+    def flagged(self, keys: Sequence[str], flag: int) -> set[str]:
+        """Return a set in which these valid keys are if their entry has ``flag``. It may omit scattered ones."""
+        changed = self._changed_among(keys)
+        found: set[str] = set()
+        for block, inside in self._by_block([key for key in keys if key not in changed] if changed else keys):
+            if len(inside) > FEW_KEYS:
+                found.update(self.pager.cache.keys(block, self.pager.read, flag))
+        return found.difference(changed) if changed else found
+
     def add_encoded(self, keys: Sequence[str], bodies: Sequence[bytes]) -> None:
         """Add entries under keys that have none."""
         self.written.update(zip(keys, bodies, strict=True))

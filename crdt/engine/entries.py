@@ -8,7 +8,17 @@ from itertools import compress
 import msgspec
 
 from crdt.core.actors import ActorTable, check_actor
-from crdt.core.blocks import FORMAT, LIVE, NOTABLE, NULL, Block, BlockEntry, checked_contents, position_of
+from crdt.core.blocks import (
+    FORMAT,
+    LIVE,
+    NOTABLE,
+    OF_VALUE,
+    Block,
+    BlockEntry,
+    checked_contents,
+    flag_of_value,
+    position_of,
+)
 from crdt.core.causal import Ranks, Store
 from crdt.core.clock import INDEX_BITS, INDEX_MASK
 from crdt.core.errors import InvalidBytes, InvalidValue
@@ -20,7 +30,6 @@ from crdt.core.rows import (
     are_usual,
     as_row,
     check_canonical,
-    is_null,
     is_row,
     register_body,
     row_of,
@@ -105,7 +114,13 @@ class EntryEncoder:
 
 def _flags_of(body: bytes) -> int:
     """The flags of a row, or of a register with one write."""
-    return LIVE | NULL if is_null(body) else LIVE
+    return LIVE | flag_of_value(body)
+
+
+def _have_their_values(flags: bytes, bodies: list[bytes]) -> bool:
+    """Whether the flags ``OF_VALUE`` are true. One that is missing only costs a reader time."""
+    claims = [flag & OF_VALUE for flag in flags]
+    return [*map(flag_of_value, compress(bodies, claims))] == [*filter(None, claims)]
 
 
 class _AskedRanks(dict[int, int]):
@@ -128,7 +143,7 @@ class EntryChecker:
         keys, flags, bodies = checked_contents(block, raw)
         if block.format != FORMAT and any(map(is_row, bodies)):
             raise InvalidBytes("a row in a block of format 5")
-        if block.format == FORMAT and not all(map(is_null, compress(bodies, [flag & NULL for flag in flags]))):
+        if block.format == FORMAT and not _have_their_values(flags, bodies):
             raise InvalidBytes("an entry whose flags are wrong")
         if block.live == block.count and max(map(len, keys)) <= SHORT_KEY and are_usual(bodies, self._clock):
             return

@@ -10,12 +10,12 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from heapq import merge
-from itertools import accumulate, chain, groupby, takewhile
+from itertools import accumulate, chain, filterfalse, groupby, repeat, takewhile
 from typing import Any
 
 import msgspec
 
-from crdt.core.blocks import NULL, position_of
+from crdt.core.blocks import EMPTY, NULL, position_of
 from crdt.core.causal import Op
 from crdt.core.clock import INDEX_BITS
 from crdt.core.hlc import WEAK_STAMPS
@@ -73,10 +73,12 @@ def plain_records(doc: DocumentWriter, key: str, ids: Sequence[str]) -> list[Val
     table, marks = paged
     parts = doc.find((TABLE_MARKS + key, PARTS), MapStore)
     edited = () if parts is None else parts.present(ids)
-    packed_marks = single_values(marks.all_encoded(ids))
-    deleted = [id for id, mark in zip(ids, packed_marks, strict=True) if mark == PACKED_NONE]
+    usual = marks.flagged(ids, EMPTY)
+    others = [*filterfalse(usual.__contains__, ids)]
+    other_marks = dict(zip(others, single_values(marks.all_encoded(others)), strict=True))
+    deleted = [id for id, mark in other_marks.items() if mark == PACKED_NONE]
     gone = {*deleted} - table.present(deleted)  # the others have remnants, or a value that a plain map has written
-    rows = zip(ids, row_values(table.all_encoded(ids)), packed_marks, strict=True)
+    rows = zip(ids, row_values(table.all_encoded(ids)), map(other_marks.get, ids, repeat(NO_PARTS)), strict=False)
     return [
         fields
         if fields and id not in edited and (mark == NO_PARTS or _add_empty_lists(fields, mark))

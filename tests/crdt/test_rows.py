@@ -330,6 +330,7 @@ def test_malformed_creations_are_refused(op):
         (blocks.LIVE, (["ann"], {"b": 1, "a": 2}, 1, 9, b"\0\1", b"")),
         (0, (["ann"], {"a": 1}, 1, 9, b"\0", b"")),
         (blocks.LIVE | blocks.NULL, (["ann"], {"a": None}, 1, 9, b"\0", b"")),
+        (blocks.LIVE | blocks.EMPTY, (["ann"], {"a": []}, 1, 9, b"\0", b"")),
     ],
 )
 def test_malformed_rows_are_refused(flags, row):
