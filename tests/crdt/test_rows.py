@@ -150,12 +150,16 @@ def test_rows_equal_single_writes(seed):
     plain.apply(map(spelled_out, log))
     first, second, third = [in_blocks(doc, disk) for doc in docs]
     joined = first.joined(second, Spool, disk.__getitem__).joined(third, Spool, disk.__getitem__)
+    joined = joined.document("joined", disk.__getitem__)
+    assert stored(joined, model) == stored(plain, model)
+    for doc in 2 * docs:  # the first round may write: two replicas have made a list of the same value
+        doc.apply([Change.decode(change.encode()) for change in log])
+    for doc in (plain, joined):
+        doc.apply(map(spelled_out, log))
     expected = in_blocks(Document.load(plain.snapshot(), "copy"), disk).maps
     paging.check_blocks(expected, plain.clock, disk.__getitem__)
-    for doc in docs:
-        doc.apply([Change.decode(change.encode()) for change in log])
+    for doc in (*docs, joined):
         assert in_blocks(doc, disk).maps == expected
-    for doc in (*docs, joined.document("joined", disk.__getitem__)):
         assert stored(doc, model) == stored(plain, model)
         table = doc.table("t", model, index="at")
         wanted = {id: table[id] for id in table if 2 <= table[id].at < 6 and table[id].till == "x"}
