@@ -42,7 +42,8 @@ class SqlAnswer:
         for key in self.unchecked:
             text = (
                 f"SQL sees the stored values of the table {key!r}. Only your program knows the validators of its "
-                "model, and types such as unions, in which decimals and times stay texts. `fill` stores a computed field"
+                "model, and types such as unions, in which decimals and times stay texts. "
+                "`fill` stores a computed field"
             )
             yield (key, "unchecked"), text
         for key, count in self.left_out.items():
