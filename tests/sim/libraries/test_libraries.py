@@ -47,7 +47,8 @@ def test_coverage_does_not_change_a_run_with_threads():
             world.run_in(world.host("app"), asyncio.to_thread(lambda: time.sleep(0.01)))
             return world.now
 
-    plain, measuring = run(), pytest.importorskip("coverage").Coverage(data_file=None)
+    # The configuration of this project would measure all later child processes too.
+    plain, measuring = run(), pytest.importorskip("coverage").Coverage(data_file=None, config_file=False)
     with measuring.collect():
         assert run() == plain
 
