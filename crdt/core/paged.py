@@ -30,6 +30,7 @@ from crdt.core.blocks import (
     BlockCache,
     Read,
     entries_in,
+    flag_of_value,
     index_at,
     position_of,
     side_by_side,
@@ -38,7 +39,7 @@ from crdt.core.blocks import (
 from crdt.core.causal import STORES, Thaw
 from crdt.core.clock import SEQ_MAX
 from crdt.core.errors import InvalidBytes
-from crdt.core.rows import PACKED_NONE, decode_general, decode_row, is_null, is_row, single_write
+from crdt.core.rows import PACKED_NONE, decode_general, decode_row, is_row, single_write
 from crdt.core.slots import Slot, Slots, copy_slot, stores_in
 from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX
 
@@ -226,7 +227,7 @@ class Paged(MutableMapping[str, Slot]):
         return found
 
     def flagged(self, keys: Sequence[str], flag: int) -> set[str]:
-        """Return a set in which these valid keys are if their entry has ``flag``. It may omit scattered ones."""
+        """Return those of these valid keys that have ``flag``, with their neighbours. Scattered ones may be missing."""
         changed = self._changed_among(keys)
         found: set[str] = set()
         for block, inside in self._by_block([key for key in keys if key not in changed] if changed else keys):
@@ -385,7 +386,7 @@ def _may_show(slot: Any) -> bool:
 def is_null_slot(slot: Any) -> bool:
     """Whether an entry in memory would have the flag ``NULL`` in a block."""
     if isinstance(slot, bytes):
-        return is_null(slot)
+        return flag_of_value(slot) == NULL
     is_register = type(slot) is STORES["register"]
     return is_register and [raw for _, _, raw in slot.writes] == [PACKED_NONE]
 

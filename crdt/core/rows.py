@@ -245,12 +245,6 @@ def latest_writes(body: bytes | None) -> dict[str, int]:
     return {register.actors[0]: register.objects.only.writes.only.seq}
 
 
-def is_null(body: bytes) -> bool:
-    """Whether it is a register whose one write is None, such as the tombstone of a record."""
-    write = single_write(body) if body.endswith(PACKED_NONE) else None
-    return write is not None and write.value == PACKED_NONE
-
-
 # -- checking the bodies of peers --------------------------------------------------------------------------------------
 
 
