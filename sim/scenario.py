@@ -50,6 +50,7 @@ class Scenario:
         program: Callable[..., Any] | None,
         options: dict[str, Any],
         disks: bool = False,
+        isolated: bool = False,
     ) -> None:
         functools.update_wrapper(self, function)
         self.function = function
@@ -62,6 +63,7 @@ class Scenario:
         self.program = program
         self.options = options  # keyword arguments for the nodes
         self.disks = disks
+        self.isolated = isolated
 
     @property
     def needs_pytest(self) -> bool:
@@ -129,7 +131,9 @@ class Scenario:
 
     def world(self, seed: int, plan: Plan | None = None, *, keep_trace: bool = False) -> World[Any]:
         """Create an empty world with this scenario's settings."""
-        return World(seed, program=self.program, keep_trace=keep_trace, plan=plan, disks=self.disks)
+        return World(
+            seed, program=self.program, keep_trace=keep_trace, plan=plan, disks=self.disks, isolated=self.isolated
+        )
 
     def populate(self, world: World[Any]) -> None:
         """Spawn the scenario's nodes, unless the world has some already."""
@@ -163,18 +167,19 @@ def scenario(
     seeds: Iterable[int] = range(3),
     program: Callable[..., Any] | None = None,
     disks: bool = False,
+    isolated: bool = False,
     **options: Any,
 ) -> Callable[[ScenarioFunction], Any]: ...
 
 
 def scenario(
     story: ScenarioFunction | None = None, /, *, nodes: int = 0, seeds: Iterable[int] = range(3),
-    program: Callable[..., Any] | None = None, disks: bool = False, **options: Any,
+    program: Callable[..., Any] | None = None, disks: bool = False, isolated: bool = False, **options: Any,
 ) -> Any:  # fmt: skip
     """Decorator: turn a function of a ``World`` into a scenario. Under pytest it is a test for each of ``seeds``.
 
     The world starts with ``nodes`` nodes; with ``nodes=0`` the function spawns its own. ``options`` are keyword
-    arguments for the nodes. ``program`` replaces ``Node``. ``disks`` gives each host its own files, as in ``World``.
+    arguments for the nodes. ``program`` replaces ``Node``. ``disks`` and ``isolated`` are those of ``World``.
     """
 
     def wrap(function: ScenarioFunction) -> Any:
@@ -184,7 +189,7 @@ def scenario(
             raise TypeError(
                 f"{function.__name__} has to be a function that returns: `def` or `async def`, without `yield`"
             )
-        wrapped = Scenario(function, nodes, seeds, program, options, disks)
+        wrapped = Scenario(function, nodes, seeds, program, options, disks, isolated)
         is_test = "pytest" in sys.modules and function.__name__.startswith("test")
         return _test_of(wrapped) if is_test else wrapped
 
@@ -264,7 +269,15 @@ def _signature_with_seed(scenario: Scenario) -> inspect.Signature:
 
 def _in_a_world(scenario: Scenario, inner_test: ScenarioFunction) -> ScenarioFunction:
     """Return the function that Hypothesis calls for each example. It receives a seed in place of the world."""
-    example = Scenario(inner_test, scenario.nodes, scenario.seeds, scenario.program, scenario.options, scenario.disks)
+    example = Scenario(
+        inner_test,
+        scenario.nodes,
+        scenario.seeds,
+        scenario.program,
+        scenario.options,
+        scenario.disks,
+        scenario.isolated,
+    )
 
     @functools.wraps(inner_test)
     def run_example(*positional: Any, **named: Any) -> None:

@@ -103,6 +103,8 @@ class World(TimeControl, Trouble, Generic[P]):
     - ``invited``: each node gets an invitation instead of the secret, as a writer or with ``spawn(role="reader")``.
     - ``skip_idle``: time jumps while only the upkeep of nodes runs. By default it does in a world with a ``host``.
     - ``disks``: each host has its own copy of the working directory, and a power cut loses what it has not synced.
+    - ``isolated``: each start of a program is a whole process, and seeds search for more kinds of bugs. It implies
+      ``disks``, and is the right choice for a new test with hosts.
 
     The end of the block raises ``NodeFailed`` for an unhandled exception in a node, and ``NeverFired`` for a fault that
     the test asked for and that had no effect.
@@ -124,12 +126,13 @@ class World(TimeControl, Trouble, Generic[P]):
         invited: bool = False,
         skip_idle: bool | None = None,
         disks: bool = False,
+        isolated: bool = False,
     ) -> None:
         TimeControl.__init__(self)
         Trouble.__init__(self)
         self.seed = Seed(seed)
         self.plan = plan or Plan()
-        project = str(Path.cwd().resolve()) if disks else None
+        project = str(Path.cwd().resolve()) if disks or isolated else None
         self._options = _WorldOptions(order, signatures, latency, program or _mesh_node, invited, project)
 
         # The parts of the simulation.
@@ -139,7 +142,7 @@ class World(TimeControl, Trouble, Generic[P]):
         least_s, mean_s = latency
         self.network = Network(self.loop, self.seed, self.trace, round(least_s * 1e9), round(mean_s * 1e9))
         self.loop.network = self.network
-        self.scheduler = Scheduler(self.loop, self.seed)
+        self.scheduler = Scheduler(self.loop, self.seed, is_isolated=isolated)
         self.source = self.seed.source("world")
         self.nodes: list[SimNode[P]] = []
         self._ambient = Ambient(self.loop, self.seed)

@@ -51,8 +51,9 @@ class Scheduler:
 
     running: ClassVar[Scheduler | None] = None
 
-    def __init__(self, loop: KernelLoop, seed: Seed) -> None:
+    def __init__(self, loop: KernelLoop, seed: Seed, *, is_isolated: bool = False) -> None:
         self.loop = loop
+        self.is_isolated = is_isolated  # ``World(isolated=True)``
         loop.caller = self.caller
         self.seed = seed
         self.source = seed.source("threads")
