@@ -5,22 +5,24 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from mesh.transport.base import SECOND
 from sim.base.faults import Fault
+from sim.base.occurrence import Occurrence
 from sim.base.place import from_the_app
 from sim.machine.machine import Machine, Process
 from sim.machine.storage import Fate
 from sim.node import Disks, SimNode, WorldServices
-from sim.process.entry_point import EntryPoint
+from sim.process.entry_point import EntryPoint, Main, entry_point
 from sim.process.modules import Globals, close_log_handlers
 from sim.process.open_files import OpenFiles
 from sim.process.scheduler import MainThread
-from sim.process.signals import Signals
+from sim.process.signals import SIGKILL, Signals, name_of
+from sim.process.supervisor import FAILURES_MAX, Supervisor, is_verdict
 from sim.process.threads import join_all
 from sim.running import NotReached
 
@@ -42,18 +44,43 @@ class Host(SimNode["Node"]):
     """A machine that runs a program at each start. It has all the faults of a ``SimNode``.
 
     ``exit_code`` is ``None`` while the program runs, and after a crash or kill. It is ``-N`` if signal N has ended it.
+
+    Internal: ``programs``, ``is_down``, ``terminate``.
     """
 
     def __init__(
-        self, world: WorldServices, machine: Machine, entry: EntryPoint, args: Sequence[str], environ: Mapping[str, str]
+        self,
+        world: WorldServices,
+        machine: Machine,
+        entry: EntryPoint,
+        args: Sequence[str],
+        environ: Mapping[str, str],
+        *,
+        restart: bool = False,
     ) -> None:
         super().__init__(world, machine, entry.run, None, {"args": args, "environ": environ})
         self.exit_code: int | None = None
         self._entry = entry
         self._node: Any = None
-        self._booted = 0  # the world's time at which the machine was powered on; it may be negative
         self._has_lost_data = False  # whether a power cut has damaged files, which better explains a failed start
         self._signals = Signals()
+        self._programs = [self]  # all programs of the machine share this list
+        self._is_wanted = True  # false once the program has finished, or the test has stopped it
+        self._is_terminating = False  # whether ``terminate`` is ending the current process
+        self._began_s = 0.0  # when the current process started
+        self._error: BaseException | None = None  # what has ended it, if it is supervised
+        self._supervisor = Supervisor() if restart else None
+        self._next_start: Occurrence | None = None  # the supervisor's timer
+        self._exits = 0  # those after which the supervisor has taken over
+
+    @property
+    def programs(self) -> Sequence[Host]:
+        return self._programs
+
+    @property
+    def is_down(self) -> bool:
+        """Whether a crash, a kill or ``terminate`` has ended the program, and no supervisor is about to start it."""
+        return self._is_wanted and not self.alive and self._next_start is None
 
     @property
     def node(self) -> Node:  # type: ignore[override]
@@ -100,20 +127,69 @@ class Host(SimNode["Node"]):
 
     # -- start -----------------------------------------------------------------------------------------------------
 
+    def spawn(
+        self,
+        main: Main,
+        *,
+        args: Sequence[str] = (),
+        environ: Mapping[str, str] | None = None,
+        reload: Collection[str] = (),
+        share: Collection[str] = (),
+        restart: bool = False,
+    ) -> Host:
+        """Run another program on this machine, with the same disk, clock and address, and return its handle.
+
+        The arguments are those of ``World.host``, and ``environ`` is added to the host's. ``kill``, ``pause``,
+        ``signal`` and ``stop`` affect only the program on whose handle they are called. A ``crash`` ends all, and the
+        next ``restart`` starts all that were running.
+        """
+        entry = entry_point(main, args, reload, share)
+        if not self.machine.powered:
+            raise ValueError(f"{self.name} has crashed: restart it before you spawn a program")
+        first = self._programs[0]
+        variables = {**first._options["environ"], **(environ or {})}
+        program = Host(self._world, self.machine, entry, args, variables, restart=restart)
+        program._label = f"{self.name} ({Path(entry.name).name})"
+        program._programs = self._programs
+        program._settings = self._settings
+        self._programs.append(program)
+        self._world._boot(program)
+        return program
+
+    def restart(self, **options: Any) -> None:
+        """Start the program again, with its current disk. After a crash, the machine's other programs start too.
+
+        It has started when this returns, except inside a running coroutine, where this returns at once. ``args`` and
+        ``environ`` replace those of the program from now on. This does nothing if a supervisor has been faster.
+        """
+        if self._supervisor is None or not self.alive or options:
+            super().restart(**options)
+
+    def _to_restart(self) -> Sequence[Host]:
+        if self.machine.powered:
+            return [self]
+        return [program for program in self._programs if program is self or program.is_down]
+
+    def _launch(self, programs: Sequence[SimNode[Any]]) -> None:
+        # The first program holds the fault of a crash, which ends whichever program powers the machine on.
+        SimNode._launch(self if self.machine.powered else self._programs[0], programs)
+
     def boot(self) -> Coroutine[Any, Any, None]:
         """Create a new process. The returned coroutine ends when the program first has nothing to do."""
         if unknown := self._options.keys() - {"args", "environ"}:
             for name in unknown:
                 del self._options[name]
             raise TypeError(f"a host restarts with args=… or environ=…, not with {', '.join(sorted(unknown))}")
+        if self.alive:
+            raise ValueError(f"{self._label} already runs")
         machine = self.machine
         world = self._world
         if not machine.epoch or not machine.powered:
             uptime_range_s = BOOT_S if machine.epoch else FIRST_UPTIME_S
             uptime_s = machine.seed.stream(f"uptime/{self.name}").randint(*uptime_range_s)
-            self._booted = world.loop.now - uptime_s * SECOND
-        process = self._new_process()
-        process.booted = self._booted
+            machine.booted = world.loop.now - uptime_s * SECOND
+        process = self._new_process(is_additional=self is not self._programs[0])
+        process.booted = machine.booted
         argv = [self._entry.name, *map(str, self._options["args"])]
         process.globals = Globals(self._entry.app, argv, self._options["environ"])
         main = MainThread(world.scheduler, process, partial(self._run, process))
@@ -121,6 +197,11 @@ class Host(SimNode["Node"]):
         self._node = None
         self.exit_code = None
         self.started = False
+        self._is_wanted = True
+        self._is_terminating = False
+        self._began_s = world.now
+        self._error = None
+        self._cancel_next_start()
         world.note(f"start {machine.epoch}", self.name)
         main.wake(0)
         return self._wait_for_start(process)
@@ -157,7 +238,7 @@ class Host(SimNode["Node"]):
         scheduler = self._world.scheduler
         signals = self._signals
         try:
-            status = _status_of(self._entry, signals)
+            status = self._run_program(process)
             if not process.alive:
                 return
             if status == 0:
@@ -177,19 +258,103 @@ class Host(SimNode["Node"]):
             if not self.started and has_worked and self._entry.app is not None:
                 error.add_note(self._entry.app.advice(error))
             self._world.loop.failures.append((process, f"in {self._entry.name}", from_the_app(error)))
-            status = error.code if isinstance(error, SystemExit) and isinstance(error.code, int) else 1
+            status = _status_after(error)
         self._exit(process, status)
+
+    def _run_program(self, process: Process) -> int:
+        """Return the program's exit status. Raises the errors that fail the run."""
+        try:
+            return _status_of(self._entry, self._signals)
+        except (Exception, SystemExit, asyncio.CancelledError) as error:
+            if self._supervisor is None or not process.alive or is_verdict(error):
+                raise
+            self._error = from_the_app(error)
+            self._world._ambient.log_error(self.name, f"{self._entry.name} exited", error)
+            return _status_after(error)
+
+    # -- supervision -----------------------------------------------------------------------------------------------
+
+    def _supervise(self) -> None:
+        """Plan the next start of a supervised program, whose process has just ended."""
+        if self._supervisor is None or not self._is_wanted or self._is_terminating:
+            return
+        world = self._world
+        has_failed = self.exit_code is not None and self.exit_code > 0
+        is_unexplained = has_failed and not any(fault.active for fault in world.faults)
+        pause_s = self._supervisor.on_end(world.now - self._began_s, is_unexplained=is_unexplained)
+        if self._supervisor.is_crash_loop:
+            text = f"in {self._entry.name}, which has failed {FAILURES_MAX} times in a row without a fault,"
+            world.loop.failures.append((self.process, text, self._error or SystemExit(self.exit_code)))
+            return
+        self._next_start = world.loop.at(world.loop.now + round(pause_s * SECOND), self.restart, world.source)
+        if self.exit_code is not None:
+            self._exits += 1
+            times = "once, with" if self._exits == 1 else f"{self._exits} times, last with"
+            warning = f"the supervised program of {self._label} exited {times} status {self.exit_code}"
+            world._ambient.warnings[f"exits of {self.name} {self._programs.index(self)}"] = warning
+
+    def _cancel_next_start(self) -> None:
+        if self._next_start is not None:
+            self._next_start.cancel()
+            self._next_start = None
 
     # -- end -------------------------------------------------------------------------------------------------------
 
     def _exit(self, process: Process, status: int) -> None:
         if process.alive:
             self.exit_code = int(status)
+            if self._supervisor is None and not self._is_terminating:
+                self._is_wanted = False
             self.exit()
+            self._supervise()
 
     def _end(self, *, power: bool, fates: Sequence[Fate], kind: str) -> Fault:
         self._world.start_hosts()
-        return super()._end(power=power, fates=fates, kind=kind)
+        return SimNode._end(self._programs[0] if power else self, power=power, fates=fates, kind=kind)
+
+    def _victims(self, *, power: bool) -> Sequence[SimNode[Any]]:
+        if not power:
+            return super()._victims(power=power)
+        return [program for program in self._programs if program.alive or program._next_start is not None]
+
+    def _halt(self, *, power: bool, fates: Sequence[Fate]) -> None:
+        self.exit_code = None
+        if not self.alive:  # the power fails while its supervisor pauses
+            assert self.process is not None
+            self._cancel_next_start()
+            self.machine.powered = False
+            self._world.network.process_ended(self.process, power)
+            return
+        super()._halt(power=power, fates=fates)
+        if not power:
+            self._supervise()
+
+    def terminate(self, grace_s: float, on_ended: Callable[[], object]) -> None:
+        """Send SIGTERM to all running programs of the machine, and SIGKILL after ``grace_s``, as a deploy does.
+
+        Returns at once. When all have ended, the world's loop calls ``on_ended``, and each of them ``is_down``.
+        """
+        world = self._world
+        running = {program.process: program for program in self._programs if program.process and program.alive}
+
+        def send(number: int) -> None:
+            for program in [*running.values()]:
+                program._send(number)
+
+        def on_end(process: Process) -> None:
+            del running[process]
+            if not running:
+                deadline.cancel()
+                world.loop.soon(on_ended)
+
+        if not running:
+            world.loop.soon(on_ended)
+            return
+        deadline = world.loop.at(world.loop.now + round(grace_s * SECOND), partial(send, SIGKILL), world.source)
+        for process, program in running.items():
+            program._is_terminating = True
+            process.on_end[on_end] = None
+        send(signal.SIGTERM)
 
     def _lose_power(self, disk: Disks) -> None:
         super()._lose_power(disk)
@@ -206,14 +371,17 @@ class Host(SimNode["Node"]):
         """Send a signal, such as ``signal.SIGHUP``. Its handler runs when time next passes."""
         self._world.start_hosts()
         if not self.alive:
-            raise ValueError(f"{self.name} does not run")
-        self._world.note(f"signal {signal.Signals(number).name}", self.name)
+            raise ValueError(f"{self._label} does not run")
+        self._send(number)
+
+    def _send(self, number: int) -> None:
+        self._world.note(f"signal {name_of(number)}", self.name)
         self._signals.send(number)
 
     def stop(self) -> None:
         """Send SIGTERM if the program handles that, else SIGINT as Ctrl-C does, and wait until it has exited.
 
-        Raises ``NotReached`` if that takes more than 90 s.
+        Raises ``NotReached`` if that takes more than 90 s. A supervisor does not start it again.
         """
         if self._world.loop.is_running():
             raise RuntimeError(f"inside `async def`, write `await {self.name}.begin_stop()`")
@@ -225,6 +393,9 @@ class Host(SimNode["Node"]):
         return self._world.loop.create_task(self._stop())
 
     async def _stop(self) -> None:
+        if self._supervisor is not None:
+            self._is_wanted = False
+            self._cancel_next_start()
         if self.process is None or not self.alive:
             return
         ended = asyncio.Event()
@@ -234,10 +405,14 @@ class Host(SimNode["Node"]):
         try:
             await asyncio.wait_for(ended.wait(), STOP_WITHIN_S)
         except TimeoutError:
-            raise NotReached(f"{self.name} still runs {STOP_WITHIN_S:g} s after {number.name}") from None
+            raise NotReached(f"{self._label} still runs {STOP_WITHIN_S:g} s after {number.name}") from None
 
     def __repr__(self) -> str:
-        return f"Host({self.name}{'' if self.alive else ', dead'})"
+        return f"Host({self._label}{'' if self.alive else ', dead'})"
+
+
+def _status_after(error: BaseException) -> int:
+    return error.code if isinstance(error, SystemExit) and isinstance(error.code, int) else 1
 
 
 def _status_of(entry: EntryPoint, signals: Signals) -> int:

@@ -13,10 +13,11 @@ from sim.base.faults import Fault, Overrides
 from sim.base.occurrence import OWNER
 from sim.base.seed import Source, chance, exponential
 from sim.loop.loop import SimLoop
+from sim.machine.ambient import Ambient
 from sim.machine.env import OwnEnv, SimEnv, settle_disk
 from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
-from sim.machine.storage import Fate
+from sim.machine.storage import Fate, SimStorage
 from sim.process.libraries import adapt_libraries
 from sim.process.scheduler import Scheduler
 from sim.program import Factory, P, detach_agents
@@ -67,11 +68,13 @@ class DiskDamage:
 class WorldServices(Protocol):
     """The members of ``World`` that its nodes and hosts use."""
 
+    _ambient: Ambient
     network: Network
     scheduler: Scheduler
     source: Source
     suite: Suite
     damage: DiskDamage
+    faults: list[Fault]
     is_resealed: bool
     on_boot: list[Callable[[SimNode[Any]], None]]
     on_start: list[Callable[[SimNode[Any]], None]]
@@ -85,13 +88,28 @@ class WorldServices(Protocol):
     def fault(self, kind: str, text: str) -> Fault: ...
     def lost_disk(self, node: SimNode[Any], fate: DiskFate) -> None: ...
     def launch(self, nodes: Sequence[SimNode[Any]]) -> None: ...
+    def _boot(self, node: SimNode[Any]) -> asyncio.Task[None]: ...
     def start_hosts(self) -> None: ...
     def run(self, coroutine: Coroutine[Any, Any, None]) -> None: ...
     def run_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, None]) -> None: ...
 
 
+class _Settings:
+    """The settings of a machine that faults change."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.skews = Overrides(lambda offset: setattr(machine.clock, "offset", offset), 0)
+        self.drifts = Overrides(lambda ppm: machine.clock.drift(ppm, machine.loop.now), 0)
+        self.slowness = Overrides(lambda delay: setattr(machine, "slowness", delay), lambda rng: 0)
+        self.steps = Overrides(machine.work_at, None)
+        self.refusals = Overrides(lambda refusal: setattr(machine.disk, "refusal", refusal), lambda: None)
+
+
 class SimNode(Generic[P]):
-    """A simulated machine and its program. ``node`` is the running program; a restart creates a new one."""
+    """A simulated machine and its program. ``node`` is the running program; a restart creates a new one.
+
+    Internal: ``programs``.
+    """
 
     def __init__(
         self, world: WorldServices, machine: Machine, factory: Factory, data: str | None, options: dict[str, Any]
@@ -99,6 +117,8 @@ class SimNode(Generic[P]):
         self._world = world
         self.machine = machine
         self.name = machine.name
+        self._label = machine.name  # names the program in faults and errors
+        self._process: Process | None = None
         self._factory = factory
         self._data = data  # the program's directory on the simulated disk
         self._options = options  # the program's other arguments
@@ -107,29 +127,28 @@ class SimNode(Generic[P]):
         self._down: Fault | None = None  # the last crash or kill
         self._spared = False  # whether a replay has left out the last crash, so that its restart is left out too
         self.started = False
-
-        # The settings of the machine that faults change.
-        self._skews = Overrides(lambda offset: setattr(machine.clock, "offset", offset), 0)
-        self._drifts = Overrides(lambda ppm: machine.clock.drift(ppm, world.loop.now), 0)
-        self._slowness = Overrides(lambda delay: setattr(machine, "slowness", delay), lambda rng: 0)
-        self._steps = Overrides(machine.work_at, None)
-        self._refusals = Overrides(lambda refusal: setattr(machine.disk, "refusal", refusal), lambda: None)
+        self._settings = _Settings(machine)
 
     @property
     def process(self) -> Process | None:
         """The current process, or the last one."""
-        return self.machine.process
+        return self._process
+
+    @property
+    def programs(self) -> Sequence[SimNode[Any]]:
+        """The machine's first program, and those that ``Host.spawn`` has added."""
+        return [self]
 
     @property
     def alive(self) -> bool:
         """Whether the program is running or paused."""
-        process = self.machine.process
+        process = self._process
         return process is not None and process.alive
 
     @property
     def answers(self) -> bool:
         """Whether the program has finished starting, and is neither paused nor stopping."""
-        process = self.machine.process
+        process = self._process
         is_up = process is not None and process.alive and not process.stops and self.started
         return is_up and getattr(self.node, "_runtime", self) is not None  # a node that is leaving has none
 
@@ -156,9 +175,9 @@ class SimNode(Generic[P]):
 
     # -- start and end -----------------------------------------------------------------------------------------------
 
-    def _new_process(self) -> Process:
+    def _new_process(self, *, is_additional: bool = False) -> Process:
         adapt_libraries()
-        process = self.machine.boot()
+        process = self._process = self.machine.boot(is_additional=is_additional)
         process.context.run(SIMULATED.set, _OwnNodes(self._world, process, self._on_node))
         return process
 
@@ -213,24 +232,46 @@ class SimNode(Generic[P]):
         """Kill the process, like ``kill -9``. The kernel closes its connections, and no ``finally`` block runs."""
         fault = self._end(power=False, fates=KILLED, kind="kill")
         if not fault.muted:
-            self.machine.disk.close_all()
+            self._close_storages()
         return fault
+
+    def _close_storages(self) -> None:
+        """Release the data directories of the ended process. Other processes of the machine keep theirs."""
+        assert self.process is not None
+        if not self.machine.processes:
+            self.machine.disk.close_all()
+            return
+        for storage in self.process.locals.get(SimStorage, {}).values():
+            storage.close()
 
     def _end(self, *, power: bool, fates: Sequence[Fate], kind: str) -> Fault:
         """End the process abruptly. ``power`` is true for a power cut, and false for a kill.
 
         Each disk write that is in progress gets one of ``fates``.
         """
-        process = self.process
-        if process is None or not process.alive:
-            raise ValueError(f"{self.name} does not run")
-        fault = self._world.fault(kind, self.name)
+        victims = self._victims(power=power)
+        if not victims:
+            raise ValueError(f"{self._label} does not run")
+        fault = self._world.fault(kind, self._label)
         if fault.muted:
             self._spared = True
             return fault
         fault.fire()
         fault.undo_with(self._undo_end)
         self._down = fault
+        for victim in victims:
+            victim._halt(power=power, fates=fates)
+        self._world.note(kind, self.name)
+        self._world.count(kind)
+        return fault
+
+    def _victims(self, *, power: bool) -> Sequence[SimNode[Any]]:
+        """The programs that a power cut, or else a kill, would end now."""
+        return [self] if self.alive else []
+
+    def _halt(self, *, power: bool, fates: Sequence[Fate]) -> None:
+        process = self.process
+        assert process is not None
         process.alive = False
         # The disk is settled first, because ``process.end`` discards the list of unfinished writes.
         rng = self.machine.seed.stream(f"crash/{process.name}")
@@ -240,9 +281,6 @@ class SimNode(Generic[P]):
         self.machine.powered = not power
         self._world.network.process_ended(process, power)
         self._keep_ended_program()
-        self._world.note(kind, self.name)
-        self._world.count(kind)
-        return fault
 
     def _keep_ended_program(self) -> None:
         """Keep the ended program in memory, so that no ``finally`` block runs and checkers can read its state."""
@@ -268,9 +306,16 @@ class SimNode(Generic[P]):
         if self._spared and self.alive:
             self._spared = False  # the replay left its crash out
             return
-        down = self._down
-        self._world.launch([self])
-        if down is not None:
+        self._launch(self._to_restart())
+
+    def _to_restart(self) -> Sequence[SimNode[Any]]:
+        return [self]
+
+    def _launch(self, programs: Sequence[SimNode[Any]]) -> None:
+        """Start programs of this machine again, and end the faults that have stopped them."""
+        faults = [program._down for program in (self, *programs) if program._down is not None]
+        self._world.launch(programs)
+        for down in dict.fromkeys(faults):
             # Removing a crash normally restarts a machine that is down. Another fault may have ended the new process
             # while it started, and that must not be undone here.
             down.undo_with(lambda: None)
@@ -298,7 +343,7 @@ class SimNode(Generic[P]):
         if process is not None and process.alive:
             process.end()
             self._world.network.process_ended(process, power=False)
-            self.machine.disk.close_all()
+            self._close_storages()
             self._keep_ended_program()
             self._world.note("exit", self.name)
 
@@ -309,9 +354,9 @@ class SimNode(Generic[P]):
         became due runs."""
         process = self.process
         if process is None or not process.alive:
-            raise ValueError(f"{self.name} does not run")
+            raise ValueError(f"{self._label} does not run")
         world = self._world
-        fault = world.fault("pause", self.name if seconds is None else f"{self.name} for {seconds:g} s")
+        fault = world.fault("pause", self._label if seconds is None else f"{self._label} for {seconds:g} s")
         if fault.muted:
             return fault
         before = process.missed
@@ -333,10 +378,10 @@ class SimNode(Generic[P]):
         process = self.process
         world = self._world
         if process is None or not process.alive:
-            raise ValueError(f"{self.name} does not run")
+            raise ValueError(f"{self._label} does not run")
         if not 0.0 < stall < every:
             raise ValueError(f"a program stands still for a part of the time, got {stall} of {every} s")
-        fault = world.fault("stutter", f"{self.name} for {stall:g} of {every:g} s")
+        fault = world.fault("stutter", f"{self._label} for {stall:g} of {every:g} s")
         if fault.muted:
             return fault
         before = process.missed
@@ -378,7 +423,7 @@ class SimNode(Generic[P]):
             fault.fire()
             return exponential(rng, round(mean * 1e9))
 
-        self._steps.begin(fault, step)
+        self._settings.steps.begin(fault, step)
         self._world.note(f"busy {mean:g}", self.name)
         return fault
 
@@ -386,13 +431,13 @@ class SimNode(Generic[P]):
 
     def skew(self, seconds: float) -> Fault:
         """Shift the wall clock by the given seconds, which may be negative. ``remove`` corrects it."""
-        return self._clock_fault("skew", f"{self.name} by {seconds:g} s", self._skews, round(seconds * 1e9))
+        return self._clock_fault("skew", f"{self.name} by {seconds:g} s", self._settings.skews, round(seconds * 1e9))
 
     def strobe(self, seconds: float, every: float = 0.1) -> Fault:
         """Make the wall clock jump back and forth between the right time and a shifted one, at a fixed interval."""
         if every <= 0.0:
             raise ValueError(f"a clock jumps after a time, got {every} s")
-        fault = self._clock_fault("strobe", f"{self.name} by {seconds:g} s", self._skews, round(seconds * 1e9))
+        fault = self._clock_fault("strobe", f"{self.name} by {seconds:g} s", self._settings.skews, round(seconds * 1e9))
         if fault.muted:
             return fault
         world = self._world
@@ -400,7 +445,7 @@ class SimNode(Generic[P]):
 
         def jump() -> None:
             if fault.active:
-                self._skews.change(fault, next(offsets))
+                self._settings.skews.change(fault, next(offsets))
                 world.loop.at(world.loop.now + round(every * 1e9), jump, world.source)
 
         world.loop.at(world.loop.now + round(every * 1e9), jump, world.source)
@@ -408,7 +453,9 @@ class SimNode(Generic[P]):
 
     def drift(self, parts_per_million: int) -> Fault:
         """Make the wall clock run fast or slow. ``remove`` restores its speed, but the error so far remains."""
-        return self._clock_fault("drift", f"{self.name} by {parts_per_million} ppm", self._drifts, parts_per_million)
+        return self._clock_fault(
+            "drift", f"{self.name} by {parts_per_million} ppm", self._settings.drifts, parts_per_million
+        )
 
     def _clock_fault(self, kind: str, text: str, setting: Overrides, value: int) -> Fault:
         clock = self.machine.clock
@@ -435,7 +482,7 @@ class SimNode(Generic[P]):
             fault.fire()
             return exponential(rng, round(mean * 1e9))
 
-        self._slowness.begin(fault, delay)
+        self._settings.slowness.begin(fault, delay)
         return fault
 
     def failing_disk(self, probability: float = 1.0, reason: str = "no space left on device") -> Fault:
@@ -451,7 +498,7 @@ class SimNode(Generic[P]):
                 return reason
             return None
 
-        self._refusals.begin(fault, refusal)
+        self._settings.refusals.begin(fault, refusal)
         return fault
 
     def lying_disk(self) -> Fault:

@@ -163,7 +163,7 @@ class Trouble:
     def connections(self, one: Any, other: Any) -> list[SimConduit]:
         """Return ``one``'s end of each open connection with ``other``, be it a link of a node or a socket of an app."""
         machines = [node.machine for node in self.nodes if node.name in names_of(one)]
-        processes = [machine.process for machine in machines if machine.process is not None]
+        processes = [process for machine in machines for process in machine.processes]
         processes += [self.loop.kernels.of(machine).process for machine in machines]
         ends = [end for process in processes for end in process.conduits if isinstance(end, SimConduit)]
         return [end for end in ends if end.is_established and end.flow.path.receiver.name in names_of(other)]

@@ -222,6 +222,7 @@ class World(TimeControl, Trouble, Generic[P]):
         environ: Mapping[str, str] | None = None,
         reload: Collection[str] = (),
         share: Collection[str] = (),
+        restart: bool = False,
     ) -> Host:
         """Add a machine that runs ``main`` at each start. Others reach it as ``name``. It starts when time next passes.
 
@@ -232,16 +233,17 @@ class World(TimeControl, Trouble, Generic[P]):
 
         If ``main`` is a name, each start loads the app's modules anew: its package, and the modules beside it. Name
         other packages in ``reload``, and in ``share`` those whose globals the test and all machines have in common.
+
+        With ``restart``, a supervisor starts the program again whenever it exits or is killed. An error that ends it is
+        then reported beside the result, and fails the run only if it is a failed ``assert`` or ``NotSimulated``.
         """
-        if any(isinstance(names, str) for names in (args, reload, share)):
-            raise TypeError("args, reload and share are lists of strings")
-        entry = entry_point(main, reload, share)
+        entry = entry_point(main, args, reload, share)
         self._ambient.generators.seed_all()
         machine = self._new_machine(name)
         if self._options.project is not None:
             folder = Folder(self._options.project, machine.clock.read(0))
             machine.files = FileSystem(self.loop, folder, self.seed.stream(f"files/{name}"))
-        host = Host(self, machine, entry, args, environ or {})
+        host = Host(self, machine, entry, args, environ or {}, restart=restart)
         self.nodes.append(cast("SimNode[P]", host))
         if self.skip_idle is None:
             self.skip_idle = True
@@ -493,7 +495,7 @@ class World(TimeControl, Trouble, Generic[P]):
         for callback in self.on_end:
             callback()
         last = []
-        for node in self.nodes:
+        for node in [program for host in self.nodes for program in host.programs]:
             if node.process is not None and node.process.alive:
                 last.append(node.process)
                 with suppress(ValueError):

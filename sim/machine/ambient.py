@@ -174,14 +174,18 @@ class Ambient:
             if times > REPEATS_MAX
         ]
 
+    def log_error(self, machine: str, text: str, exception: BaseException) -> None:
+        if len(self.logged) < LOGGED_MAX:
+            error = f"{type(exception).__name__}: {exception} ({line_of(exception)})"
+            self.logged.append(Logged(self._loop.now, machine, text, error))
+
     def on_log(self, record: logging.LogRecord) -> None:
         """Add the record to ``logged``, if it is an error with a traceback."""
         exception = record.exc_info[1] if record.exc_info else None
         if exception is None or record.levelno < logging.ERROR or len(self.logged) >= LOGGED_MAX:
             return
         name = _machine_name() or "the test"
-        error = f"{type(exception).__name__}: {exception} ({line_of(exception)})"
-        self.logged.append(Logged(self._loop.now, name, record.getMessage(), error))
+        self.log_error(name, record.getMessage(), exception)
         owner = OWNER.get()
         # A web framework logs what a handler raises. That may be the effect of a fault, but an assertion never is.
         if isinstance(exception, AssertionError) and isinstance(owner, Process) and owner.is_hosted:

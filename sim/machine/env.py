@@ -134,7 +134,9 @@ class SimEnv:
         return keys[data]
 
     def open_storage(self, data: str | None) -> SimStorage:
-        return self.process.machine.disk.open(data)
+        storage = self.process.machine.disk.open(data)
+        self.process.leader.locals.setdefault(SimStorage, {})[data] = storage
+        return storage
 
     def offload(
         self, work: Callable[[], T], done: Callable[[T | BaseException], None], thread: Thread = Thread.SHORT

@@ -1,4 +1,4 @@
-"""A simulated computer, and the process that runs on it.
+"""A simulated computer, and the processes that run on it.
 
 A ``Machine`` has what survives a crash: the address, the clock and the disk. Each start creates a new ``Process``,
 which owns the callbacks of that run. A pause holds these callbacks back, and after a crash they never run.
@@ -55,11 +55,15 @@ class ListeningPort:
 
 
 class Machine:
-    """A computer that runs one process at a time. ``address`` is its only interface besides loopback."""
+    """A computer. ``address`` is its only interface besides loopback.
+
+    Internal: ``booted``, ``processes``.
+    """
 
     __slots__ = (
         "_next_port",
         "address",
+        "booted",
         "clock",
         "disk",
         "epoch",
@@ -69,6 +73,7 @@ class Machine:
         "name",
         "powered",
         "process",
+        "processes",
         "readings",
         "seed",
         "slowness",
@@ -86,29 +91,34 @@ class Machine:
         self.files: FileSystem | None = None  # of a host in a world with disks
         self.powered = True
         self.epoch = 0  # processes started so far
-        self.process: Process | None = None  # the current one, or the last
+        self.process: Process | None = None  # the current one of its first program, or the last
+        self.processes: list[Process] = []  # all that are alive
+        self.booted = 0  # the world's time at which a host was powered on; it may be negative
         self.listeners: dict[int, ListeningPort] = {}  # by port
         # The faults in ``sim/node.py`` set these two.
         self.slowness: Callable[[Random], int] = lambda rng: 0  # draws the ns that ``slow_disk`` adds to an operation
         self.step: Callable[[], int] | None = None  # draws the ns that a step takes under the fault ``busy``
         self._next_port = FIRST_FREE_PORT
 
-    def boot(self) -> Process:
-        """Start a new process. Raises ``ValueError`` if the previous one is still alive."""
-        if self.process is not None and self.process.alive:
+    def boot(self, *, is_additional: bool = False) -> Process:
+        """Start a new process. Raises ``ValueError`` if it would replace one that is still alive."""
+        if not is_additional and self.process is not None and self.process.alive:
             raise ValueError(f"{self.name} already runs")
         self.powered = True
         self.epoch += 1
-        self.process = Process(self)
+        process = Process(self)
+        self.processes.append(process)
+        if not is_additional:
+            self.process = process
         if self.step is not None:
-            self.process.work_at(self.step)
-        return self.process
+            process.work_at(self.step)
+        return process
 
     def work_at(self, step: Callable[[], int] | None) -> None:
         """Make each step of this and later processes take ``step()`` ns. With ``None``, steps take no time."""
         self.step = step
-        if self.process is not None and self.process.alive:
-            self.process.work_at(step)
+        for process in self.processes:
+            process.work_at(step)
 
     def free_port(self) -> int:
         port = self._next_port
@@ -151,9 +161,9 @@ class Process:
         "missed", "name", "offloaded", "on_end", "running", "siblings", "source", "stops",
     )  # fmt: skip
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: Machine, name: str = "") -> None:
         self.machine = machine
-        self.name = f"{machine.name}/{machine.epoch}"
+        self.name = name or f"{machine.name}/{machine.epoch}"
         self.loop = machine.loop
         self.alive = True
         self.running = True  # whether its callbacks may run now
@@ -184,7 +194,7 @@ class Process:
 
         The world's loop does not run its events. It appends each due event to ``held``, and calls ``on_due``.
         """
-        sibling = Process(self.machine)
+        sibling = Process(self.machine, self.name)
         sibling.leader = self
         sibling.booted = self.booted
         sibling.source = self.source
@@ -302,6 +312,8 @@ class Process:
         """End the process. Its tasks and timers stay referenced, since freeing them would run ``finally`` blocks."""
         self.alive = False
         self.running = False
+        if self in self.machine.processes:
+            self.machine.processes.remove(self)
         self.loop.keep_errors(self, self.event_loop)
         self.loop.graveyard += [self.held, dict(self.offloaded), *self.loop.tasks.of(self)]
         self.held = None

@@ -29,8 +29,10 @@ class EntryPoint(NamedTuple):
     app: AppModules | None
 
 
-def entry_point(main: Main, reloaded: Collection[str], shared: Collection[str]) -> EntryPoint:
+def entry_point(main: Main, args: Collection[str], reloaded: Collection[str], shared: Collection[str]) -> EntryPoint:
     """Find the program without running any of it. Raises ``TypeError`` and ``ValueError``."""
+    if any(isinstance(names, str) for names in (args, reloaded, shared)):
+        raise TypeError("args, reload and share are lists of strings")
     if inspect.iscoroutine(main):
         main.close()
         raise TypeError(f"a host calls its function at each start: pass {main.__name__}, not {main.__name__}()")

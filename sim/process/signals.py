@@ -15,7 +15,13 @@ from sim.base.place import is_of_library
 from sim.process.scheduler import Scheduler, SimThread
 from sim.process.stand_ins import Function, stand_in
 
+SIGKILL = 9  # Windows has no name for it
 _IGNORED = {"SIGCHLD", "SIGCONT", "SIGPIPE", "SIGURG", "SIGWINCH"}  # by default; any other ends the process
+
+
+def name_of(number: int) -> str:
+    """Raises ``ValueError`` if there is no such signal."""
+    return "SIGKILL" if number == SIGKILL else signal.Signals(number).name
 
 
 class Signals:
@@ -41,7 +47,7 @@ class Signals:
             else:
                 self._main.interruptions.append(partial(handler, number, None))
                 self._main.wake(0)
-        elif handler != signal.SIG_IGN and signal.Signals(number).name not in _IGNORED:
+        elif handler != signal.SIG_IGN and name_of(number) not in _IGNORED:
             self.exit(-number)
 
     def exit(self, status: int) -> None:

@@ -56,7 +56,7 @@ class Kernel:
         # Connections belong to a process of the kernel's own, so that they are accepted and acknowledged while the
         # program is paused.
         self.process = Process(machine)
-        self.sockets: dict[SimSocket, None] = {}
+        self.sockets: dict[SimSocket, Process | None] = {}  # with the process that has opened each
         self.datagram_numbers = kernels.datagram_numbers[machine]
         self._bound: dict[tuple[int, int], list[SimSocket]] = {}  # by type and port
         self._lingering: deque[Flow] = deque()
@@ -95,7 +95,8 @@ class Kernel:
     def add(self, sock: SimSocket) -> int:
         """Return a descriptor for a new socket. Descriptors are never reused."""
         descriptor = next(self.kernels.descriptors)
-        self.sockets[sock] = None
+        owner = OWNER.get()
+        self.sockets[sock] = owner.leader if isinstance(owner, Process) else None
         self.kernels.sockets[descriptor] = sock
         return descriptor
 
@@ -123,8 +124,10 @@ class Kernel:
         self._lingering.append(flow)
 
     def close_sockets(self) -> None:
-        """Close the sockets of an ended program, without running any of its code."""
-        for sock in list(self.sockets):
+        """Close the sockets of ended programs, without running any of their code."""
+        for sock, owner in list(self.sockets.items()):
+            if self.process.alive and owner is not None and owner.alive:
+                continue
             transport = self.kernels.transports.get(sock.fileno())
             self.network.loop.graveyard += [transport, sock.reader, sock.writer]
             if transport is not None:
