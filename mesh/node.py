@@ -8,6 +8,7 @@ from __future__ import annotations
 import builtins
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack
 from datetime import datetime, timedelta
 from os import PathLike
 from types import TracebackType
@@ -17,6 +18,7 @@ from crdt import Map
 from crdt.compat import warn_renamed
 from mesh.base.durations import CALL_S, to_seconds
 from mesh.base.extensions import INSTALLED, load, require
+from mesh.base.simulated_process import SIMULATED, WORLD_SECRET
 from mesh.control.extension import ClientsExtension
 from mesh.core import data_in_use
 from mesh.core.config import NodeConfig, Profile
@@ -68,6 +70,8 @@ class Node(CoreNode, Work):
       existing mesh cannot change.
     - ``secret``: admit all nodes with the same secret. ``data`` continues to work if the secret changes.
     - ``secret_file``: a file with the secret, as ``gossamer secret`` prints it.
+    - ``paired``: join the mesh that this machine is paired with, using the secret and the addresses of the machine's
+      node. This implies ``keeper=False`` and ``alone=False``. In a mesh with invitations, use ``Client()`` instead.
     - ``invite``: the line that ``gossamer invite`` printed. It gives the name, the mesh and the role. It admits one
       key, so a node without ``data`` can use it once, unless it was made with ``--replicas``.
       Add ``secret`` while a mesh changes to invitations.
@@ -155,8 +159,32 @@ class Node(CoreNode, Work):
         profile: Profile = "default",
         machine: str | None = None,
         keeper: bool = True,
+        paired: bool = False,
     ) -> None:
         addresses, registries = read_join(bootstrap)
+        if not isinstance(paired, bool):
+            raise TypeError(f"paired must be bool, not {type(paired).__name__}")
+        if paired and (open or (secret, secret_file, invite) != (None, None, None)):
+            raise ValueError("paired=True cannot be combined with secret, secret_file, invite or open")
+        is_real = env is None and SIMULATED.get() is None
+        self._advises_pairing = is_real
+        if paired and is_real:
+            from mesh.control.paired_program import mesh_for_program
+
+            found = mesh_for_program(None if mesh is DEFAULT_MESH else mesh, data)
+            name = name or found.member_name("program")
+            mesh = found.mesh
+            secret_file = found.secret_file
+            addresses += found.addresses
+            listen = listen or found.listen
+            discovery = found.discovery if discovery is True else discovery
+            machine = machine or found.machine
+            consensus = consensus or found.consensus
+        elif paired:
+            # The machines of a simulated world count as paired with each other, and never with the real one's mesh.
+            if SIMULATED.get() is None and not hasattr(env, "default_secret"):
+                raise ValueError("paired=True needs the real machine or a simulated one; with env=…, give a secret")
+            secret = WORLD_SECRET
         super().__init__(
             name,
             mesh=mesh,
@@ -170,10 +198,10 @@ class Node(CoreNode, Work):
             env=env,
             secret_file=secret_file,
             invite=invite,
-            alone=alone,
+            alone=False if paired else alone,
             profile=profile,
             machine=machine,
-            keeper=keeper,
+            keeper=False if paired else keeper,
         )
         if "archive" in INSTALLED or archive or archive_calls or mirror:
             require("archive", "an archive")
@@ -207,6 +235,13 @@ class Node(CoreNode, Work):
             EtcdUrl.parse(consensus)
             ConsensusExtension.of(self).url = consensus
             CoordinationExtension.of(self)  # records the URL at each start
+
+    async def _start_in_mesh(self, env: Env, opened: AsyncExitStack) -> None:
+        await super()._start_in_mesh(env, opened)
+        if self._advises_pairing and self._secret is None and not (self._open or self._is_invited):
+            from mesh.control.paired_program import warn_if_paired
+
+            warn_if_paired()
 
     def __enter__(self) -> BlockingNode:
         """Start the node in a thread of its own, for programs without asyncio. See ``BlockingNode``."""

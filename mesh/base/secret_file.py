@@ -20,7 +20,10 @@ def given_secret(secret: str | bytes | None, path: str | PathLike[str] | None) -
         with Path(path).expanduser().open("rb") as file:
             raw = file.read(FILE_BYTES_MAX + 1)
     except OSError as failed:
-        remedy = "copy it from another machine of the mesh, or create one with `gossamer secret > FILE`"
+        remedy = (
+            "copy it from another machine of the mesh, or create one with `gossamer secret > FILE`. "
+            "On a paired machine, use Node(paired=True) or Client() instead"
+        )
         raise type(failed)(failed.errno, f"secret file {path}: {failed.strerror}; {remedy}") from None
     found = spelled(raw)
     if len(raw) > FILE_BYTES_MAX or not 0 < len(found) <= SECRET_BYTES_MAX:

@@ -8,6 +8,8 @@ from typing import Any, Protocol
 from mesh.transport.base import Env
 from mesh.transport.identity import ED25519, Suite
 
+WORLD_SECRET = "the secret of a world"  # of the nodes that a world spawns, and of those with ``paired=True``
+
 
 class SimulatedProcess(Protocol):
     """What a node needs of a simulated process. ``locals`` has what a real process keeps in globals."""

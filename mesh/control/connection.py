@@ -198,12 +198,22 @@ def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:
         of = "" if mesh is None else f" of the mesh {mesh!r}"
         how = "" if mesh is None else f" --mesh {mesh}"
         raise NoNode(f"no node{of} runs here", f"start one: gossamer up{how}")
+    if len(found) > 1:
+        found = _without_paired_members(found)
     if is_any:
         served = {each.get("charter") for each in found if not each.get("revoked")}
         found = [each for each in found if not (each.get("revoked") and each["charter"] in served)]
     if is_any and len(found) > 1 and len({each["mesh"] for each in found}) == 1:
         return _any(sorted(found, key=lambda each: each.get("role") == "reader"))
     return _only(found)
+
+
+def _without_paired_members(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """While the machine's node runs, it stands for the members that ``--paired`` has added."""
+    from mesh.control.remembered import recall
+
+    directories = {str(Path(status["data"]).resolve()) for status in found}
+    return [status for status in found if recall(Path(status["data"])).member_of not in directories]
 
 
 def _any(found: list[dict[str, Any]]) -> Client:

@@ -13,6 +13,7 @@ from mesh.transport.system.paths import follow_link, make_link, quote_reserved, 
 from mesh.transport.system.private_files import make_private_folder
 
 SOCKET = "control.sock"
+PAIRED_MEMBERS = "paired"  # in the directory of the machine's node: the directories of members with ``--paired``
 _LINKS_MAX = 2  # from the folder of a crew to its first node, and from there to a spare folder
 _RUNNING = ".running"  # links to data directories elsewhere, so that a command finds their nodes too
 _SAFE = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.")
@@ -32,6 +33,14 @@ def state_folder() -> Path:
 def data_directory(mesh: str, name: str) -> Path:
     """Return the default data directory of the node ``name`` of ``mesh``."""
     return state_folder() / folder_name(mesh) / folder_name(name)
+
+
+def is_default_directory(data: Path) -> bool:
+    """Whether ``data`` is where a node without ``--data`` lives."""
+    try:
+        return data.parent.parent.resolve() == state_folder().resolve()
+    except ControlError:
+        return False
 
 
 def folder_name(name: str) -> str:
@@ -73,13 +82,13 @@ def has_node_without_socket(data: Path) -> bool:
 
 
 def announce(data: Path) -> Path | None:
-    """Register a data directory outside the state folder. Returns the link, to be removed when the node stops."""
+    """Register a data directory other than a default one. Returns the link, to be removed when the node stops."""
     from mesh.transport.system.processes import is_running
 
     resolved = data.resolve()
     try:
         folder = state_folder()
-        if resolved.is_relative_to(folder.resolve()):
+        if is_default_directory(resolved):
             return None
         link = folder / _RUNNING / str(os.getpid())
         make_private_folder(link.parent)

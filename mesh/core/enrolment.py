@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from mesh.base.errors import DataOfAnotherMesh, NotAdmitted
 from mesh.state.replica.logs.secret_change import KEY, META, MeshRecord
-from mesh.transport.base import MILLISECOND, Env, Storage
+from mesh.transport.base import MILLISECOND, Env, Records, Storage
 from mesh.transport.identity import KEY_BYTES, Identity, Mesh
 from mesh.trust.invite import Invite
 from mesh.trust.statements import ROLES, Invitation, ReplicaInvitation
@@ -25,7 +25,7 @@ SETTLED = b"settled"  # in META: the id of the mesh at the last link to an invit
 UNCONFIRMED = b"unconfirmed"  # in META: the ticket of a member's new invitation, until another member has accepted it
 
 
-def is_enrolled(storage: Storage) -> bool:
+def is_enrolled(storage: Records) -> bool:
     """Whether this disk belongs to a mesh by invitation. It then stays so, also if no invitation is given."""
     return any(storage.get(META, key) for key in (CHARTER, SETTLED))
 

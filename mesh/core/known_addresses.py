@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 from mesh.core.runtime import Runtime
 from mesh.state.replica.logs.secret_change import META
-from mesh.transport.base import Put, Storage
+from mesh.transport.base import Put, Records
 from mesh.transport.identity import KEY_BYTES, NodeId
 
 KNOWN = "known"  # a table: the addresses of members, by their key
@@ -26,7 +26,7 @@ class KnownAddresses:
         self._members: list[Put] = []
         self._seeds: list[str] = []
 
-    def load(self, storage: Storage, *, has_new_seeds: bool) -> Known:
+    def load(self, storage: Records, *, has_new_seeds: bool) -> Known:
         """Return the stored addresses. Seeds that are given at this start replace those of an earlier one."""
         self._seeds = (storage.get(META, SEEDS) or b"").decode().split()
         seeds = [] if has_new_seeds else [(None, [address]) for address in self._seeds]

@@ -47,6 +47,8 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 )  # fmt: skip
 @invite_option
 @click.option("--pair", "pair_code", metavar="CODE", help="Join with the code that `gossamer pair` shows on a member.")
+@click.option("--merge", is_flag=True, help="With --pair: bring this node's data into a mesh that it does not know.")
+@click.option("--paired", is_flag=True, help="Add a member to the mesh that this machine is paired with.")
 @click.option("--open", "is_open", is_flag=True, help="No secret: anyone who can reach the node can join.")
 @click.option("--listen", metavar="HOST:PORT", default=None, help="Address to listen on. Port 0: any free port.")
 @click.option(
@@ -133,13 +135,17 @@ def read_options(
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
     advertise: str | None, invite: str | None, profile: Profile, log_format: str, not_alone: bool,
     pair_code: str | None = None, no_keeper: bool = False, machine: str | None = None,
-    settings: Settings | None = None, **of_plugins: Any,
+    paired: bool = False, merge: bool = False, settings: Settings | None = None, **of_plugins: Any,
 ) -> UpOptions:  # fmt: skip
     """Check the options of ``up``, and prepare this process for a node."""
     if secret_file is not None and is_open:
         raise click.UsageError("--secret-file and --open cannot be combined")
     if invite is not None and is_open:
         raise click.UsageError("--invite and --open cannot be combined")
+    if merge and pair_code is None:
+        raise click.UsageError("--merge needs --pair CODE")
+    if paired and (pair_code or secret_file or invite or is_open):
+        raise click.UsageError("--paired cannot be combined with --pair, --secret-file, --invite or --open")
     if pair_code is not None:
         if secret_file is not None or invite is not None or is_open:
             raise click.UsageError("--pair cannot be combined with --secret-file, --invite or --open")
@@ -150,7 +156,7 @@ def read_options(
     fetch_ahead()
     from mesh.cli.config.settings import DEFAULTS
     from mesh.cli.output.logs import show_logs
-    from mesh.cli.process.up_options import UpOptions
+    from mesh.cli.process.up_options import UpOptions, as_paired_member
 
     show_logs(log_level, log_format)
     options = UpOptions(
@@ -158,9 +164,10 @@ def read_options(
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, grace_s=grace,
         invite=invite, profile=profile, alone=not not_alone, settings=settings or DEFAULTS,
         pair_code=pair_code, remembers=True, is_mesh_given=_is_given("mesh"), is_grace_given=_is_given("grace"),
-        machine=machine, keeper=not no_keeper if _is_given("no_keeper") else None,
+        machine=machine, keeper=not no_keeper if _is_given("no_keeper") else None, merge=merge,
     )  # fmt: skip
-    return options.with_plugins(installed_plugins(), of_plugins)
+    options = options.with_plugins(installed_plugins(), of_plugins)
+    return as_paired_member(options) if paired else options
 
 
 def _read_code(typed: str) -> str:

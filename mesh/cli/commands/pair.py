@@ -52,7 +52,7 @@ def pair(
         if ParameterSource.COMMANDLINE in map(ctx.get_parameter_source, ("key_file", "role")):
             raise click.UsageError("an invitation is for a name: gossamer pair NAME --key FILE")
         with client_of(data, mesh, is_any=True) as client:
-            _show(client.stream("pair"), out)
+            _show(client.stream("pair"), out, None if data else client.data)
         return
     if key_file is None:
         raise click.UsageError("NAME is for a mesh with invitations, and needs --key; with a secret, leave it out")
@@ -65,10 +65,11 @@ def pair(
     key = read_key(key_file, mesh)
     with administer(key, data) as (client, _, _):
         invite = key.invite(name, role, now_ms(), SystemEnv.entropy)
-        _show(client.stream("pair", invite=invite.text), out)
+        _show(client.stream("pair", invite=invite.text), out, None if data else client.data)
 
 
-def _show(events: Any, out: Output) -> None:
+def _show(events: Any, out: Output, own: Path | None) -> None:
+    """Print the events. After a pairing, the directory ``own`` is the machine's node."""
     from mesh.base.escaping import escape
 
     for event in events:
@@ -79,12 +80,23 @@ def _show(events: Any, out: Output) -> None:
                 what = "a wrong code" if cause == "wrong-code" else f"an unfinished try ({cause})"
                 out.value(event, f"{what} from {escape(host)}; tries left: {left}")
             case {"event": "paired", "name": name, "id": id, "host": host}:
+                if own is not None:
+                    _record(own)
                 out.value(event, f"paired with {escape(name)} ({id[:8]}) at {escape(host)}")
                 return
             case {"event": "ended", "cause": cause}:
                 if out.json:
                     out.value(event)
                 raise ControlError(f"no machine was paired: {ENDS[cause]}", "for a new code: gossamer pair")
+
+
+def _record(data: Path) -> None:
+    from mesh.control.machine_node import record_machine_node
+
+    try:
+        record_machine_node(data)
+    except OSError as failed:
+        complain(f"cannot record this machine's node: {failed}", "give further members --secret-file, not --paired")
 
 
 def _show_code(event: dict[str, Any], out: Output) -> None:

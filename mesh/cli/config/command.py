@@ -24,7 +24,8 @@ With --config and without a terminal, SIGHUP applies the file's log_level, and n
 
 _OWN_OPTIONS = ("config_file", "assignments")
 # An app's own GOSSAMER_CHECK must not keep a node from starting, and a pairing code is good for one start.
-_FLAGS_ONLY = (*_OWN_OPTIONS, "is_checked", "pair_code")
+# Nor may a variable bring a local node into the mesh.
+_FLAGS_ONLY = (*_OWN_OPTIONS, "is_checked", "pair_code", "merge", "paired")
 _CONFIGURATION = "gossamer.configuration"
 
 

@@ -7,10 +7,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from mesh.cli.process.joiner import Granted, Joiner
-from mesh.cli.process.remembered import recall, remember_pairing
 from mesh.cli.process.up_options import UpOptions, candidates, with_pairing
 from mesh.control.connection import is_running
 from mesh.control.errors import ControlError, Misused
+from mesh.control.machine_node import record_machine_node
+from mesh.control.remembered import recall, remember_pairing
 from mesh.core.node import system_env
 from mesh.core.stopped_node import stored_mesh
 from mesh.transport.address import is_loopback, read_address, read_join
@@ -95,6 +96,8 @@ class _Applicant:
             make_private_folder(data)
             create_key(data / KEY_FILE, self._seed, self._env.entropy)
             remember_pairing(data, offer.mesh, name, secret=None if offer.invited else granted.grant)
+            if self._options.data is None:
+                record_machine_node(data)
         except OSError as failed:
             raise ControlError(
                 f"cannot write to {data}: {failed.strerror}",

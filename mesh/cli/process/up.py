@@ -26,19 +26,15 @@ from mesh.base.version import own_version
 from mesh.cli.output.event_lines import EventPrinter
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.output.values import show
-from mesh.cli.process.remembered import FILE as REMEMBERED
-from mesh.cli.process.remembered import (
-    recall,
-    recall_secret_file,
-    remember,
-    this_machine,
-)
+from mesh.cli.process import advice
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals, stop_timeout_s
 from mesh.cli.process.up_options import UpOptions, candidates, with_pairing, with_role
 from mesh.control import data_directories
 from mesh.control.connection import is_running
 from mesh.control.errors import ControlError, Misused
+from mesh.control.remembered import FILE as REMEMBERED
+from mesh.control.remembered import recall, recall_secret_file, remember, this_machine
 from mesh.control.server import ControlServer
 from mesh.core.node import HAND_OVER_S
 from mesh.transport.address import is_loopback, split_address
@@ -56,11 +52,6 @@ STOP_NOTICE_S = 1.0  # a stop that takes longer prints what it waits for
 
 ROOTS = (CrdtError, MeshError, TransportError, StorageFault)  # the root errors of a node's packages
 
-# No advice here redirects into a file that may exist: that could destroy the only copy of a secret.
-LOOPBACK_ONLY = "only programs on this machine can reach this node"
-REACH_OTHERS = (
-    "to join a mesh, start it with --pair CODE or --secret-file FILE. For a new mesh, `gossamer secret` prints a secret"
-)
 # Up to 0.22 a cancelled dial closed its descriptor twice, which could close another file, such as the database
 # (github.com/MagicStack/uvloop/issues/738).
 UVLOOP_LEAST = (0, 23)
@@ -100,7 +91,7 @@ def read_secret(path: Path | None) -> str | None:
     elif len(secret) < SECRET_CHARS_LEAST:
         complain(
             f"the secret in {path} is short enough to be guessed",
-            "`gossamer secret` prints one of 128 bits; docs/lan-cluster.md shows how to change to it",
+            "`gossamer secret` prints one of 128 bits; docs/pairing.md shows how to change to it",
         )
     return secret
 
@@ -147,6 +138,7 @@ def build_node(options: UpOptions, secret: str | None, name: str, data: Path) ->
         config=options.node_config, profile=options.profile, alone=options.alone, invite=options.invite,
         machine=role.machine, keeper=bool(role.keeper), **options.node_arguments,
     )  # fmt: skip
+    node._advises_pairing = False  # ``advice`` names the option instead of the argument
     for agent in options.agents:
         node.add(agent)
     return node
@@ -155,6 +147,7 @@ def build_node(options: UpOptions, secret: str | None, name: str, data: Path) ->
 async def start_node(options: UpOptions) -> tuple[Node, Path]:
     """A started node, and its data directory. Raises ``ControlError`` when all its possible directories are taken."""
     secret = read_secret(options.secret_file)
+    is_plain = options.recalls and options.is_named_by_host and not options.is_mesh_given
     options = with_pairing(with_invitation(options))
     taken = None
     for name, data in candidates(options):
@@ -201,7 +194,12 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
                 f"{name} is a new node, named after this host; an earlier one is not running: {', '.join(stopped)}",
                 f"to start that one: gossamer up {stopped[0]}",
             )
+        if is_plain:
+            advice.warn_of_other_pairing(data)
+        if options.pair_code is not None:
+            advice.warn_of_old_secret(data)
         if options.remembers:
+            advice.warn_of_dropped_options(options, data)
             _remember_start(options, data)
             _warn_of_other_port(options, node, data)
         return node, data
@@ -213,7 +211,14 @@ def _remember_start(options: UpOptions, data: Path) -> None:
     given = options.secret_file
     role = with_role(options, data)
     try:
-        remember(data, machine=role.machine, keeper=role.keeper)
+        remember(
+            data,
+            machine=role.machine,
+            keeper=role.keeper,
+            listen=options.listen,
+            discovery=options.discovery,
+            member_of=options.paired and str(options.paired.data.resolve()),
+        )
         if not options.recalls:
             # A pipe, as from `<(…)`, cannot be read again.
             remember(data, secret_file=str(given.absolute()) if given and given.is_file() else None)
@@ -233,14 +238,6 @@ def _warn_of_other_port(options: UpOptions, node: Node, data: Path) -> None:
             f"another program has the port {usual}, so this node listens on {min(ports)}",
             "let this machine's firewall admit that port too, or start this node before that program",
         )
-
-
-def _how_to_reach_others(mesh: str) -> str:
-    """The remedy for a node without a secret."""
-    for directory in data_directories.used_directories(mesh):
-        if secret_file := recall_secret_file(directory):
-            return f"to join the mesh of {directory.name}, start it with --secret-file {secret_file}"
-    return REACH_OTHERS
 
 
 def _describe_os_error(failed: OSError, options: UpOptions, data: Path) -> tuple[str, str]:
@@ -360,9 +357,9 @@ async def _serve(
             lines.say(PAIRED)
         if lines.stdout.isatty():
             lines.say(HINT)
-        if node.is_loopback_only and options.listen is None:
-            complain(LOOPBACK_ONLY, _how_to_reach_others(node.mesh_name))
-        elif not options.json:
+        if not (secret_file or options.open or node._is_invited):
+            advice.warn_of_staying_local(options, node.mesh_name)
+        if not (options.json or (node.is_loopback_only and options.listen is None)):
             beside.append(asyncio.create_task(printer.explain_if_alone()))
         printing = asyncio.create_task(printer.print_events(facts))
         beside += [printing, waiting := asyncio.create_task(over.wait())]

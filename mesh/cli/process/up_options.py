@@ -8,18 +8,17 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from mesh.cli.config.settings import DEFAULTS, Settings
 from mesh.cli.process.plugin import Plugin
-from mesh.cli.process.remembered import (
-    Remembered,
-    find_paired,
-    first_host_name,
-    recall,
-)
 from mesh.control import data_directories
+from mesh.control.connection import is_running
+from mesh.control.machine_node import machine_node, paired_directories
+from mesh.control.paired_mesh import PairedMesh, find_machine_node, mesh_of, name_of, paired_mesh
+from mesh.control.remembered import Remembered, first_host_name, recall
 from mesh.core.config import DEFAULT, NodeConfig, Profile
 
 if TYPE_CHECKING:
@@ -49,6 +48,8 @@ class UpOptions:
     is_named_by_key: bool = False  # an unnamed replica of an invitation
     invite: str | None = field(default=None, repr=False)
     pair_code: str | None = field(default=None, repr=False)
+    merge: bool = False
+    paired: PairedMesh | None = None  # set by ``as_paired_member``
     remembers: bool = False  # its directory keeps how it was started: only for ``up`` and ``run``
     is_mesh_given: bool = True  # else a paired node is in the mesh that it was paired with
     machine: str | None = None  # this and the next are None unless they are given
@@ -87,11 +88,64 @@ class UpOptions:
         return replace(self, node_arguments={**self.node_arguments, **arguments})
 
 
+def as_paired_member(options: UpOptions) -> UpOptions:
+    """``options`` for a further member in the mesh of the machine's node. Raises ``Misused``."""
+    paired = paired_mesh(options.mesh if options.is_mesh_given else None)
+    if options.data is not None:
+        paired.check_directory(options.data)
+    if paired.consensus and not options.node_arguments.get("consensus"):
+        options = options.with_arguments(consensus=paired.consensus)
+    return replace(
+        options,
+        paired=paired,
+        mesh=paired.mesh,
+        secret_file=paired.secret_file,
+        join=(*options.join, *paired.addresses),
+        listen=options.listen or paired.listen,
+        discovery=options.discovery and paired.discovery,
+        machine=options.machine or paired.machine,
+        beside=paired.member_name("paired"),
+        keeper=False,
+        alone=False,
+    )
+
+
+def in_machine_mesh(options: UpOptions) -> UpOptions:
+    """``options`` for the machine's node if that is stopped, and otherwise as with ``--paired``. Raises ``Misused``.
+
+    They stay as they are on a machine that is not paired, and if they choose a secret, a directory or another mesh.
+    """
+    if not options.recalls or options.pair_code is not None or options.data is not None:
+        return options
+    data = find_machine_node()
+    if data is None or (options.is_mesh_given and options.mesh != mesh_of(data)):
+        return options
+    if is_running(data) or options.name not in (None, name_of(data)):
+        return as_paired_member(options)
+    return replace(options, name=name_of(data), mesh=mesh_of(data), data=data)
+
+
+def _find_paired(data: Path | None, mesh: str | None, name: str | None) -> Path | None:
+    """The directory of the stopped node that was paired last, of those that fit what is given."""
+    directories = paired_directories(mesh) if data is None else [data]
+    if len(directories) > 1:
+        # The record comes before the times of files, since a clock may have been unset.
+        latest = machine_node()
+        directories.sort(key=lambda directory: directory != latest)
+    found: dict[str, Path] = {}  # the latest of each mesh
+    for directory in directories:
+        remembered = recall(directory)
+        is_meant = mesh in (None, remembered.mesh) and (data is not None or name in (None, remembered.name))
+        if remembered.is_paired and is_meant and not is_running(directory):
+            found.setdefault(remembered.mesh, directory)
+    return found.get("default") or next(iter(found.values()), None)
+
+
 def with_pairing(options: UpOptions) -> UpOptions:
-    """``options`` with the mesh, name and directory of the paired node that they mean, if any. Raises ``Misused``."""
+    """``options`` with the mesh, name and directory of the paired node that they mean, if any."""
     if not options.recalls:
         return options
-    data = find_paired(options.data, options.mesh if options.is_mesh_given else None, options.name)
+    data = _find_paired(options.data, options.mesh if options.is_mesh_given else None, options.name)
     if data is None:
         return options
     paired = recall(data)
@@ -110,6 +164,11 @@ def candidates(options: UpOptions) -> Iterator[tuple[str, Path]]:
 
     That is the named one, or else the name of the host (or of the node ``beside``), then with -2, -3 and so on.
     """
+    if options.paired is not None:
+        names = [options.name] if options.name else data_directories.names_after(str(options.beside))
+        for name in islice(names, 1 if options.data else None):
+            yield name, options.data or options.paired.members_folder / data_directories.folder_name(name)
+        return
     if options.name is not None or options.data is not None:
         name = options.name or next(data_directories.names_after(socket.gethostname()))
         yield name, options.data or data_directories.data_directory(options.mesh, name)

@@ -186,7 +186,7 @@ def test_a_paired_secret_stays_private_and_out_of_backups(
                 assert sys.platform == "win32" or stat.S_IMODE(kept.stat().st_mode) == 0o600
                 assert gossamer(laptop, "backup", str(tmp_path / "laptop.backup")).returncode == 0
                 with up(laptop, "--mesh", "shop") as (second, _):
-                    assert second.stderr is not None and f"--secret-file {kept}" in second.stderr.readline()
+                    assert second.stderr is not None and "--paired" in second.stderr.readline()
             assert "starts without --pair" in refused(laptop, *options, *LOCAL)
         with up(laptop, *LOCAL) as (_, again):
             assert (again["id"], again["name"]) == (paired["id"], "laptop")

@@ -50,8 +50,7 @@ def run(file: Path, is_reloaded: bool, is_checked: bool, **options: Any) -> int:
     show_logs(options["log_level"], options["log_format"])  # also for what the program logs while it is imported
     if options["pair_code"] is not None and (is_reloaded or file.suffix == ".toml"):
         raise click.UsageError(
-            "a code is good for one start of one node. Pair with `gossamer up --pair CODE` first, and give "
-            "--secret-file the file paired.secret of that node's data directory"
+            "a code is good for one start of one node. Pair with `gossamer up --pair CODE` first, and then use --paired"
         )
     if file.suffix == ".toml":
         if click.get_current_context().get_parameter_source("name") is click.core.ParameterSource.ENVIRONMENT:
@@ -84,12 +83,26 @@ def run(file: Path, is_reloaded: bool, is_checked: bool, **options: Any) -> int:
         if click.get_current_context().get_parameter_source("grace") is click.core.ParameterSource.DEFAULT:
             grace_s = None
         advertise, folder = options.pop("advertise"), data and data.absolute()
+        if options["paired"]:
+            folder = _folder_of_paired_crew(folder, options)
         asyncio.run(
             run_crew(file, _as_typed(options), grace_s, options["mesh"], folder, listen, advertise, options["name"])
         )
         return 0
     _run_node(file, options)
     return 0
+
+
+def _folder_of_paired_crew(folder: Path | None, given: dict[str, Any]) -> Path:
+    """The folder for its data directories. This refuses what each of its nodes would refuse at each restart."""
+    from mesh.control.paired_mesh import paired_mesh
+
+    if given["secret_file"] or given["invite"] or given["is_open"]:
+        raise click.UsageError("--paired cannot be combined with --secret-file, --invite or --open")
+    paired = paired_mesh(None if given["mesh"] == "default" else given["mesh"])
+    for directory in folder.glob("*/") if folder else ():
+        paired.check_directory(directory)
+    return folder or paired.members_folder
 
 
 def _check_node(file: Path, given: dict[str, Any]) -> None:

@@ -11,17 +11,17 @@ from urllib.parse import unquote
 
 import msgspec
 
+from mesh.base.loggers import escaping_logger
 from mesh.base.machines import machine_from
-from mesh.cli.output.printer import complain
-from mesh.control.connection import is_running
 from mesh.control.data_directories import used_directories
-from mesh.control.errors import Misused
 from mesh.transport.system.files import remove, replace, sync_folder
 from mesh.transport.system.machine_ids import machine_ids
 from mesh.transport.system.private_files import create_private
 
 FILE = "up.json"
 PAIRED_SECRET = "paired.secret"  # an ordinary secret file, so that other programs of the machine can name it
+
+log = escaping_logger("gossamer.node")
 
 
 class Remembered(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -34,6 +34,9 @@ class Remembered(msgspec.Struct, frozen=True, omit_defaults=True):
     machine: str | None = None
     keeper: bool = True
     named_after: str | None = None  # ``this_machine``, if the directory has got its name from that host
+    listen: str | None = None  # this and the next are for paired members; a plain start does not repeat them
+    discovery: bool = True
+    member_of: str | None = None  # with ``--paired``: the directory of the machine's node
 
 
 def recall(data: Path) -> Remembered:
@@ -44,7 +47,7 @@ def recall(data: Path) -> Remembered:
     except OSError:
         return Remembered()  # the node reports a directory that it cannot read
     except (ValueError, msgspec.ValidationError):
-        complain(f"{data / FILE} is damaged, and is ignored", "start the node once with its former options")
+        log.warning("%s is damaged, and is ignored; start the node once with its former options", data / FILE)
         return Remembered()
 
 
@@ -52,19 +55,6 @@ def recall_secret_file(data: Path) -> Path | None:
     """The secret file of the last start, which may no longer exist."""
     stored = recall(data).secret_file
     return None if stored is None else data / stored
-
-
-def find_paired(data: Path | None, mesh: str | None, name: str | None) -> Path | None:
-    """The directory of a stopped node that was paired, and that fits what is given. Raises ``Misused``."""
-    found: dict[str, Path] = {}  # the first of each mesh
-    for directory in used_directories(mesh) if data is None else [data]:
-        remembered = recall(directory)
-        is_meant = mesh in (None, remembered.mesh) and (data is not None or name in (None, remembered.name))
-        if remembered.is_paired and is_meant and not is_running(directory):
-            found.setdefault(remembered.mesh, directory)
-    if len(found) > 1 and "default" not in found:
-        raise Misused(f"this machine was paired with several meshes: {', '.join(found)}", "choose one with --mesh")
-    return found.get("default") or next(iter(found.values()), None)
 
 
 def this_machine() -> str:
@@ -89,19 +79,19 @@ def remember(data: Path, **changes: Any) -> None:
     before = recall(data)
     after = msgspec.structs.replace(before, **changes)
     if after != before:
-        _write_private(data / FILE, json.dumps(msgspec.to_builtins(after)))
+        write_private(data / FILE, json.dumps(msgspec.to_builtins(after)))
 
 
 def remember_pairing(data: Path, mesh: str, name: str, secret: str | None) -> None:
     """``secret`` is None in a mesh with invitations. Raises ``OSError``."""
     if secret is not None:
-        _write_private(data / PAIRED_SECRET, secret)
+        write_private(data / PAIRED_SECRET, secret)
     remember(data, is_paired=True, mesh=mesh, name=name, secret_file=None if secret is None else PAIRED_SECRET)
 
 
-def _write_private(path: Path, text: str) -> None:
+def write_private(path: Path, text: str) -> None:
     """Replace the file by one that only its owner can read. After a crash it is the old or the new one."""
-    draft = path.with_name(f".{path.name}.new")
+    draft = path.with_name(f".{path.name}.{os.getpid()}.new")
     remove(draft)
     try:
         with create_private(draft) as file:

@@ -1,0 +1,84 @@
+"""Warnings for a start that works, but that probably is not the one that the user wanted."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+from mesh.cli.output.printer import complain
+from mesh.cli.process.up_options import UpOptions
+from mesh.control.connection import is_running
+from mesh.control.data_directories import data_directories, used_directories
+from mesh.control.machine_node import machine_node
+from mesh.control.paired_mesh import find_machine_node, mesh_of, name_of
+from mesh.control.remembered import recall, recall_secret_file
+from mesh.core.stored_members import is_invited, mesh_id
+
+# No advice here redirects into a file that may exist: that could destroy the only copy of a secret.
+LOOPBACK_ONLY = "only programs on this machine can reach this node"
+REACH_OTHERS = (
+    "to join a mesh, start it with --pair CODE or --secret-file FILE. For a new mesh, `gossamer secret` prints a secret"
+)
+
+
+def warn_of_staying_local(options: UpOptions, mesh: str) -> None:
+    """For a node without a secret or an invitation."""
+    if (paired := find_machine_node()) is not None:
+        how = "--invite" if is_invited(paired) else "--paired"
+        remedy = f"to join the mesh of this machine's node {name_of(paired)}, start it with {how}"
+        if not is_running(paired):
+            remedy += f". To start that node: {_start_command(paired)}"
+        complain(LOOPBACK_ONLY, remedy)
+    elif options.listen is None:
+        complain(LOOPBACK_ONLY, _how_to_reach_others(mesh))
+
+
+def _how_to_reach_others(mesh: str) -> str:
+    for directory in used_directories(mesh):
+        if secret_file := recall_secret_file(directory):
+            return f"to join the mesh of {directory.name}, start it with --secret-file {secret_file}"
+    return REACH_OTHERS
+
+
+def warn_of_dropped_options(options: UpOptions, data: Path) -> None:
+    """Call this before ``data`` remembers the new start."""
+    last = recall(data)
+    if last.listen is not None and options.listen is None:
+        complain(
+            f"the last start of this node had --listen {last.listen}, and this one has not",
+            "give it again if members or a firewall rely on that address",
+        )
+    if options.recalls and not (options.is_mesh_given or options.data or last.secret_file):
+        for other in used_directories():
+            if other.name == data.name and other != data and not is_running(other):
+                complain(
+                    f"this node is in the mesh {options.mesh}, but an earlier start had --mesh {mesh_of(other)}",
+                    f"to continue that node: {_start_command(other)}",
+                )
+
+
+def warn_of_other_pairing(data: Path) -> None:
+    """For a plain start that has found another paired node than the machine's."""
+    latest = machine_node()
+    if latest is not None and recall(data).is_paired and mesh_id(data) != mesh_id(latest):
+        complain(
+            f"{name_of(data)} is from an earlier pairing, with another mesh or an old secret",
+            "to join the latest one, add --paired"
+            if is_running(latest)
+            else f"to continue the latest one: {_start_command(latest)}",
+        )
+
+
+def warn_of_old_secret(data: Path) -> None:
+    """For a node that has just been paired. After a theft, a node with the old secret still talks to the thief."""
+    for other in data_directories():
+        has_secret = recall_secret_file(other) is not None
+        if has_secret and mesh_of(other) == mesh_of(data) and mesh_id(other) != mesh_id(data) and is_running(other):
+            complain(
+                f"{name_of(other)} still runs on this machine, and keeps the old secret",
+                f"if the new one replaces it, stop that node: gossamer leave --data {shlex.quote(str(other))}",
+            )
+
+
+def _start_command(data: Path) -> str:
+    return shlex.join(["gossamer", "up", name_of(data), "--mesh", mesh_of(data)])

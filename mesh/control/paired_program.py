@@ -1,0 +1,41 @@
+"""What pairing means for a ``Node`` in a program."""
+
+from __future__ import annotations
+
+from functools import cache
+from os import PathLike
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from mesh.base.loggers import escaping_logger
+from mesh.control.errors import Misused
+from mesh.control.machine_node import machine_node
+
+if TYPE_CHECKING:
+    from mesh.control.paired_mesh import PairedMesh
+
+log = escaping_logger("gossamer.node")
+
+
+def mesh_for_program(mesh: str | None, data: str | PathLike[str] | None) -> PairedMesh:
+    """What ``Node(paired=True)`` joins. Raises ``ValueError``."""
+    from mesh.control.paired_mesh import paired_mesh
+
+    try:
+        found = paired_mesh(mesh)
+        if data:
+            found.check_directory(Path(data).expanduser())
+    except Misused as refused:
+        raise ValueError(f"paired=True: {refused.text}; {refused.remedy}") from None
+    return found
+
+
+def warn_if_paired() -> None:
+    """Call this when a node without a secret starts."""
+    if (data := machine_node()) is not None:
+        _warn_once(data)
+
+
+@cache
+def _warn_once(data: Path) -> None:
+    log.warning("this node stays local; to join the mesh of this machine's node %s, use Node(paired=True)", data.name)

@@ -1,0 +1,67 @@
+"""What a data directory knows about its mesh. It is read without a change, whether or not the node runs."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+
+from mesh.core.enrolment import is_enrolled
+from mesh.core.known_addresses import KNOWN, KnownAddresses
+from mesh.core.stopped_node import connect_read_only
+from mesh.protocol.generations import read_stream
+from mesh.state.base import records
+from mesh.state.disk.sqlite import FILE
+from mesh.state.disk.sqlite_rows import IntactRows
+from mesh.state.replica.logs.secret_change import KEY, META, MeshRecord
+from mesh.transport.base import Records
+from mesh.transport.identity import KEY_BYTES
+from mesh.trust.statements import is_own_space
+
+
+def has_data(directory: Path) -> bool:
+    """Whether it has values, messages, tasks or blobs that a mesh would receive. True if it cannot be read."""
+    if not (directory / FILE).exists():
+        return False
+    with suppress(sqlite3.Error), _rows_of(directory) as rows:
+        titles = [title for title, _ in map(read_stream, records.streams(rows))]
+        return not all(map(is_own_space, titles)) or any(rows.scan(records.STORE, b""))
+    return True
+
+
+def known_keys(directory: Path) -> set[bytes]:
+    """The keys of the present and former members that it knows."""
+    with suppress(sqlite3.Error), _rows_of(directory) as rows:
+        tables = (KNOWN, records.COUNTED, records.FORMER, records.ABSENT)
+        return {key for table in tables for key, _ in rows.scan(table, b"") if len(key) == KEY_BYTES}
+    return set()
+
+
+def known_addresses(directory: Path) -> list[str]:
+    """The addresses at which its node looks for the mesh after a restart."""
+    with suppress(sqlite3.Error), _rows_of(directory) as rows:
+        known = KnownAddresses().load(rows, has_new_seeds=False)
+        return [address for _, addresses in known for address in addresses]
+    return []
+
+
+def mesh_id(directory: Path) -> bytes | None:
+    """The id of the mesh at its last start, which follows from the name and the secret."""
+    with suppress(sqlite3.Error), _rows_of(directory) as rows:
+        if stored := rows.get(META, KEY):
+            return MeshRecord.unpack(stored).ids[-1]
+    return None
+
+
+def is_invited(directory: Path) -> bool:
+    """Whether its mesh admits by invitation."""
+    with suppress(sqlite3.Error), _rows_of(directory) as rows:
+        return is_enrolled(rows)
+    return False
+
+
+@contextmanager
+def _rows_of(directory: Path) -> Iterator[Records]:
+    with closing(connect_read_only(directory / FILE)) as database:
+        yield IntactRows(database)
