@@ -324,5 +324,5 @@ class Directory:
             yield AgentRecord(
                 entry.name, member, entry.namespace, entry.type, entry.tags, state, entry.is_ready, age,
                 since is not None, {each.name: each for each in entry.capabilities}, entry.limit, entry.tasks,
-                entry.callers, entry.problem,
+                entry.callers, entry.problem, entry.folder_version,
             )  # fmt: skip

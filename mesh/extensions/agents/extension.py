@@ -33,6 +33,7 @@ class AgentsExtension(Extension):
     def __init__(self) -> None:
         self.added: builtins.list[Agent] = []  # they start again with the node
         self.on_answered: Observers = []  # of the current run
+        self._folder_version = ""
         self._host: Host | None = None
         self._looking: Timer | None = None
         self._unwatch: Callable[[], None] | None = None
@@ -77,7 +78,17 @@ class AgentsExtension(Extension):
             from mesh.extensions.agents.host import Host
 
             self._host = Host(self.context, self.task_runner, self._metrics, self.on_answered)
+            self._host.folder_version = self._folder_version
         return self._host
+
+    def set_folder_version(self, version: str) -> None:
+        """Publish the folder and version that this node's code comes from. The node need not be running yet."""
+        from mesh.extensions.agents.records import TITLE_CHARS_MAX
+
+        self._folder_version = version[-TITLE_CHARS_MAX:]
+        if self._host is not None:
+            self._host.folder_version = self._folder_version
+            self._host.publish()
 
     def add(self, agent: Agent) -> Agent:
         if agent not in self.added:

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
 from crdt.core.value import VALUE_BYTES_MAX
 from mesh.base.dangers import Danger
@@ -55,6 +56,7 @@ class Host:
         self._task_runner, self._metrics = tasks, metrics
         self.directory = Directory(context)
         self.caller = Caller(context, self.directory, metrics)
+        self.folder_version = ""
         self.calls = OpenCalls(context)
         self.runners: dict[Agent, Runner] = {}
         self._handlers: dict[Agent, list[Callable[..., Any]]] = {}
@@ -131,7 +133,8 @@ class Host:
 
     def publish(self) -> None:
         """Publish this node's agents in the directory."""
-        self.directory.publish([each.entry() for each in self.runners.values()])
+        entries = [runner.entry() for runner in self.runners.values()]
+        self.directory.publish([replace(entry, folder_version=self.folder_version) for entry in entries])
         for each in self.runners.values():
             each.offer_slots()  # it may have become ready
 

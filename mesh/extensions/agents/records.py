@@ -94,6 +94,7 @@ class AgentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     capabilities: Annotated[tuple[Capability, ...], Meta(max_length=CAPABILITIES_MAX)] = ()
     tasks: Annotated[tuple[Capability, ...], Meta(max_length=CAPABILITIES_MAX)] = ()
     problem: Annotated[str, Meta(max_length=PROBLEM_CHARS_MAX)] = ""  # ``is_ready`` is false then
+    folder_version: Annotated[str, Meta(max_length=TITLE_CHARS_MAX)] = ""
 
 
 def may_call(callers: list[AgentEntry], entry: AgentEntry) -> bool:
@@ -146,6 +147,7 @@ class AgentRecord:
     - ``age_s``: seconds since its node was last known to be alive.
     - ``stale``: its node is not alive now, so this entry may be out of date.
     - ``callers``: the agents that may call it, or None for all.
+    - ``folder_version``: the folder and the version that its node runs with `gossamer run --folder`, or "".
     """
 
     name: str
@@ -162,6 +164,7 @@ class AgentRecord:
     tasks: tuple[Capability, ...] = ()  # one for each version of each
     callers: tuple[str, ...] | None = None
     problem: str = ""
+    folder_version: str = ""
 
     @property
     def is_callable(self) -> bool:
