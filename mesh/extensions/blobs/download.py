@@ -8,9 +8,9 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 
 from mesh.base.errors import MeshError
-from mesh.extensions.blobs.chunks import unpack
+from mesh.extensions.blobs.chunks import SMALL_BYTES, unpack
 from mesh.extensions.blobs.log import FIRST, chained
-from mesh.extensions.blobs.lookup import PAUSES_S, locate
+from mesh.extensions.blobs.lookup import PAUSES_S, Lookup, locate
 from mesh.extensions.blobs.questions import Outcome
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.wire import Header, Line, Read
@@ -29,15 +29,23 @@ class Download:
         self._id = header.id
         self._size = header.seq
         self._copies = header.copies
-        self._members = self._candidates()
-        self._coming: deque[asyncio.Task[Outcome]] = deque()  # from the first member, beginning with the next part
+        self._is_small = header.size <= SMALL_BYTES
+        self._ahead = AHEAD
+        self._members: list[NodeId] = []
+        self._coming: deque[asyncio.Future[Outcome]] = deque()  # from the first member, beginning with the next part
 
-    def _candidates(self) -> list[NodeId]:
+    async def _candidates(self) -> list[NodeId]:
+        """The members to ask, beginning with this node if it has a complete copy."""
+        own: list[NodeId] = []
+        if self._id in self._shard.store.sizes:
+            found = await Lookup.ask(self._shard, self._id, [self._shard.context.id])
+            own = [*found.complete]
         placement = self._shard.placement
-        return [*dict.fromkeys(placement.holders(self._id, self._copies) + placement.here)]
+        return [*dict.fromkeys(own + placement.holders(self._id, self._copies) + placement.here)]
 
     async def parts(self) -> AsyncGenerator[bytes, None]:
         """Yield the data in order. If a member lacks a part or it is damaged there, continue with another member."""
+        self._members = await self._candidates()
         line = FIRST
         try:
             for after in range(1, self._size):
@@ -53,14 +61,15 @@ class Download:
             silent: list[NodeId] = []
             for _ in range(len(self._members)):
                 member = self._members[0]
-                for each in range(after + len(self._coming), min(after + AHEAD, self._size)):
-                    asked = self._shard.questions.ask_unqueued(member, Read(self._id, each, is_single=True))
-                    self._coming.append(start_later(asked, "part of a blob"))
+                for each in range(after + len(self._coming), min(after + self._ahead, self._size)):
+                    self._coming.append(self._ask(member, each))
                 answer = await self._coming[0]
                 if isinstance(answer, MeshError):
                     silent.append(member)
+                    self._ahead = 1  # the link may be too slow for more
                 elif answer.lines and (data := _checked(answer.lines[0], previous)) is not None:
                     self._coming.popleft()
+                    self._ahead = min(self._ahead + 1, AHEAD)
                     return answer.lines[0], data
                 elif answer.lines or answer.is_damaged:
                     damaged.append(member)
@@ -71,10 +80,16 @@ class Download:
             if not silent:
                 await locate(self._shard, self._id)  # it raises if the blob was removed meanwhile
             await asyncio.sleep(pause)
-            self._members = self._candidates()
+            self._members = await self._candidates()
         if damaged:
             raise BlobDamaged(self._id, damaged)
         raise KeepersUnreachable(self._id, silent or self._members)
+
+    def _ask(self, member: NodeId, after: int) -> asyncio.Future[Outcome]:
+        question = Read(self._id, after, is_single=True)
+        if self._is_small:  # it hardly loads the link, so it need not wait behind large blobs
+            return start_later(self._shard.questions.ask_unqueued(member, question), "part of a blob")
+        return self._shard.reading.ask(member, question)
 
     def _forget(self) -> None:
         while self._coming:

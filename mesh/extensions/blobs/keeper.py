@@ -53,6 +53,7 @@ from mesh.transport.identity import NodeId
 
 PAGE_BYTES_MAX = 250 << 10  # of headers and entries in one message, which has at most 256 KiB
 ABANDONED_S = 600.0  # an incomplete upload is kept this long
+REORDER_S = 0.25  # a part waits this long for those that it has overtaken; then its sender has to repeat it
 TOMBSTONES_MAX = 20_000  # on one keeper, about 12 MB of memory; beyond it, the oldest are removed
 
 
@@ -62,7 +63,7 @@ class Keeper:
     def __init__(self, store: RecordStore, clock: Callable[[], int]) -> None:
         self._store = store
         self._clock = clock
-        self._turn = asyncio.Lock()
+        self._turn = asyncio.Condition()  # notified when an upload has advanced
         self._bytes_left = 0
         self._incoming = Incoming()
         self._pruned_ms = 0  # tombstones that expire before this time were removed because there were too many
@@ -72,6 +73,8 @@ class Keeper:
         """Return the answers once their changes are on disk. If that fails, each write is answered with ``FULL``."""
         try:
             async with self._turn:
+                if len(questions) == 1 and isinstance(questions[0], Append):
+                    await self._wait_for_earlier_parts(questions[0])
                 self._bytes_left = PAGE_BYTES_MAX
                 answers = [await self._answer(question, asker) for question in questions]
             await self._store.buffer.written()
@@ -146,12 +149,21 @@ class Keeper:
             self._store.report_damage(id)
         return Answer(MISSING, is_damaged=id in self._store.damaged)
 
+    async def _wait_for_earlier_parts(self, new: Append) -> None:
+        """Each part is a request of its own, and handlers need not begin in the order of their requests."""
+        deadline = asyncio.get_running_loop().time() + REORDER_S
+        with suppress(TimeoutError, StorageFault):  # the answer reports either
+            while (header := await self._store.header(new.id)) is not None and _is_early(new, header):
+                async with asyncio.timeout_at(deadline):
+                    await self._turn.wait()
+
     async def _receive(self, header: Header, new: Append, asker: NodeId) -> Answer:
         """Take the next parts of an upload."""
         if is_complete(header):
             return await self._append_again(header, new)
         answer = await self._append(header, replace(new, head=with_delete(new.head, new, header)))
         if answer.code == DONE:
+            self._turn.notify_all()
             self._use(new.id)
             if new.closed_ms:
                 self._incoming.end(new.id)
@@ -411,3 +423,9 @@ class Keeper:
                 self._store.damaged.discard(id)
             elif not is_complete(header):
                 await self._store.purge(id)
+
+
+def _is_early(new: Append, header: Header) -> bool:
+    """Whether parts of the same upload are missing before ``new``."""
+    stored = header.seq if header.last == new.epoch else 1  # those of another upload are replaced
+    return new.after > stored and new.epoch >= header.epoch and not is_complete(header)

@@ -18,6 +18,7 @@ from mesh.extensions.blobs.questions import QuestionBatcher
 from mesh.extensions.blobs.record_store import RecordStore
 from mesh.extensions.blobs.repair import Repair
 from mesh.extensions.blobs.rights import WRITE_BLOBS
+from mesh.extensions.blobs.window import READING, SENDING, Windows
 from mesh.extensions.blobs.wire import Answer, Header, Question, Read, decode_questions
 from mesh.extensions.storage.batcher import encode_reply
 from mesh.extensions.storage.clock_steps import KeeperClock
@@ -53,6 +54,8 @@ class Shard:
             on_tombstone=self._on_tombstone,
         )
         self.questions = QuestionBatcher(context, ASK, self._ask)
+        self.sending = Windows(self.questions.ask_unqueued, SENDING)
+        self.reading = Windows(self.questions.ask_unqueued, READING)
         self.keeper = Keeper(self.store, self._clock.now_ms)
         self.repair = Repair(context, self.store, self.keeper, self.questions, self.placement, before_move)
         context.serve(LIST, self._on_list)

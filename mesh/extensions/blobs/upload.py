@@ -3,24 +3,51 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
+from dataclasses import dataclass
 from functools import partial
 
-from mesh.extensions.blobs.chunks import Fingerprint, pack
-from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, with_delete
+from mesh.extensions.blobs.chunks import SMALL_BYTES, Fingerprint, pack
+from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, chained, is_complete, is_tombstone, with_delete
 from mesh.extensions.blobs.lookup import PAUSES_S, Lookup
+from mesh.extensions.blobs.questions import Outcome
 from mesh.extensions.blobs.repair import renewal
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.sources import Source
-from mesh.extensions.blobs.wire import COPIES, DONE, FENCED, FULL, UNOWNED, Answer, Append, Create, Extend, Header
+from mesh.extensions.blobs.window import SENDING
+from mesh.extensions.blobs.wire import (
+    BEHIND,
+    COPIES,
+    DONE,
+    FENCED,
+    FULL,
+    UNOWNED,
+    Answer,
+    Append,
+    Create,
+    Extend,
+    Header,
+)
 from mesh.extensions.storage.errors import BlobsFull, KeepersUnreachable
 from mesh.transport.identity import NodeId
 
-SMALL_BYTES = 16 << 10  # parts up to this size are compressed on the loop, larger ones in a thread
 SHORT_TRIES = 3  # attempts after which fewer copies will do; repair makes the others
 POLL_S = 0.5  # another node is sending the same data: poll at this interval …
 QUIET_POLLS = 4  # … and take over after this many polls without progress
+
+
+@dataclass(frozen=True, slots=True)
+class _Part:
+    """A part in flight, and the outcome at each member that it was sent to."""
+
+    question: Append
+    outcomes: dict[NodeId, asyncio.Future[Outcome]]
+
+    def withdraw(self) -> None:
+        for outcome in self.outcomes.values():
+            outcome.cancel()
 
 
 class Upload:
@@ -161,26 +188,54 @@ class Upload:
         """Send all parts, after the empty entry that begins the record. A target that misses one is dropped."""
         chain = FIRST.chain
         seq = 0
-        async with aclosing(self._bodies()) as bodies:
-            async for body in bodies:
-                seq += 1
-                times = self._times() if seq == self._name.parts else (0, 0)
-                answers = await self._append(
-                    targets, Append(self._id, self._epoch, seq, chain, [body], self._head, *times)
-                )
-                codes = {member: each.code for member, each in answers.items()}
-                self._failed += [each for each in targets if codes.get(each) != DONE]
-                self._full += [each for each in targets if codes.get(each) == FULL]
-                self._is_fenced |= FENCED in codes.values()
-                targets = [each for each in targets if codes.get(each) == DONE]
-                if not targets:
-                    return
-                chain = answers[targets[0]].chain
-        self._stored.update(targets)
+        in_flight: deque[_Part] = deque()
+        try:
+            async with aclosing(self._bodies()) as bodies:
+                async for body in bodies:
+                    seq += 1
+                    is_last = seq == self._name.parts
+                    # The last part marks a damaged copy as repaired, so all others must have arrived before it.
+                    targets = await self._confirm(targets, in_flight, 0 if is_last else SENDING.parts_max - 1)
+                    if not targets:
+                        return
+                    times = self._times() if is_last else (0, 0)
+                    question = Append(self._id, self._epoch, seq, chain, [body], self._head, *times)
+                    in_flight.append(self._begin(targets, question))
+                    chain = chained(chain, self._epoch, [body])[0].chain
+            self._stored.update(await self._confirm(targets, in_flight, 0))
+        finally:
+            for part in in_flight:
+                part.withdraw()
 
-    async def _append(self, targets: list[NodeId], question: Append) -> dict[NodeId, Answer]:
+    def _begin(self, targets: list[NodeId], question: Append) -> _Part:
+        # Small blobs are cheaper in batches, with many in one request.
+        sender = self._shard.questions if self._name.size <= SMALL_BYTES else self._shard.sending
+        return _Part(question, {member: sender.ask(member, question) for member in targets})
+
+    async def _confirm(self, targets: list[NodeId], in_flight: deque[_Part], parts_max: int) -> list[NodeId]:
+        """Wait until at most ``parts_max`` parts are in flight. Returns the targets that have stored the others."""
+        while targets and len(in_flight) > parts_max:
+            part = in_flight[0]
+            answers: dict[NodeId, Answer] = {}
+            for member in targets:
+                outcome = await part.outcomes[member]
+                if isinstance(outcome, Answer) and outcome.code != BEHIND:
+                    answers[member] = outcome
+            if missed := [member for member in targets if member not in answers]:
+                # A keeper refuses all parts after one that was lost or overtaken, so send no new ones for now.
+                parts_max = 0
+                answers |= await self._append_again(missed, part.question)
+            in_flight.popleft().withdraw()
+            codes = {member: answer.code for member, answer in answers.items()}
+            self._failed += [member for member in targets if codes.get(member) != DONE]
+            self._full += [member for member in targets if codes.get(member) == FULL]
+            self._is_fenced |= FENCED in codes.values()
+            targets = [member for member in targets if codes.get(member) == DONE]
+        return targets
+
+    async def _append_again(self, targets: list[NodeId], question: Append) -> dict[NodeId, Answer]:
         """A slow target is asked again while it is a member, which costs less than to send it all again."""
-        answers = await self._shard.questions.ask_all(targets, question)
+        answers: dict[NodeId, Answer] = {}
         for pause in (0.0, *PAUSES_S):
             if not (silent := [each for each in targets if each not in answers and self._placement.accepts(each)]):
                 break

@@ -155,7 +155,7 @@ class Batcher(Generic[Q, A]):
             del self._round_trips_s[next(iter(self._round_trips_s))]
 
     async def ask_unqueued(self, member: NodeId, question: Q) -> A | MeshError:
-        """Like ``ask``, but bypass the queue. Use it only for a question that changes nothing."""
+        """Like ``ask``, but bypass the queue. Use it only for a question that may arrive out of order."""
         outcomes = await self._outcomes(member, [question], [_encode(question)])
         return outcomes[0]
 

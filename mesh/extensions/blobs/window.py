@@ -1,0 +1,101 @@
+"""Flow control for the parts of blobs: how many are in flight between this node and one keeper.
+
+A long link needs many parts in flight to stay busy. On a slow link, the same number would wait behind each other until
+their requests time out. So the window follows the time that answers take, and all transfers share it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+from mesh.base.errors import MeshError
+from mesh.extensions.blobs.questions import PATIENCE_S, Outcome
+from mesh.extensions.blobs.wire import Question
+from mesh.extensions.storage.batcher import ANSWERED_S
+from mesh.transport.identity import NodeId
+from mesh.transport.tasks import start_later
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WindowLimits:
+    """A window begins with ``parts_first``, and grows to ``parts_max`` while answers take less than ``delay_s``."""
+
+    parts_first: int
+    parts_max: int
+    delay_s: float
+
+
+# Other questions wait behind the parts that are sent, and must not take the keeper for a slow one.
+SENDING = WindowLimits(parts_first=1, parts_max=16, delay_s=0.4 * PATIENCE_S)
+READING = WindowLimits(parts_first=8, parts_max=64, delay_s=ANSWERED_S / 4)
+
+
+@dataclass(slots=True)
+class _Window:
+    """The parts for one keeper. Each transfer limits how many of its own are ``waiting``."""
+
+    size: float
+    in_flight: int = 0
+    waiting: deque[tuple[Question, asyncio.Future[Outcome]]] = field(default_factory=deque)
+
+
+class Windows:
+    """One window for each keeper with parts in flight. An idle one is dropped, since its link may change."""
+
+    def __init__(self, ask: Callable[[NodeId, Question], Awaitable[Outcome]], limits: WindowLimits) -> None:
+        self._ask = ask
+        self._limits = limits
+        self._windows: dict[NodeId, _Window] = {}
+
+    def ask(self, member: NodeId, question: Question) -> asyncio.Future[Outcome]:
+        """Send ``question`` after the earlier ones, once the window allows it. Cancel the result to withdraw it."""
+        outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        window = self._windows.setdefault(member, _Window(self._limits.parts_first))
+        window.waiting.append((question, outcome))
+        self._fill(member, window)
+        return outcome
+
+    def _fill(self, member: NodeId, window: _Window) -> None:
+        while window.waiting and window.in_flight < window.size:
+            question, outcome = window.waiting.popleft()
+            if not outcome.done():
+                window.in_flight += 1
+                request = start_later(self._request(member, window, question, window.in_flight), "part of a blob")
+                request.add_done_callback(partial(self._on_done, member, window, outcome))
+        if not window.in_flight:
+            del self._windows[member]
+
+    async def _request(self, member: NodeId, window: _Window, question: Question, position: int) -> Outcome:
+        """``position`` counts the parts in flight, including this one."""
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        answer = await self._ask(member, question)
+        took_s = max(loop.time() - began, 1e-6)
+        fitting = position * self._limits.delay_s / took_s  # the parts that this rate delivers in time
+        if isinstance(answer, MeshError):
+            window.size = 1
+            # Otherwise each of them would wait for a timeout of its own, one after the other.
+            for _, outcome in window.waiting:
+                if not outcome.done():
+                    outcome.set_result(answer)
+        elif took_s > self._limits.delay_s:
+            window.size = max(1, min(window.size, fitting))
+        elif fitting > window.size:
+            window.size = min(window.size + 1, fitting, self._limits.parts_max)
+        return answer
+
+    def _on_done(
+        self, member: NodeId, window: _Window, outcome: asyncio.Future[Outcome], request: asyncio.Task[Outcome]
+    ) -> None:
+        window.in_flight -= 1
+        if request.cancelled() or outcome.done():
+            outcome.cancel()
+        elif (error := request.exception()) is not None:
+            outcome.set_exception(error)
+        else:
+            outcome.set_result(request.result())
+        self._fill(member, window)
