@@ -18,10 +18,12 @@ from sim.machine.machine import Machine, Process
 from sim.machine.storage import Fate
 from sim.node import Disks, SimNode, WorldServices
 from sim.process.entry_point import EntryPoint, Main, entry_point
-from sim.process.modules import Globals, close_log_handlers
+from sim.process.loggers import begin_logging
+from sim.process.modules import Globals, advice_on, close_log_handlers
 from sim.process.open_files import OpenFiles
+from sim.process.pids import assign_pid
 from sim.process.scheduler import MainThread
-from sim.process.signals import SIGKILL, Signals, name_of
+from sim.process.signals import SIGKILL, Signals, name_of, run_finalizers
 from sim.process.supervisor import FAILURES_MAX, Supervisor, is_verdict
 from sim.process.threads import join_all
 from sim.running import NotReached
@@ -45,7 +47,7 @@ class Host(SimNode["Node"]):
 
     ``exit_code`` is ``None`` while the program runs, and after a crash or kill. It is ``-N`` if signal N has ended it.
 
-    Internal: ``programs``, ``is_down``, ``terminate``.
+    Internal: ``programs``, ``is_down``, ``shared_packages``, ``terminate``.
     """
 
     def __init__(
@@ -76,6 +78,11 @@ class Host(SimNode["Node"]):
     @property
     def programs(self) -> Sequence[Host]:
         return self._programs
+
+    @property
+    def shared_packages(self) -> Collection[str]:
+        """The installed packages that the app has imported, and that are not loaded anew."""
+        return () if self._entry.app is None else self._entry.app.shared_packages
 
     @property
     def is_down(self) -> bool:
@@ -143,7 +150,7 @@ class Host(SimNode["Node"]):
         ``signal`` and ``stop`` affect only the program on whose handle they are called. A ``crash`` ends all, and the
         next ``restart`` starts all that were running.
         """
-        entry = entry_point(main, args, reload, share)
+        entry = entry_point(main, args, reload, share, is_isolated=self._world.scheduler.is_isolated)
         if not self.machine.powered:
             raise ValueError(f"{self.name} has crashed: restart it before you spawn a program")
         first = self._programs[0]
@@ -191,7 +198,11 @@ class Host(SimNode["Node"]):
         process = self._new_process(is_additional=self is not self._programs[0])
         process.booted = machine.booted
         argv = [self._entry.name, *map(str, self._options["args"])]
-        process.globals = Globals(self._entry.app, argv, self._options["environ"])
+        is_isolated = world.scheduler.is_isolated
+        own = process.globals = Globals(self._entry.app, argv, self._options["environ"], is_isolated=is_isolated)
+        if is_isolated:
+            assign_pid(process)
+            process.on_end[lambda _: own.disarm_finalizers()] = None
         main = MainThread(world.scheduler, process, partial(self._run, process))
         self._signals = process.locals[Signals] = Signals(main, partial(self._exit, process))
         self._node = None
@@ -237,14 +248,19 @@ class Host(SimNode["Node"]):
         """The main thread, from the first line of the program to the end of its process."""
         scheduler = self._world.scheduler
         signals = self._signals
+        if scheduler.is_isolated:
+            begin_logging()
         try:
             status = self._run_program(process)
             if not process.alive:
                 return
+            while signals.before_joining:
+                signals.before_joining.pop()()
             if status == 0:
                 join_all(scheduler)
             while signals.at_exit:
                 signals.at_exit.pop()()
+            run_finalizers(process)
             close_log_handlers()
             OpenFiles.of(process).flush()
         except KeyboardInterrupt:
@@ -255,8 +271,8 @@ class Host(SimNode["Node"]):
             if not process.alive:
                 return
             has_worked = self._entry.name in _HAVE_STARTED and not self._has_lost_data
-            if not self.started and has_worked and self._entry.app is not None:
-                error.add_note(self._entry.app.advice(error))
+            if not self.started and has_worked and self.shared_packages and not scheduler.is_isolated:
+                error.add_note(f"It has started before, and {advice_on(self.shared_packages)}")
             self._world.loop.failures.append((process, f"in {self._entry.name}", from_the_app(error)))
             status = _status_after(error)
         self._exit(process, status)

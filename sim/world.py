@@ -39,12 +39,13 @@ from sim.machine.folder import Folder
 from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
 from sim.node import DiskDamage, DiskFate, SimNode
-from sim.process import files, locks, sockets, sqlite  # noqa: F401 - they add their stand-ins
+from sim.process import files, locks, record_locks, sockets, sqlite  # noqa: F401 - they add their stand-ins
 from sim.process.entry_point import Main, entry_point
 from sim.process.event_loop import WorldLoop
+from sim.process.modules import advice_on
 from sim.process.prometheus import forget_hosted_metrics
 from sim.process.scheduler import Scheduler
-from sim.process.stand_ins import STAND_INS
+from sim.process.stand_ins import ISOLATED_STAND_INS, STAND_INS
 from sim.program import Factory, P, Program, Q, detach_agents, keep_open
 from sim.remarks import RECENT, LostApps, logged_lines
 from sim.running import NodeFailed, NotReached, TimeControl
@@ -169,6 +170,8 @@ class World(TimeControl, Trouble, Generic[P]):
         self._gc_was_enabled = False  # before the ``with`` block
         forget_hosted_metrics()
         REPLACEMENTS.acquire(self._ambient, self.seed.value, STAND_INS, repeats_failure=self.plan.broke is not None)
+        if isolated:
+            REPLACEMENTS.isolate(ISOLATED_STAND_INS)
 
     @property
     def skip_idle(self) -> bool | None:
@@ -237,7 +240,7 @@ class World(TimeControl, Trouble, Generic[P]):
         With ``restart``, a supervisor starts the program again whenever it exits or is killed. An error that ends it is
         then reported beside the result, and fails the run only if it is a failed ``assert`` or ``NotSimulated``.
         """
-        entry = entry_point(main, args, reload, share)
+        entry = entry_point(main, args, reload, share, is_isolated=self.scheduler.is_isolated)
         self._ambient.generators.seed_all()
         machine = self._new_machine(name)
         if self._options.project is not None:
@@ -471,15 +474,22 @@ class World(TimeControl, Trouble, Generic[P]):
                     raise NodeFailed(text) from cause
                 self._ambient.warnings.update((line, line) for line in self._demand_fired())
         except SimError as failure:
-            failure.add_note(self._where())
+            self._annotate(failure)
             raise
         finally:
             if error is not None:
-                error.add_note(self._where())
+                self._annotate(error)
                 earlier = [text for text, cause in self._unhandled() if cause not in parts_of(error)]
                 if earlier:
                     error.add_note(f"before that, {earlier[0]}")
             self.close()
+
+    def _annotate(self, error: BaseException) -> None:
+        error.add_note(self._where())
+        programs = [program for node in self.nodes if isinstance(node, Host) for program in node.programs]
+        packages = {package for program in programs for package in program.shared_packages}
+        if packages and self.scheduler.is_isolated and not isinstance(error, NeverFired):
+            error.add_note(advice_on(packages))
 
     def _where(self) -> str:
         active = ", ".join(f"{fault.key} {fault.text}" for fault in self.faults if fault.active)

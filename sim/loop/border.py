@@ -47,10 +47,16 @@ for _method in dir(asyncio.AbstractEventLoop):
 
 
 _OUT_OF_IT = f"leads out of the world: {_INSTEAD}"
+NO_FORK = (
+    "fork is not simulated, since a subprocess leads out of the world. Run the program in one process, and add others "
+    "with host.spawn(…). For gunicorn, serve the app with waitress or uvicorn; for Celery, pass --pool=solo; for rq, "
+    "pass --worker-class=rq.SimpleWorker; for dramatiq, call dramatiq.Worker(broker).start() in a script"
+)
 
 # The owner, name and error message of each function that is refused while a world runs.
 REFUSED_CALLS: Final[tuple[tuple[Any, str, str], ...]] = (
     (subprocess.Popen, "__init__", f"a subprocess {_OUT_OF_IT}"),
     (os, "system", f"a subprocess {_OUT_OF_IT}"),
-    (os, "fork", f"a subprocess {_OUT_OF_IT}"),
+    *((os, name, NO_FORK) for name in ("fork", "forkpty")),
+    *((os, name, f"os.{name} would replace the test's process: {_INSTEAD}") for name in ("execv", "execve")),
 )

@@ -58,7 +58,7 @@ STOPWATCHES = (
     ("threading", "_time"),
 )
 # Libraries bind the built-in functions of these modules at their import, so the functions themselves are changed.
-REDIRECTED = frozenset({"time", "random", "os", "io", "select", "sqlite3"})
+REDIRECTED = frozenset({"time", "random", "os", "io", "select", "sqlite3", "atexit", "signal"})
 _REAL_NOW = vars(datetime)["now"]
 
 StandIn = tuple[Any, str, Callable[..., Any]]  # owner, attribute, and what makes the replacement from the original
@@ -212,6 +212,7 @@ class _Replacements:
         self._originals: list[tuple[Any, str, Any]] = []  # owner, name and value of each replaced attribute
         self._replacements: dict[int, Any] = {}  # by the id of the original
         self._dates: dict[str, Any] = {}  # the real methods of ``datetime``
+        self._is_isolating = False  # whether ``isolate`` has installed its replacements
         self._modules = 0  # the size of ``sys.modules`` at the last ``rebind``
         self._random_states: list[tuple[Callable[[Any], object], Any]] = []  # setter and state of global generators
         self._step_timeout = StepTimeout(lambda: self.running.steps if self.running and self.running.thread else None)
@@ -237,6 +238,13 @@ class _Replacements:
         if numpy := sys.modules.get("numpy"):
             numpy.random.seed(seed % (1 << 32))  # this generator is in C, so all nodes share it
 
+    def isolate(self, stand_ins: Iterable[StandIn]) -> None:
+        """Add the replacements that only isolated worlds need. They stay until the last world is closed."""
+        if not self._is_isolating:
+            self._is_isolating = True
+            for owner, name, make in stand_ins:
+                self._replace(owner, name, make)
+
     def release(self, world: Ambient) -> None:
         """Close a world. The last one restores the originals."""
         self._open.remove(world)
@@ -247,6 +255,7 @@ class _Replacements:
             for module, name, original in reversed(self._originals):
                 assign(module, name, original)
             self._originals.clear()
+            self._is_isolating = False
             for name, original in self._dates.items():
                 put(datetime, name, original)
             for restore, state in self._random_states:

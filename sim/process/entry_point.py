@@ -29,7 +29,9 @@ class EntryPoint(NamedTuple):
     app: AppModules | None
 
 
-def entry_point(main: Main, args: Collection[str], reloaded: Collection[str], shared: Collection[str]) -> EntryPoint:
+def entry_point(
+    main: Main, args: Collection[str], reloaded: Collection[str], shared: Collection[str], *, is_isolated: bool
+) -> EntryPoint:
     """Find the program without running any of it. Raises ``TypeError`` and ``ValueError``."""
     if any(isinstance(names, str) for names in (args, reloaded, shared)):
         raise TypeError("args, reload and share are lists of strings")
@@ -45,7 +47,8 @@ def entry_point(main: Main, args: Collection[str], reloaded: Collection[str], sh
         script = Path(name).resolve()
         if not script.is_file():
             raise ValueError(f"there is no script {name} (looked for {script})")
-        return EntryPoint(name, partial(_run_script, script), AppModules(script.parent, reloaded, shared))
+        app = AppModules(script.parent, reloaded, shared, is_isolated=is_isolated)
+        return EntryPoint(name, partial(_run_script, script), app)
     module, _, function = name.partition(":")
     if module.endswith(".py") or not all(part.isidentifier() for part in module.split(".")):
         raise ValueError(f'{name!r} names no program: write "app.py", "package.module" or "module:function"')
@@ -53,7 +56,7 @@ def entry_point(main: Main, args: Collection[str], reloaded: Collection[str], sh
     folder = _folder_of(package)
     if is_of_library(str(folder)):  # a server such as uvicorn, which loads the app from the working directory
         folder = Path.cwd()
-    app = AppModules(folder, [package, *reloaded], shared)
+    app = AppModules(folder, [package, *reloaded], shared, is_isolated=is_isolated)
     if function:
         return EntryPoint(module, lambda: _call(pkgutil.resolve_name(name)), app)
     return EntryPoint(module, partial(runpy.run_module, module, run_name="__main__", alter_sys=True), app)

@@ -77,6 +77,8 @@ def _open_descriptor(
     with changing(scheduler, call, target) if flags & _WRITES else nullcontext():
         with in_real_world(scheduler, target):
             descriptor, is_changed = _open_target(original, target, flags, mode)
+        for neighbour in {process, *process.machine.processes}:
+            OpenFiles.of(neighbour).forget(descriptor)
         _add_descriptor(OpenFiles.of(process), descriptor, target, flags)
         if process.machine.files is None and target.is_data and REPLACEMENTS.running is not None:
             REPLACEMENTS.running.on_unsimulated(FILES, target.name)
@@ -105,10 +107,8 @@ def _open_target(original: Function, target: Target, flags: int, mode: int) -> t
 def _add_descriptor(files: OpenFiles, descriptor: int, target: Target, flags: int) -> None:
     status = os.fstat(descriptor)
     is_own = target.disk is not None
-    files.descriptors.pop(descriptor, None)
     if stat.S_ISDIR(status.st_mode) or (stat.S_ISREG(status.st_mode) and target.is_data):
         files.descriptors[descriptor] = Descriptor(target.path, target.name, flags, status, is_own)
-    files.bare.discard(descriptor)
     if is_own and not files.is_abandoned:
         files.bare.add(descriptor)
     if is_own and flags & os.O_RDWR:

@@ -9,6 +9,8 @@ import sys
 from functools import cache
 from typing import Any
 
+from sim.process.foreign_loops import refuse_foreign_loops
+from sim.process.pids import adapt_psutil
 from sim.process.prometheus import watch_metrics
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, dispatching, stand_in
@@ -21,6 +23,9 @@ def adapt_libraries() -> None:
     uvloop = sys.modules.get("uvloop")
     if hasattr(uvloop, "run"):
         _replace_loop(uvloop)
+    if psutil := getattr(sys.modules.get("psutil"), "_psplatform", None):
+        adapt_psutil(psutil)
+    refuse_foreign_loops()
 
 
 def adapt_reloaded(module: Any, of_test: Any) -> None:

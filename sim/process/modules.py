@@ -5,19 +5,24 @@ All hosts run in one interpreter. Without this they would share their globals, a
 
 from __future__ import annotations
 
+import builtins
 import importlib
 import logging
 import os
 import sys
+import threading
 import time
-import traceback
+import warnings
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 from sim.base.place import is_of_library
 from sim.machine.ambient import REPLACEMENTS
+from sim.process.attributes import OwnAttributes
 from sim.process.libraries import adapt_libraries, adapt_reloaded
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
@@ -29,20 +34,39 @@ _REGISTRIES = (
     *("django", "rest_framework", "channels.", "ninja."),
     *("prometheus_", "starlette_exporter.", "sqlmodel.", "filelock."),
 )
+# Isolated worlds also reload these. Reloading every package would break correct programs, since shared code would keep
+# the classes of another copy, and would make each start many times slower.
+_ISOLATED_REGISTRIES = ("tortoise.", "dbos.", "schedule.", "loguru.", "celery", "kombu.", "dramatiq", "moto.")
 _NOT_TO_RELOAD = {*_ALWAYS_SHARED, "sim", "mesh", "crdt", *sys.stdlib_module_names}
 _LOGGING: Any = logging
+# What an isolated process assigns to these reaches neither the test nor other processes.
+_HOOKS = (
+    *((sys, name) for name in ("stdin", "stdout", "stderr", "excepthook", "unraisablehook")),
+    *((warnings, name) for name in ("filters", "showwarning")),
+    *((logging, name) for name in ("_loggerClass", "_logRecordFactory", "_warnings_showwarning")),
+    (logging.Logger.manager, "_disable"),
+    (threading, "excepthook"),
+)
+
+
+def advice_on(packages: Collection[str]) -> str:
+    """Return the hint for a failed run whose app imports these shared packages."""
+    return f"if a shared package keeps state in its globals, name it on its host, from reload={sorted(packages)}"
 
 
 class AppModules:
     """The names of the app's modules: those below ``folder`` or in ``reloaded``, but not in ``shared``."""
 
-    def __init__(self, folder: Path, reloaded: Collection[str], shared: Collection[str]) -> None:
+    def __init__(self, folder: Path, reloaded: Collection[str], shared: Collection[str], *, is_isolated: bool) -> None:
         self._folder = folder.resolve()
         self._named = tuple(f"{name}." for name in reloaded)
         self._reloaded = self._named + _REGISTRIES
+        if is_isolated:
+            self._reloaded += tuple(name for name in _ISOLATED_REGISTRIES if name.rstrip(".") not in shared)
         self._shared = tuple(f"{name}." for name in (*shared, *_ALWAYS_SHARED))
         self._seen: set[str] = set()  # all modules that have been classified
         self.names: set[str] = set()
+        self.shared_packages: set[str] = set()  # those that the app imports, except what the test shares on purpose
 
     def refresh(self) -> None:
         """Classify the modules that were imported since the last call."""
@@ -59,13 +83,13 @@ class AppModules:
         """Whether each process loads the module anew, even if it is installed."""
         return f"{name}.".startswith(self._reloaded)
 
-    def advice(self, error: BaseException) -> str:
-        """Return a hint for a program that has started before, and now fails to start with ``error``."""
-        modules = (str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(error.__traceback__))
-        self.refresh()
-        packages = {name.partition(".")[0] for name in modules if name not in self.names} - _NOT_TO_RELOAD
-        names = ", ".join(map(repr, sorted(packages))) or "…"
-        return f"It has started before. If a library remembers that in its globals, add reload=[{names}] to the host"
+    def on_import(self, package: str) -> bool:
+        """Record that the app has imported a package. Returns whether all processes share it."""
+        if self._is_of_app(package):
+            return False
+        if package not in _NOT_TO_RELOAD and not f"{package}.".startswith(self._shared):
+            self.shared_packages.add(package)
+        return True
 
     def _is_of_app(self, name: str) -> bool:
         if f"{name}.".startswith(self._shared):
@@ -87,30 +111,78 @@ class Globals:
     Entering and leaving do the same swap. So during a turn, the attributes of this object hold the test's values.
     """
 
-    def __init__(self, app: AppModules | None, argv: Sequence[str], variables: Mapping[str, str]) -> None:
+    def __init__(
+        self, app: AppModules | None, argv: Sequence[str], variables: Mapping[str, str], *, is_isolated: bool
+    ) -> None:
         self.app = app
+        self.attributes = OwnAttributes(_HOOKS if is_isolated else ())
+        self.imported: dict[str, bool] = {}  # the packages that the app has imported, with whether each is shared
+        self.logger_class = logging.getLoggerClass()  # the test's
+        self._is_entered = False
+        self._importer: Any = partial(self._import, builtins.__import__)
         self._modules: dict[str, ModuleType] = {}
         self._size = -1  # of ``sys.modules`` after the last swap
-        self._main = sys.modules["__main__"]
+        self._main = self._main_of_test = sys.modules["__main__"]
         self._argv = [*argv]
         self._path = [*sys.path]
         environ: Any = os.environ
         given = {environ.encodekey(name): environ.encodevalue(value) for name, value in variables.items()}
         self._variables = {**environ._data, **given}
-        self._log_handlers: dict[logging.Logger, list[logging.Handler]] = {logging.root: [*logging.root.handlers]}
+        if not is_isolated:
+            self.attributes.preset(logging.root, "handlers", [*logging.root.handlers])
         self._open_handlers: list[object] = []  # those that ``logging.shutdown`` closes
 
     def separate(self, logger: logging.Logger) -> None:
         """Give the process its own list of the handlers of ``logger``, before it changes them."""
-        if logger not in self._log_handlers:
-            self._log_handlers[logger] = logger.handlers
+        if self.attributes.claim(logger, "handlers"):
             logger.handlers = [*logger.handlers]
 
     def module_of_test(self, name: str) -> ModuleType | None:
         """During a turn: the test's copy of a module that the process loads anew, if it has one."""
         return self._modules.get(name)
 
-    def _swap(self, *_: object) -> None:
+    def disarm_finalizers(self) -> None:
+        """Remove ``__del__`` from the classes of an ended process. It could run later, on the real network."""
+        if self.app is None:
+            return
+        if self._is_entered:
+            self.app.refresh()
+            modules = {name: sys.modules.get(name) for name in (*self.app.names, "__main__")}
+        else:
+            modules = {**self._modules, "__main__": self._main}
+        if modules["__main__"] is self._main_of_test:
+            del modules["__main__"]
+        for name, module in modules.items():
+            for value in [*getattr(module, "__dict__", {}).values()]:
+                # ``isinstance`` would wake lazy objects and proxies.
+                if issubclass(type(value), type) and "__del__" in vars(value) and value.__module__ == name:
+                    with suppress(TypeError):  # a class in C
+                        type.__delattr__(value, "__del__")
+
+    def _import(
+        self, original: Function, name: str, globals: Any = None, locals: Any = None, fromlist: Any = (), level: int = 0
+    ) -> Any:
+        """``__import__``, which also records what the app's own files import."""
+        __tracebackhide__ = True
+        module = original(name, globals, locals, fromlist, level)
+        package = name.partition(".")[0]
+        if self.app is not None and not level and package not in self.imported:
+            file = globals.get("__file__") if isinstance(globals, dict) else None
+            if isinstance(file, str) and not is_of_library(file):
+                self.imported[package] = self.app.on_import(package)
+        return module
+
+    def __enter__(self) -> None:
+        self._swap()
+        self.attributes.enter()
+        self._is_entered = True
+
+    def __exit__(self, *_: object) -> None:
+        self._is_entered = False
+        self.attributes.leave()
+        self._swap()
+
+    def _swap(self) -> None:
         modules = sys.modules
         environ: Any = os.environ
         sys.argv, self._argv = self._argv, sys.argv
@@ -118,20 +190,17 @@ class Globals:
         environ._data, self._variables = self._variables, environ._data
         modules["__main__"], self._main = self._main, modules["__main__"]
         _LOGGING._handlerList, self._open_handlers = self._open_handlers, _LOGGING._handlerList
-        for logger, handlers in self._log_handlers.items():
-            logger.handlers, self._log_handlers[logger] = handlers, logger.handlers
         if hasattr(time, "tzset") and environ._data.get(b"TZ") != self._variables.get(b"TZ"):
             _set_time_zone()
         if self.app is None:
             return
+        builtins.__import__, self._importer = self._importer, builtins.__import__
         if len(modules) != self._size:
             self.app.refresh()
         others = {name: modules.pop(name) for name in self.app.names if name in modules}
         modules.update(self._modules)
         self._modules = others
         self._size = len(modules)
-
-    __enter__ = __exit__ = _swap
 
 
 def _set_time_zone() -> None:
@@ -147,7 +216,7 @@ def close_log_handlers() -> None:
     logging.shutdown(_LOGGING._handlerList)
 
 
-def _own(scheduler: Scheduler) -> Globals | None:
+def own_globals(scheduler: Scheduler) -> Globals | None:
     """The globals of the calling thread, if it is a host's."""
     own = None if scheduler.current is None or scheduler.process is None else scheduler.process.globals
     return own if isinstance(own, Globals) else None
@@ -155,7 +224,7 @@ def _own(scheduler: Scheduler) -> Globals | None:
 
 @stand_in(logging.Logger, "addHandler", "removeHandler")
 def _change_handlers(scheduler: Scheduler, original: Function, logger: logging.Logger, hdlr: logging.Handler) -> None:
-    if (own := _own(scheduler)) is not None:
+    if (own := own_globals(scheduler)) is not None:
         own.separate(logger)
     original(logger, hdlr)
 
@@ -163,14 +232,14 @@ def _change_handlers(scheduler: Scheduler, original: Function, logger: logging.L
 @stand_in(os, "putenv", "unsetenv")
 def _change_variable(scheduler: Scheduler, original: Function, name: str | bytes, *value: object) -> None:
     """Keep a host's variables out of the real environment, which later tests inherit. Only ``tzset`` needs one."""
-    if _own(scheduler) is None or os.fsdecode(name) == "TZ":
+    if own_globals(scheduler) is None or os.fsdecode(name) == "TZ":
         original(name, *value)
 
 
 @stand_in(vars(importlib)["_bootstrap"], "_load_unlocked")
 def _import(scheduler: Scheduler, original: Function, spec: Any) -> Any:
     """Import libraries outside of the simulation. That happens only once, so it would make the first run differ."""
-    own = _own(scheduler)
+    own = own_globals(scheduler)
     is_reloaded = own is not None and own.app is not None and own.app.is_reloaded(spec.name)
     if is_reloaded or not is_of_library(spec.origin or ""):
         module = original(spec)

@@ -26,6 +26,16 @@ class Descriptor(NamedTuple):
     is_own: bool  # it is on the host's disk
 
 
+class RecordLock(NamedTuple):
+    """A range of bytes that ``lockf`` has locked."""
+
+    descriptor: int
+    status: os.stat_result
+    start: float
+    end: float
+    is_exclusive: bool
+
+
 class OpenFiles:
     """The files of one process."""
 
@@ -37,6 +47,7 @@ class OpenFiles:
         self.bare: set[int] = set()  # descriptors on the host's disk from ``os.open``, which no file object closes
         self.mappable: dict[int, None] = {}  # inode numbers of the files that it has opened to read and write
         self.locked: dict[int, tuple[os.stat_result, Callable[[], object]]] = {}  # by descriptor, with its release
+        self.records: list[RecordLock] = []
         self.is_abandoned = False  # whether the process has ended
         process.on_end[self._abandon] = None
 
@@ -52,6 +63,16 @@ class OpenFiles:
         entry = self.descriptors.get(descriptor)
         # Python closes descriptors in C, so the entry may belong to an earlier file with the same number.
         return entry if entry is not None and _is_open(descriptor, entry.status) else None
+
+    def held_records(self) -> list[RecordLock]:
+        return [lock for lock in self.records if _is_open(lock.descriptor, lock.status)]
+
+    def forget(self, descriptor: int) -> None:
+        """Drop what is known of a closed descriptor, whose number now belongs to another opening of a file."""
+        self.descriptors.pop(descriptor, None)
+        self.bare.discard(descriptor)
+        self.locked.pop(descriptor, None)
+        self.records = [lock for lock in self.records if lock.descriptor != descriptor]
 
     def flush(self) -> None:
         """Flush all open files, as Python does when a program exits."""

@@ -20,11 +20,13 @@ from functools import partial
 from types import BuiltinFunctionType
 from typing import Any, NamedTuple, Self, cast
 
+from sim.base.place import is_of_library
 from sim.machine.ambient import REPLACEMENTS
 from sim.machine.file_system import FileSystem
 from sim.machine.machine import Process
 from sim.machine.unsimulated import is_data
 from sim.process.open_files import OpenFiles
+from sim.process.pids import real_proc_path
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
 
@@ -69,7 +71,7 @@ def locate(scheduler: Scheduler, path: Any, dir_fd: int | None = None, *, follow
         if (folder := files.find(dir_fd)) is None:
             return Target(given, given, dir_fd)
         start = folder.path
-    absolute = os.path.join(start, os.fsdecode(given))
+    absolute = real_proc_path(scheduler, os.path.join(start, os.fsdecode(given)))
     with in_real_world(scheduler, Target(given, given)):
         real = files.disk.folder.locate(absolute, follow=follow)
     if not files.disk.folder.owns(real):
@@ -373,9 +375,13 @@ stand_in(dbm, "open")(_with_real_paths("file"))
 @stand_in(vars(importlib)["_bootstrap"], "_find_spec")
 @stand_in(importlib.machinery.SourceFileLoader, "get_code")
 def _load_code(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
-    """Load modules from the real project. A host with a disk writes no bytecode, so that the project is unchanged."""
+    """Load modules from the real project. A host with a disk writes no bytecode there, so that it is unchanged.
+
+    Installed packages get theirs, or each start would compile the reloaded ones again.
+    """
+    is_installed = is_of_library(str(getattr(args[0], "path", "")))
     writes_none = sys.dont_write_bytecode
-    sys.dont_write_bytecode = writes_none or files_with_disk(scheduler) is not None
+    sys.dont_write_bytecode = writes_none or (files_with_disk(scheduler) is not None and not is_installed)
     try:
         with scheduler.loop.outside():
             return original(*args, **options)

@@ -1,19 +1,30 @@
-"""The signals of a simulated process, and its ways to exit."""
+"""The signals and signal timers of a simulated process, and its ways to exit."""
 
 from __future__ import annotations
 
 import atexit
+import errno
+import math
 import os
 import signal
 import sys
+import threading
+import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from multiprocessing.process import BaseProcess
 from typing import Any
 
 from sim.base.errors import NotSimulated
+from sim.base.occurrence import Occurrence
 from sim.base.place import is_of_library
+from sim.loop.border import NO_FORK
+from sim.machine.machine import Process
+from sim.process.pids import INIT, find_process
 from sim.process.scheduler import Scheduler, SimThread
-from sim.process.stand_ins import Function, stand_in
+from sim.process.stand_ins import Function, is_isolated, isolated_stand_in, stand_in
+from sim.sockets.kernel import FIRST_DESCRIPTOR
 
 SIGKILL = 9  # Windows has no name for it
 _IGNORED = {"SIGCHLD", "SIGCONT", "SIGPIPE", "SIGURG", "SIGWINCH"}  # by default; any other ends the process
@@ -27,7 +38,7 @@ def name_of(number: int) -> str:
 class Signals:
     """The handlers of one process. They run in its ``main`` thread, and ``exit`` ends it with a status.
 
-    A process that ``spawn`` has started has neither: it may set handlers, and receives no signal.
+    A process that ``World.spawn`` has started has neither: it may set handlers, and receives no signal.
     """
 
     def __init__(self, main: SimThread | None = None, exit: Callable[[int], None] | None = None) -> None:
@@ -35,13 +46,16 @@ class Signals:
         self._exit = exit
         self.handlers: dict[int, Any] = {signal.SIGINT: signal.default_int_handler}
         self.received: set[int] = set()
+        self.wakeup_descriptor = -1  # of ``signal.set_wakeup_fd``
+        self.before_joining: list[partial[object]] = []  # libraries stop their threads with these
         self.at_exit: list[partial[object]] = []
 
     def send(self, number: int) -> None:
         """Deliver a signal."""
         self.received.add(number)
-        handler = self.handlers.get(number, signal.SIG_DFL)
+        handler = signal.SIG_DFL if number == SIGKILL else self.handlers.get(number, signal.SIG_DFL)
         if callable(handler) and self._main is not None:
+            self._write_wakeup(self._main.scheduler, number)
             if self._main.scheduler.current is self._main:
                 handler(number, None)
             else:
@@ -49,6 +63,13 @@ class Signals:
                 self._main.wake(0)
         elif handler != signal.SIG_IGN and name_of(number) not in _IGNORED:
             self.exit(-number)
+
+    def _write_wakeup(self, scheduler: Scheduler, number: int) -> None:
+        with suppress(OSError):  # as in Python, a full buffer loses the byte
+            if (sock := scheduler.loop.kernels.sockets.get(self.wakeup_descriptor)) is not None:
+                sock.send(bytes([number]))
+            elif 0 <= self.wakeup_descriptor < FIRST_DESCRIPTOR:
+                os.write(self.wakeup_descriptor, bytes([number]))
 
     def exit(self, status: int) -> None:
         """End the process at once. If it calls this itself, the call does not return."""
@@ -87,19 +108,115 @@ def _pause(scheduler: Scheduler, _: Function) -> None:
     scheduler.caller().block()
 
 
-@stand_in(signal, "alarm", "sigwait")
+@stand_in(signal, "set_wakeup_fd")
+def _set_wakeup(scheduler: Scheduler, _: Function, descriptor: int, **options: object) -> int:
+    signals = _own(scheduler)
+    before = signals.wakeup_descriptor
+    signals.wakeup_descriptor = descriptor
+    return before
+
+
+@stand_in(signal, "sigwait")
 def _refuse(_: Scheduler, original: Function, *args: object) -> None:
     raise NotSimulated(f"signal.{original.__name__} is not simulated: use a timer or a signal handler")
 
 
 @stand_in(os, "kill")
 def _kill(scheduler: Scheduler, original: Function, process: int, number: int) -> None:
-    if not number:
+    if is_isolated(scheduler):
+        _signal_process(scheduler, original, process, number)
+    elif not number:
         original(process, number)  # only asks whether it exists
     elif process == os.getpid():
         _own(scheduler).send(number)
     else:
         raise NotSimulated("os.kill would signal a real process: let the test call host.signal(…)")
+
+
+@isolated_stand_in(os, "killpg")
+def _signal_process(scheduler: Scheduler, _: Function, pid: int, number: int) -> None:
+    if number:
+        find_process(scheduler, abs(pid)).locals[Signals].send(number)
+    elif pid != INIT:
+        find_process(scheduler, abs(pid))
+
+
+@isolated_stand_in(signal, "pthread_kill")
+def _signal_thread(scheduler: Scheduler, original: Function, thread: int, number: int) -> None:
+    _signal_process(scheduler, original, 0, number)
+
+
+@isolated_stand_in(BaseProcess, "start")
+@isolated_stand_in(os, "posix_spawn", "posix_spawnp")
+def _refuse_child(*_: object, **__: object) -> None:
+    raise NotSimulated(NO_FORK)
+
+
+# -- timers ------------------------------------------------------------------------------------------------------------
+
+
+class _IntervalTimer:
+    """One timer of ``setitimer``. Only ``ITIMER_REAL`` runs, since simulated code uses no CPU time."""
+
+    def __init__(self, process: Process, *, is_real: bool) -> None:
+        self._process = process
+        self._is_real = is_real
+        self._value_s = 0.0  # as it was last set
+        self._interval_s = 0.0
+        self._due = 0
+        self._next: Occurrence | None = None
+
+    def read(self) -> tuple[float, float]:
+        if self._next is None:
+            return self._value_s, self._interval_s
+        return max(1e-6, (self._due - self._process.loop.now) / 1e9), self._interval_s
+
+    def set(self, value_s: float, interval_s: float) -> None:
+        if self._next is not None:
+            self._next.cancel()
+            self._next = None
+        self._value_s = float(value_s)
+        self._interval_s = float(interval_s) if value_s else 0.0
+        if value_s and self._is_real:
+            self._due = self._process.loop.now + math.ceil(value_s * 1e9)
+            self._next = self._process.at(self._due, self._expire)
+
+    def _expire(self) -> None:
+        self.set(self._interval_s, self._interval_s)
+        self._process.locals[Signals].send(signal.SIGALRM)
+
+
+def _timer(scheduler: Scheduler, which: int, *seconds: float) -> _IntervalTimer:
+    if which not in (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF) or min(seconds, default=0) < 0:
+        raise signal.ItimerError(errno.EINVAL, os.strerror(errno.EINVAL))
+    unset = _IntervalTimer(find_process(scheduler, 0), is_real=which == signal.ITIMER_REAL)
+    timer: _IntervalTimer = scheduler.locals.setdefault((_IntervalTimer, which), unset)
+    return timer
+
+
+@isolated_stand_in(signal, "getitimer")
+def _get_timer(scheduler: Scheduler, _: Function, which: int) -> tuple[float, float]:
+    return _timer(scheduler, which).read()
+
+
+@isolated_stand_in(signal, "setitimer")
+def _set_timer(scheduler: Scheduler, _: Function, which: int, seconds: float, interval: float = 0.0) -> Any:
+    timer = _timer(scheduler, which, seconds, interval)
+    before = timer.read()
+    timer.set(seconds, interval)
+    return before
+
+
+@stand_in(signal, "alarm")
+def _alarm(scheduler: Scheduler, _: Function, seconds: int) -> int:
+    if not is_isolated(scheduler):
+        raise NotSimulated("signal.alarm is not simulated here: run the program on a host of World(isolated=True)")
+    # The argument is unsigned in C, so rq's -1 for "no timeout" means 136 years.
+    left_s, _interval_s = signal.setitimer(signal.ITIMER_REAL, seconds & 0xFFFF_FFFF)
+    return max(1, round(left_s)) if left_s else 0
+
+
+# -- exit --------------------------------------------------------------------------------------------------------------
 
 
 @stand_in(os, "_exit")
@@ -110,7 +227,9 @@ def _exit(scheduler: Scheduler, _: Function, status: int) -> None:
 @stand_in(atexit, "register")
 def _at_exit(scheduler: Scheduler, original: Function, function: Function, /, *args: Any, **options: Any) -> Any:
     # A library's globals are shared by all machines, so it cleans them up when the real process ends.
-    if scheduler.current is None or is_of_library(sys._getframe(2).f_code.co_filename):
+    # In an isolated world, that holds only for what it registers at its import, which is not simulated.
+    is_shared = scheduler.current is None or is_of_library(sys._getframe(2).f_code.co_filename)
+    if is_shared and not is_isolated(scheduler):
         return original(function, *args, **options)
     _own(scheduler).at_exit.append(partial(function, *args, **options))
     return function
@@ -121,3 +240,41 @@ def _not_at_exit(scheduler: Scheduler, original: Function, function: Function) -
     signals = _own(scheduler)
     signals.at_exit = [call for call in signals.at_exit if call.func != function]
     original(function)
+
+
+@isolated_stand_in(threading, "_register_atexit")
+def _before_joining(scheduler: Scheduler, _: Function, function: Function, *args: Any, **options: Any) -> None:
+    _own(scheduler).before_joining.append(partial(function, *args, **options))
+
+
+class _Finalizer(partial[object]):
+    """The callback of a ``weakref.finalize`` that ``process`` has created."""
+
+    process: weakref.ref[Process]
+
+
+@isolated_stand_in(weakref.finalize, "__init__")
+def _new_finalizer(
+    scheduler: Scheduler, original: Function, handle: object, value: object, call: Function, /, *args: Any, **named: Any
+) -> None:
+    process = find_process(scheduler, 0)
+    callback = _Finalizer(call)
+    callback.process = weakref.ref(process)
+    process.on_end.setdefault(_take_finalizers, None)
+    with scheduler.loop.outside():  # the first one registers a handler for the real exit
+        original(handle, value, callback, *args, **named)
+
+
+def _take_finalizers(process: Process) -> list[Function]:
+    """Return the finalizers that run when ``process`` exits, and keep them from running at the real exit."""
+    taken = []
+    for handle, entry in [*vars(weakref.finalize)["_registry"].items()]:
+        if entry.atexit and isinstance(entry.func, _Finalizer) and entry.func.process() is process:
+            handle.atexit = False
+            taken.append(handle)
+    return taken
+
+
+def run_finalizers(process: Process) -> None:
+    for finalizer in reversed(_take_finalizers(process)):
+        finalizer()

@@ -19,6 +19,9 @@ F = TypeVar("F", bound=Function)
 STAND_INS: list[tuple[Any, str, Callable[[Function], Function]]] = []
 """A module or class, the name of its function, and what makes the replacement from the original."""
 
+ISOLATED_STAND_INS: list[tuple[Any, str, Callable[[Function], Function]]] = []
+"""Those that only an isolated world installs, so that they cost other worlds nothing."""
+
 
 def stand_in(owner: object, *names: str) -> Callable[[F], F]:
     """Decorator: in a running world, call ``function(scheduler, original, *args)`` instead of ``owner.name(*args)``."""
@@ -30,13 +33,30 @@ def stand_in(owner: object, *names: str) -> Callable[[F], F]:
     return register
 
 
-def dispatching(function: Function, original: Function) -> Function:
+def isolated_stand_in(owner: object, *names: str) -> Callable[[F], F]:
+    """Like ``stand_in``, but only for the hosts of an isolated world."""
+
+    def register(function: F) -> F:
+        make = partial(dispatching, function, if_isolated=True)
+        ISOLATED_STAND_INS.extend((owner, name, make) for name in names if hasattr(owner, name))
+        return function
+
+    return register
+
+
+def is_isolated(scheduler: Scheduler) -> bool:
+    """Whether the calling code runs on a host of an isolated world."""
+    process = scheduler.process
+    return process is not None and process.pid != 0
+
+
+def dispatching(function: Function, original: Function, *, if_isolated: bool = False) -> Function:
     """The replacement of ``original`` that ``stand_in`` describes."""
 
     def dispatch(*args: Any, **options: Any) -> Any:
         __tracebackhide__ = True
         scheduler = Scheduler.here()
-        if scheduler is None:
+        if scheduler is None or (if_isolated and not is_isolated(scheduler)):
             return original(*args, **options)
         return function(scheduler, original, *args, **options)
 

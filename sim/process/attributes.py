@@ -1,0 +1,57 @@
+"""Attributes of shared objects, such as ``sys.stdout`` or a logger's level, that have another value in one process."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+_MISSING: Any = object()
+
+Attribute = tuple[object, str]  # an object, and the name
+
+
+class OwnAttributes:
+    """The values of one process, which are in place from ``enter`` to ``leave``.
+
+    A ``watched`` attribute becomes its own when it assigns to it, and follows the test's value until then.
+    """
+
+    def __init__(self, watched: Sequence[Attribute]) -> None:
+        self._watched = watched
+        self._before: list[object] = []  # their values at the beginning of the turn
+        self._hidden: dict[Attribute, object] = {}  # the test's values during a turn, and else those of the process
+
+    def preset(self, owner: object, name: str, value: object) -> None:
+        """Before the first turn, give the process its own value."""
+        self._hidden[owner, name] = value
+
+    def claim(self, owner: object, name: str) -> bool:
+        """During a turn, make an attribute the process's own before it changes. Returns false if it was already."""
+        if (owner, name) in self._hidden:
+            return False
+        self._hidden[owner, name] = getattr(owner, name, _MISSING)
+        return True
+
+    def release(self, owner: object, name: str) -> None:
+        """During a turn, share an attribute again, with its current value."""
+        self._hidden.pop((owner, name), None)
+
+    def enter(self) -> None:
+        self._swap()
+        self._before = [getattr(owner, name) for owner, name in self._watched]
+
+    def leave(self) -> None:
+        for attribute, before in zip(self._watched, self._before, strict=True):
+            if getattr(*attribute) is not before:
+                self._hidden.setdefault(attribute, before)
+        self._swap()
+
+    def _swap(self) -> None:
+        hidden = self._hidden
+        for attribute, value in hidden.items():
+            owner, name = attribute
+            hidden[attribute] = getattr(owner, name, _MISSING)
+            if value is _MISSING:
+                vars(owner).pop(name, None)
+            else:
+                object.__setattr__(owner, name, value)

@@ -1,0 +1,78 @@
+"""Refuses the event loops that are not simulated, before they reach the real network or wait in real time."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from functools import cache, partial
+from typing import Any
+
+from sim.base.errors import NotSimulated
+from sim.machine.ambient import REPLACEMENTS
+from sim.process.scheduler import Scheduler
+from sim.process.stand_ins import Function, dispatching
+
+_TRIO = "trio's event loop is not simulated: use asyncio in the test, as with anyio.run(main, backend='asyncio')"
+_TWISTED = "Twisted's reactor is not simulated: serve the app with uvicorn or waitress, or use asyncio in the test"
+_GEVENT = "gevent is not simulated: use threads in the test, and leave out monkey.patch_all()"
+_UVLOOP = "uvloop.Loop is not simulated: call uvloop.run or uvloop.new_event_loop, which give the simulated loop"
+_GRPC = "grpcio does its I/O in C, which is not simulated: use grpclib in the test, or replace the stub"
+
+
+def _refuse(why: str, /, *_: object, **__: object) -> None:
+    raise NotSimulated(why)
+
+
+def _run_trio(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
+    """In a thread of its own, trio works until it waits for a socket, and tests of 0.5 may rely on that."""
+    if scheduler.is_isolated or threading.current_thread() is threading.main_thread():
+        raise NotSimulated(_TRIO)
+    return original(*args, **options)
+
+
+def _open_channel(scheduler: Scheduler, original: Function, channel: object, target: str, *args: Any) -> None:
+    """Unless the world is isolated, a blocking client may call a real server, like any other driver in C."""
+    host = target.rpartition("/")[2].partition(":")[0]
+    machines = scheduler.loop.network.machines.values()
+    if scheduler.is_isolated or any(host in (machine.name, machine.address) for machine in machines):
+        raise NotSimulated(_GRPC)
+    if REPLACEMENTS.running is not None:
+        REPLACEMENTS.running.on_unsimulated("grpcio")
+    original(channel, target, *args)
+
+
+def _use_reactor(_: Scheduler, original: Function, reactor: Any, *args: Any, **options: Any) -> Any:
+    """A reactor that has a poller of the real system would never see a simulated socket."""
+    poller = getattr(reactor, "_poller", None) or getattr(reactor, "_kq", None)
+    if type(poller).__module__ == "select":
+        raise NotSimulated(_TWISTED)
+    return original(reactor, *args, **options)
+
+
+# A module, the class in it if any, the names of functions, and their stand-in.
+_ENTRIES: tuple[tuple[str, str, str, Function], ...] = (
+    ("trio._core._run", "", "setup_runner", _run_trio),
+    ("twisted.internet.posixbase", "PosixReactorBase", "run listenTCP listenUDP connectTCP", _use_reactor),
+    ("gevent.monkey", "", "patch_all _patch_module", partial(_refuse, _GEVENT)),
+    ("gevent.hub", "Hub", "__init__", partial(_refuse, _GEVENT)),
+    ("uvloop", "Loop", "run_forever run_until_complete", partial(_refuse, _UVLOOP)),
+    ("grpc._channel", "Channel", "__init__", _open_channel),
+    ("grpc._server", "_Server", "__init__", partial(_refuse, _GRPC)),
+    ("grpc.aio._channel", "Channel", "__init__", partial(_refuse, _GRPC)),
+    ("grpc.aio._server", "Server", "__init__", partial(_refuse, _GRPC)),
+)
+
+
+def refuse_foreign_loops() -> None:
+    """Guard those of the libraries that have been imported so far."""
+    for module, kind, names, function in _ENTRIES:
+        if module in sys.modules:
+            owner = getattr(sys.modules[module], kind, None) if kind else sys.modules[module]
+            for name in names.split():
+                if hasattr(owner, name):
+                    _guard(owner, name, function)
+
+
+@cache
+def _guard(owner: object, name: str, function: Function) -> None:
+    setattr(owner, name, dispatching(function, getattr(owner, name)))

@@ -1,0 +1,197 @@
+"""A process of an isolated world behaves as a real one, and leaves nothing behind in the test's."""
+
+import logging
+import os
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from gossamer.sim import NodeFailed, World
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the real system is the oracle")
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _in_an_empty_project(tmp_path_factory):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.chdir(tmp_path_factory.mktemp("project"))
+        yield
+
+
+def assert_runs_as_a_real_process(script):
+    """Each of two starts on two hosts, which overlap in time, writes the same to ``out`` as real Python."""
+    Path("app.py").write_text(f"import atexit, logging, logging.config, os, signal, sys, time, weakref\n{script}")
+    subprocess.run([sys.executable, "-S", "app.py"], check=True)
+    expected = Path("out").read_text()
+    Path("out").unlink()
+    with World(isolated=True) as world:
+        hosts = [world.host(name, "app.py") for name in "ab"]
+        world.run_for(5)
+        for host in hosts:
+            host.restart()
+        world.run_for(5)
+        assert [host.path("out").read_text() for host in hosts] == [expected * 2] * 2
+
+
+LOGGING_STEPS = [
+    "log.setLevel('INFO')",
+    "log.setLevel('ERROR')",
+    "log.propagate = False",
+    "log.addHandler(logging.FileHandler('out'))",
+    "log.handlers.append(logging.FileHandler('out'))",
+    "log.handlers.clear()",
+    "log.addFilter(lambda record: record.levelname == 'INFO')",
+    "logging.basicConfig(filename='out', level='INFO')",
+    "logging.config.dictConfig({'version': 1})",
+    "logging.disable(logging.INFO)",
+    "logging.setLoggerClass(type('Own', (logging.Logger,), {}))",
+]
+
+
+@pytest.mark.slow
+@settings(max_examples=30, deadline=None)
+@given(st.lists(st.tuples(st.sampled_from(["", "till", "till.a", "till.a.b"]), st.sampled_from(LOGGING_STEPS))))
+def test_logging_is_configured_for_each_process_alone(steps):
+    lines = ["open('out', 'a').close()"]
+    for name, step in [*steps, ("", LOGGING_STEPS[7]), ("till.a.b", "")]:
+        lines += [f"log = logging.getLogger({name!r})", step, "time.sleep(0)"]
+        lines += ["log.info('info')", "log.warning(type(log).__name__)"]
+    assert_runs_as_a_real_process("\n".join(lines))
+    of_test = logging.getLogger("till.a.b")
+    assert (type(of_test), of_test.handlers, of_test.filters, of_test.disabled) == (logging.Logger, [], [], False)
+    assert not of_test.isEnabledFor(logging.INFO)
+
+
+def test_the_test_still_captures_the_log_of_a_host(caplog):
+    with caplog.at_level("INFO", logger="orders"), World(isolated=True) as world:
+        world.host("app", lambda: logging.getLogger("orders").info("paid"))
+    assert caplog.messages == ["paid"]
+
+
+SCRIPTS = {
+    "timers": """
+ticks = []
+signal.signal(signal.SIGALRM, lambda *_: ticks.append(1))
+print(signal.alarm(1000), round(signal.alarm(0), -2), signal.alarm(-1), signal.alarm(0) != 0)
+print(signal.setitimer(signal.ITIMER_REAL, 0.01, 0.02))
+while len(ticks) < 3:
+    signal.pause()
+print(signal.setitimer(signal.ITIMER_REAL, 0)[1], signal.getitimer(signal.ITIMER_REAL))
+""",
+    "wakeup": """
+import socket
+reading, writing = socket.socketpair()
+writing.setblocking(False)
+signal.signal(signal.SIGUSR1, lambda *_: None)
+print(signal.set_wakeup_fd(writing.fileno()))
+os.kill(os.getpid(), signal.SIGUSR1)
+print(reading.recv(1), os.path.exists(f"/proc/{os.getpid()}/status"))
+""",
+    "exit": """
+weakref.finalize(sys, print, "finalized")
+atexit.register(print, "at exit")
+time.sleep(0.01)
+""",
+}
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_signals_and_exit_handlers_work_as_in_a_real_process(name):
+    stdout = sys.stdout
+    assert_runs_as_a_real_process(f"sys.stdout = open('out', 'a')\n{SCRIPTS[name]}")
+    assert sys.stdout is stdout
+
+
+def test_no_clean_up_of_a_process_runs_after_its_world(tmp_path):
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages" / "telemetry.py").write_text(
+        "import weakref\nfrom atexit import register\nkept = []\n"
+        "def start(): register(print, 'atexit'); weakref.finalize(start, print, 'finalize')"
+    )
+    (tmp_path / "app.py").write_text(
+        "import telemetry, time\nclass Result:\n    def __del__(self): print('del')\n"
+        "telemetry.start(); telemetry.kept.append(Result()); time.sleep(60)"
+    )
+    test = (
+        "import sys; sys.path.append('site-packages')\nimport telemetry\nfrom gossamer.sim import World\n"
+        "with World(isolated=True) as world: world.host('a', 'app.py').kill().remove()\n"
+        "print(len(telemetry.kept)); telemetry.kept.clear()"
+    )
+    assert subprocess.check_output([sys.executable, "-c", test], cwd=tmp_path, text=True) == "2\n"
+
+
+def test_pids_follow_the_seed_and_reach_the_living_processes_of_one_machine():
+    def run(seed):
+        pids = []
+
+        def main():
+            pids.append(os.getpid())
+            time.sleep(60)
+
+        def end_all():
+            assert [os.path.exists(f"/proc/{pid}") for pid in pids] == [False, False, True]
+            for pid in pids:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, 15)
+
+        with World(seed, isolated=True) as world:
+            web, other = world.host("web", main), world.host("other", main)
+            web.kill().remove()
+            web.spawn(end_all)
+            world.run_for(1)
+            assert (web.exit_code, other.alive) == (-15, True)
+        return pids
+
+    assert run(1) == run(1)
+    assert len({*run(1), *run(2), os.getpid()}) == 7
+
+
+@pytest.mark.parametrize("call", ["flock", "lockf"])
+@pytest.mark.parametrize("seed", range(5))
+def test_a_file_lock_excludes_other_processes_until_its_holder_ends(call, seed):
+    import fcntl
+    import random
+
+    holders = set()
+    turns = []
+
+    def main(index):
+        while True:
+            with open("lock", "a") as file:
+                getattr(fcntl, call)(file, fcntl.LOCK_EX)
+                assert not holders
+                holders.add(index)
+                turns.append(index)
+                time.sleep(0.3)
+                holders.remove(index)
+            time.sleep(random.random())
+
+    with World(seed, isolated=True) as world:
+        host = world.host("web")
+        programs = [host.spawn(partial(main, index)) for index in range(3)]
+        for index in [0, 1, 2] * 5:
+            world.run_for(1)
+            holders.discard(index)
+            programs[index].kill().remove()
+    assert min(map(turns.count, range(3))) > 5
+
+
+def test_a_failed_run_names_the_shared_packages_that_the_app_imports():
+    Path("app.py").write_text("import json, gossamer, click, prometheus_client\ndef f():\n    import msgspec\nf()")
+    with pytest.raises(AssertionError, match=r"reload=\['msgspec'\]"), World(isolated=True) as world:
+        assert world.host("app", "app.py", share=["click"]).answers
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+def test_a_child_process_is_refused_with_the_recipes(method):
+    import multiprocessing
+
+    with pytest.raises(NodeFailed, match=r"gunicorn.*Celery.*rq.*dramatiq"), World(isolated=True) as world:
+        world.host("app", multiprocessing.get_context(method).Process().start)
