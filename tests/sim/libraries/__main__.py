@@ -1,33 +1,60 @@
-"""``python -m tests.sim.libraries NAME SEED…`` runs ``with_NAME.py`` under drawn faults, and prints its traces."""
+"""``python -m tests.sim.libraries NAME SEED…`` runs a program under drawn faults, and prints its traces.
+
+All seeds run in this process, so that state which leaks from one to the next shows. ``VERBOSE=1`` adds their output.
+"""
 
 import io
 import json
+import os
+import shutil
 import sys
-from contextlib import redirect_stderr, redirect_stdout
+import tempfile
+import traceback
+from contextlib import chdir, redirect_stderr, redirect_stdout
 from pathlib import Path
 
 from gossamer.sim import Nemesis, draw_plan, scenario
+from tests.sim.libraries.stacks import STACKS
+
+PROGRAMS = Path(__file__).with_name("programs")
 
 name, *seeds = sys.argv[1:]
 output = io.StringIO()
 
 
-@scenario(disks=True)
+@scenario(disks=True, isolated=STACKS[name].is_isolated)
 def under_default_faults(world):
-    for role in ("server", "client", "spare")[: 3 if name == "pysyncobj" else 2]:
-        world.host(role, Path(__file__).with_name(f"with_{name}.py"), args=[role], environ={"no_proxy": "*"})
+    STACKS[name].add_hosts(world)
     nemesis = Nemesis(world, draw_plan(world, 10))
     nemesis.run(10)
     nemesis.end()
-    answered = output.getvalue().count("answered")
-    world.run_until(lambda: output.getvalue().count("answered") > answered + 3, within=400)
+    answered = output.getvalue().count("answered\n")
+    world.run_until(lambda: output.getvalue().count("answered\n") > answered + 3, within=400)
 
 
-traces = {}
-for seed in seeds:
-    with redirect_stdout(output), redirect_stderr(io.StringIO()):
-        outcome = under_default_faults.run(int(seed))
+def run(seed):
     output.seek(0)
     output.truncate()
-    traces[seed] = outcome.trace_hash if outcome.error is None else outcome.explain()
-print(json.dumps(traces, indent=0))
+    with redirect_stdout(output), redirect_stderr(output):
+        outcome = under_default_faults.run(seed, keep_trace="VERBOSE" in os.environ)
+    if "VERBOSE" in os.environ:
+        print(*outcome.lines, output.getvalue(), *outcome.configuration(), sep="\n")
+        print(*traceback.format_exception(outcome.error))
+    return outcome.trace_hash if outcome.error is None else outcome.explain()
+
+
+def fill_project(certificates):
+    shutil.copy(PROGRAMS / f"with_{name}.py", "app.py")
+    shutil.copy(PROGRAMS / "browser.py", ".")
+    for certificate in certificates:
+        shutil.copy(certificate, ".")
+
+
+os.environ.update(no_proxy="*", AWS_EC2_METADATA_DISABLED="true")
+certificates = [*Path.cwd().glob("*.pem")]  # their lengths are part of a trace, so runs that are compared share them
+with tempfile.TemporaryDirectory() as project, chdir(project):
+    fill_project(certificates)
+    sys.path.insert(0, project)
+    files = set(Path().iterdir())
+    print(json.dumps({seed: run(int(seed)) for seed in seeds}, indent=0))
+    assert set(Path().iterdir()) == files

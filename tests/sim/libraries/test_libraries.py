@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -14,18 +15,23 @@ import pytest
 import trustme
 
 from gossamer.sim import World
+from tests.sim.libraries.stacks import STACKS, WORKERS
 
 ROOT = Path(__file__).parents[3]
-NEEDS = {"flask": "flask", "redis": "fakeredis"} | {
-    name: name for name in ("pysyncobj", "socketio", "sqlmodel", "openai")
-}
+
+
+def need(module):
+    """Skip without it. It is not imported here, since some libraries change the process at their import."""
+    if find_spec(module) is None:
+        pytest.skip(f"{module} is not installed")
 
 
 @pytest.mark.parametrize("count", [pytest.param(4, marks=pytest.mark.slow), pytest.param(30, marks=pytest.mark.soak)])
-@pytest.mark.parametrize("name", NEEDS)
+@pytest.mark.parametrize("name", STACKS)
 def test_no_false_alarm_and_equal_traces_in_any_order_of_seeds(name, count, tmp_path):
-    if find_spec(NEEDS[name]) is None:
-        pytest.skip(f"{NEEDS[name]} is not installed")
+    need(STACKS[name].needs)
+    if name in WORKERS and shutil.which("redis-server") is None:
+        pytest.skip("redis-server is not installed")
     authority = trustme.CA()
     authority.issue_cert("server").private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
     authority.cert_pem.write_to_path(tmp_path / "authority.pem")
@@ -38,7 +44,72 @@ def test_no_false_alarm_and_equal_traces_in_any_order_of_seeds(name, count, tmp_
         traces.append(json.loads(done.stdout))
     assert [trace for trace in traces[0].values() if not re.fullmatch("[0-9a-f]{32}", trace)] == []
     assert traces[0] == traces[1]
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["authority.pem", "server.pem"]
+
+
+# The package, a command or else a script, and the remedy that its refusal names.
+REFUSED = [
+    ("gunicorn", ["gunicorn", "wsgiref.simple_server:demo_app"], "waitress"),
+    ("celery", ["celery", "--broker=redis://redis", "worker"], "--pool=solo"),
+    ("dramatiq", ["dramatiq", "app"], "dramatiq.Worker"),
+    (
+        "rq",
+        "import fakeredis, rq; queue = rq.Queue(connection=fakeredis.FakeRedis()); queue.enqueue(print)\n"
+        "rq.Worker([queue], connection=queue.connection).work()",
+        "rq.SimpleWorker",
+    ),
+    ("grpc", "import grpc; grpc.server(None).start()", "grpclib"),
+    ("grpc", "import grpc; grpc.insecure_channel('app:50051')", "grpclib"),
+    ("grpc", "import grpc; grpc.aio.server()", "grpclib"),
+    ("grpc", "import grpc; grpc.aio.insecure_channel('app:50051')", "grpclib"),
+    ("trio", "import trio; trio.run(trio.sleep, 1)", "asyncio"),
+    ("twisted", "from twisted.internet import reactor; reactor.run()", "asyncio"),
+    ("twisted", "from twisted.internet import protocol, reactor; reactor.listenTCP(80, protocol.Factory())", "asyncio"),
+    ("gevent", "from gevent import monkey; monkey.patch_all()", "threads"),
+    ("gevent", "import gevent; gevent.sleep(1)", "threads"),
+    ("uvloop", "import uvloop; uvloop.Loop().run_forever()", "uvloop.run"),
+]
+IN_BOTH_KINDS_OF_WORLD = """
+import sys
+from gossamer.sim import NodeFailed, World
+
+for isolated in (True, False):
+    try:
+        with World(disks=True, isolated=isolated) as world:
+            world.host("app", sys.argv[1], args=sys.argv[2:], restart=True)
+            world.run_for(1)
+    except NodeFailed as error:
+        print("refused:", repr(error.__cause__), file=sys.__stdout__)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("package", "program", "remedy"), REFUSED, ids=[row[0] for row in REFUSED])
+def test_what_cannot_be_simulated_is_refused_at_once_with_a_remedy(package, program, remedy, tmp_path):
+    need(package)
+    is_script = isinstance(program, str)
+    (tmp_path / "app.py").write_text(program if is_script else "")
+    command = [sys.executable, "-c", IN_BOTH_KINDS_OF_WORLD, *(["app.py"] if is_script else program)]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert len(re.findall(f"refused: NotSimulated.*{remedy}", done.stdout)) == 2, done.stdout + done.stderr
+
+
+def test_psutil_sees_the_processes_of_its_host(tmp_path, monkeypatch):
+    psutil = pytest.importorskip("psutil")
+    monkeypatch.chdir(tmp_path)
+
+    def end_the_other():
+        assert psutil.Process().memory_info().rss > 0
+        (other,) = (process for process in psutil.process_iter() if process.pid != os.getpid())
+        assert psutil.pid_exists(other.pid)
+        other.terminate()
+        other.wait(1)
+        assert not psutil.pid_exists(other.pid)
+        assert not other.is_running()
+
+    with World(isolated=True) as world:
+        host = world.host("app")
+        monitor = host.spawn(end_the_other)
+        world.run_until(lambda: (host.exit_code, monitor.exit_code) == (-15, 0))
 
 
 def test_coverage_does_not_change_a_run_with_threads():

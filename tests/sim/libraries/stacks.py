@@ -1,0 +1,73 @@
+"""The hosts of each program in ``programs/``. Its file is in the working directory as ``app.py``."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from gossamer import sim
+
+
+class Stack(NamedTuple):
+    needs: str  # a module
+    add_hosts: Callable[[sim.World], None]
+    is_isolated: bool = True
+
+
+def scripts(*roles):
+    def add_hosts(world):
+        for role in roles:
+            world.host(role, "app.py", args=[role])
+
+    return add_hosts
+
+
+def served(command, client="browser.py"):
+    def add_hosts(world):
+        main, *args = command.split()
+        world.host("server", main, args=args)
+        world.host("client", client)
+
+    return add_hosts
+
+
+def on_redis(command, world):
+    main, *args = command.split()
+    world.host("redis", sim.Redis())
+    world.host("worker", main, args=args, restart=True)
+    world.host("client", "app:produce", restart=True)
+
+
+def huey(world):
+    world.host("server", "huey.bin.huey_consumer", args=["app.huey", "--workers=2"]).spawn("app:produce")
+
+
+WORKERS = {
+    "arq": "arq app.Settings",
+    "celery": "celery --app=app worker --pool=solo",
+    "dramatiq": "app:work",
+    "rq": "rq.cli:main worker --url=redis://redis --worker-class=rq.SimpleWorker",
+}
+STACKS = {
+    "apscheduler": Stack("apscheduler", scripts("server")),
+    "dbos": Stack("dbos", scripts("server")),
+    "diskcache": Stack("diskcache", scripts("server")),
+    "django": Stack("django", served("app.py")),
+    "huey": Stack("huey", huey),
+    "logging": Stack("filelock", scripts("one", "other")),
+    "loguru": Stack("loguru", scripts("one", "other")),
+    "moto": Stack("moto", served("moto.server --host=0.0.0.0 --port=8000", "app.py")),
+    "mqtt": Stack("amqtt", served("app:serve", "app:produce")),
+    "persistqueue": Stack("persistqueue", scripts("server")),
+    "schedule": Stack("schedule", scripts("server")),
+    "sqlalchemy": Stack("aiosqlite", scripts("server")),
+    "tortoise": Stack("tortoise", served("uvicorn app:app --host=0.0.0.0")),
+    "waitress": Stack("waitress", served("waitress --port=8000 app:app")),
+    **{name: Stack(name, partial(on_redis, command)) for name, command in WORKERS.items()},
+    # These also cover worlds that have only ``disks=True``.
+    "flask": Stack("flask", scripts("server", "client"), is_isolated=False),
+    "openai": Stack("openai", scripts("server", "client"), is_isolated=False),
+    "pysyncobj": Stack("pysyncobj", scripts("server", "client", "spare"), is_isolated=False),
+    "redis": Stack("fakeredis", scripts("server", "client"), is_isolated=False),
+    "socketio": Stack("socketio", scripts("server", "client"), is_isolated=False),
+    "sqlmodel": Stack("sqlmodel", scripts("server", "client"), is_isolated=False),
+}
