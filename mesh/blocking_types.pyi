@@ -494,6 +494,9 @@ class BlockingNode:
         namespace: str = "default",
         progress: Callable[[int, int], object] | None = None,
         return_exceptions: bool = False,
+        version: str | None = None,
+        tags: Sequence[str] = ...,
+        agent: str | None = None,
     ) -> builtins.list[Any]: ...
     def namespace(self, name: str = "default", *, private: bool = False) -> BlockingNamespace: ...
     def explain_call(

@@ -377,13 +377,19 @@ class Node(CoreNode, Work):
         self, capability: str, items: Iterable[Any], *, batch: int | None = None,
         timeout: float | timedelta | None = CALL_S, retries: int = 3, namespace: str = "default",
         progress: Callable[[int, int], object] | None = None, return_exceptions: bool = False,
+        version: str | None = None, tags: Sequence[str] = (), agent: str | None = None,
     ) -> Coroutine[Any, Any, builtins.list[Any]]:  # fmt: skip
         """Call ``capability`` for each of ``items``, in parallel on all agents that offer it. Await the result: a list
         in the order of ``items``.
 
         Each call receives one item. With ``batch`` it receives a list of at most that many items, and must return as
         many results. A lost call is repeated on another agent up to ``retries`` times, so the function may run twice
-        for an item. ``timeout`` applies to each call. ``progress(done, total)`` is called as results arrive.
+        for an item. So is a call of an idempotent capability that has timed out. ``progress(done, total)`` is called as
+        results arrive. ``version``, ``tags`` and ``agent`` select providers as in ``call``. A warning is logged if the
+        results come from different versions.
+
+        Each agent gets as many calls at once as its ``max_concurrency`` allows, up to 64. Agents without one share 64.
+        ``timeout`` applies to each call, and to the wait for agents that are full or restart during the job.
 
         Raises the same errors as ``call``. The error's ``results`` is a dict with the finished results, by index. With
         ``return_exceptions``, all items are tried, and the error of a call takes the place of its results in the list.
@@ -397,6 +403,9 @@ class Node(CoreNode, Work):
             namespace=namespace,
             progress=progress,
             return_exceptions=return_exceptions,
+            version=version,
+            tags=tags,
+            agent=agent,
         )
 
     def namespace(self, name: str = "default", *, private: bool = False) -> Namespace:

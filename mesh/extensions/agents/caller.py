@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import nlargest
 from math import inf
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
@@ -31,7 +31,7 @@ from mesh.extensions.agents.directory import Directory, Offer
 from mesh.extensions.agents.errors import NoProvider, ProvidersBusy, RetryAfter
 from mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack
 from mesh.extensions.agents.metrics import AgentMetrics
-from mesh.extensions.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
+from mesh.extensions.agents.provider_choice import SECOND, Provider, Scheduler
 from mesh.extensions.agents.records import AgentEntry, may_call
 from mesh.extensions.agents.results import Marked, as_type
 from mesh.extensions.agents.spaces import SPACE
@@ -67,7 +67,6 @@ class Selector(msgspec.Struct, frozen=True, kw_only=True):
     conversation: Conversation | None = None
     is_external: bool = False  # for a client or a command, which may call all agents
     acting_for: str = ""  # see ``Ask``
-    is_repeated: bool = False  # the caller tries again after ``ProvidersBusy``
 
     def match(self, offer: Offer) -> float | None:
         """Return how well ``offer`` matches, from 0 to 1, or None if it is ruled out."""
@@ -77,6 +76,16 @@ class Selector(msgspec.Struct, frozen=True, kw_only=True):
         if not self.tags:
             return 1.0
         return len({*self.tags} & {*entry.tags, *capability.tags}) / len({*self.tags})
+
+
+class Assignment(Protocol):
+    """Lets a job share out its calls among the providers. It tries again after ``ProvidersBusy``."""
+
+    def allows(self, offer: Offer) -> bool:
+        """Whether this provider may be asked now. If not, it counts as full."""
+
+    def assign(self, offer: Offer) -> None:
+        """Note that this provider is asked now, instead of any earlier one."""
 
 
 @dataclass(slots=True)
@@ -89,6 +98,7 @@ class _Attempts:
     failed: MeshError | None = None
     repeated: int = 0
     is_patient: bool = False  # it would rather wait than go to a provider that keeps failing
+    assignment: Assignment | None = None
     step_try: CurrentTry | None = None  # that makes the call
     waits_until: float = -inf  # while providers are full
     reserve_max_s: float = 0.0  # the wait ends at most this much earlier, to leave time for the answer
@@ -122,7 +132,7 @@ class Caller:
 
     def call(
         self, selector: Selector, arguments: Any, *, timeout: float | None, retries: int | None, key: str = "",
-        returns: Any = None,
+        returns: Any = None, assignment: Assignment | None = None,
     ) -> Coroutine[Any, Any, Any]:  # fmt: skip
         """Return the answer of one provider.
 
@@ -133,7 +143,7 @@ class Caller:
         selector = self._attributed(selector)
         if key and selector.acting_for:  # one caller must not get the stored answer of another
             key = fingerprint(selector.acting_for.encode(), str(key).encode()).hex()
-        return call(selector, arguments, timeout, retries, key, returns)
+        return call(selector, arguments, timeout, retries, key, returns, assignment)
 
     def _attributed(self, selector: Selector) -> Selector:
         if (guard := self._context.rights.guard) is None:
@@ -146,10 +156,17 @@ class Caller:
             return await self._call(selector, *others)
 
     async def _call(
-        self, selector: Selector, arguments: Any, timeout: float | None, retries: int | None, key: str, returns: Any
+        self,
+        selector: Selector,
+        arguments: Any,
+        timeout: float | None,
+        retries: int | None,
+        key: str,
+        returns: Any,
+        assignment: Assignment | None,
     ) -> Any:
         deadline = None if timeout is None else self._clock() + timeout
-        tries = self._begin(selector, timeout)
+        tries = self._begin(timeout) if assignment is None else _Attempts(is_patient=True, assignment=assignment)
         if self._is_new:
             await self._wait_for_directory(selector, timeout)
         while True:
@@ -177,17 +194,17 @@ class Caller:
             else:
                 self._record_end(offer, started_ns, answer)
                 if answer.code == FULL:
-                    tries.refused(_key(offer), str(answer.value))
+                    tries.refused(key_of(offer), str(answer.value))
                     continue
                 return _result(self._value(offer, selector, answer), answer.is_parts, returns, selector)
             finally:
                 self._transfers.close(transfer)
 
-    def _begin(self, selector: Selector, timeout: float | None) -> _Attempts:
+    def _begin(self, timeout: float | None) -> _Attempts:
         """A call in a step waits for a slot. Others fail at once, since programs shed load on that."""
         step_try = CURRENT_TRY.get()
-        if selector.is_repeated or step_try is None:
-            return _Attempts(is_patient=selector.is_repeated)
+        if step_try is None:
+            return _Attempts()
         step_left_s = step_try.deadline - asyncio.get_running_loop().time()
         wait_s = min(step_left_s, STEP_WAIT_MAX_S if timeout is None else timeout)
         return _Attempts(
@@ -239,9 +256,10 @@ class Caller:
     def explain(self, selector: Selector) -> list[dict[str, Any]]:
         """List each provider with the parts of its score, the best one first."""
         offers = {
-            _key(each): each for each in self._directory.offers(selector.namespace, selector.capability, selector.agent)
+            key_of(each): each
+            for each in self._directory.offers(selector.namespace, selector.capability, selector.agent)
         }
-        usable = {_key(each): each for each in self._usable(selector)}
+        usable = {key_of(each): each for each in self.usable(selector)}
         scores = self.scheduler.scores(self._providers(usable, selector), self._now())
         rows = [
             {"agent": each.provider.key[1], "node": str(each.provider.key[0]), "score": round(each.total, 3),
@@ -257,17 +275,12 @@ class Caller:
                 })  # fmt: skip
         return rows
 
-    def capacity(self, selector: Selector) -> int:
-        """Return how many concurrent calls the providers accept, at least one."""
-        limits = ((entry.limit, capability.limit) for _, entry, capability in self._usable(selector))
-        return max(1, sum(min(filter(None, both), default=LIMIT_USUAL) for both in limits))
-
     # -- choosing ----------------------------------------------------------------------------------------------------
 
     def _choose(self, selector: Selector, tries: _Attempts) -> Offer | None:
         """Return the next provider to ask in this round, if there is one."""
-        usable = (not tries.asked and self._subset(selector)) or self._usable(selector)
-        left = {key: each for each in usable if (key := _key(each)) not in tries.asked}
+        usable = (not tries.asked and self._subset(selector)) or self.usable(selector)
+        left = {key: each for each in usable if (key := key_of(each)) not in tries.asked}
         if len(left) > 1:
             left = {key: each for key, each in left.items() if not self._is_stopping(key[0])} or left
         paused = self._paused(selector, usable, tries)
@@ -287,6 +300,8 @@ class Caller:
                 providers = nlargest(COMPARED_MAX, providers, key=lambda each: (each.match, self._rng.random()))
             key = self.scheduler.order(providers, self._now(), self._rng)[0].provider.key
         tries.asked.add(key)
+        if tries.assignment is not None:
+            tries.assignment.assign(left[key])
         return left[key]
 
     def _paused(self, selector: Selector, usable: list[Offer], tries: _Attempts) -> set[Key]:
@@ -294,7 +309,7 @@ class Caller:
         work = selector.namespace, selector.capability
         if not self._breakers.has_failures(work) or not self.scheduler.weights.performance:
             return set()
-        failing = self._breakers.failing(work, [*map(_key, usable)], self._clock())
+        failing = self._breakers.failing(work, [*map(key_of, usable)], self._clock())
         if selector.conversation is not None:
             failing -= {selector.conversation.provider}  # it stays with its agent
         # A step has few tries, and must not spend them on trials.
@@ -312,6 +327,8 @@ class Caller:
                 reason = f"the last calls of the agent {entry.name!r} have failed"
             elif entry.limit and self.scheduler.in_flight(key) >= entry.limit:
                 reason = f"the agent {entry.name!r} has as many calls as it takes"
+            elif tries.assignment is not None and not tries.assignment.allows(offer):
+                reason = f"the agent {entry.name!r} has its share of the calls"
             else:
                 found[key] = offer
                 continue
@@ -323,7 +340,10 @@ class Caller:
         """Return the error of a call that no provider is left for. Raises ``AccessDenied``."""
         self._context.rights.require(Need("capability", selector.capability, selector.namespace))
         if tries.failed is not None:
-            return tries.failed
+            # One provider that has just stopped must not end a job while the others are merely full.
+            may_wait = tries.assignment is not None and tries.full and is_unavailable(tries.failed)
+            if not may_wait:
+                return tries.failed
         offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
         if not offers:
             self._metrics.no_provider += 1
@@ -346,13 +366,13 @@ class Caller:
         peers, found = self._context.peers, list[Offer]()
         for each in offers:
             peer = peers.get(each[0])
-            if peer and peer.state == "alive" and not peer.status and not self.scheduler.in_flight(_key(each)):
-                found += self._usable(selector, [each])
+            if peer and peer.state == "alive" and not peer.status and not self.scheduler.in_flight(key_of(each)):
+                found += self.usable(selector, [each])
                 if len(found) == COMPARED_MAX:
                     return found
         return []
 
-    def _usable(self, selector: Selector, among: list[Offer] | None = None) -> list[Offer]:
+    def usable(self, selector: Selector, among: list[Offer] | None = None) -> list[Offer]:
         """Return the matching offers of agents that accept calls: on live nodes, or else on suspected ones."""
         offers: dict[str, list[Offer]] = {"alive": [], "suspect": []}
         for each in among or self._directory.offers(selector.namespace, selector.capability, selector.agent):
@@ -422,7 +442,7 @@ class Caller:
         if answer.code == INVALID:
             raise BodyInvalid(offer[0], offer[2].name, str(answer.value))
         if (conversation := selector.conversation) is not None:
-            conversation.provider = _key(offer)
+            conversation.provider = key_of(offer)
             conversation.answered()
             if answer.saved:
                 conversation.saved = answer.saved[0]
@@ -436,7 +456,7 @@ class Caller:
         tries.failed = failed
         if isinstance(failed, Busy) and tries.step_try is not None:
             # The node is full rather than the agent. A step waits for that too, instead of using up its tries.
-            tries.refused(_key(offer), str(failed))
+            tries.refused(key_of(offer), str(failed))
         if isinstance(failed, SAFE):
             return
         may = retries if retries is not None else RETRIES if offer[2].idempotent else 0
@@ -448,8 +468,8 @@ class Caller:
         raise failed
 
     def _record_start(self, offer: Offer) -> int:
-        self.scheduler.began(_key(offer))
-        self._breakers.began(_work(offer), _key(offer), self._clock())
+        self.scheduler.began(key_of(offer))
+        self._breakers.began(_work(offer), key_of(offer), self._clock())
         return self._now()
 
     def _record_end(self, offer: Offer, started_ns: int, outcome: Answer | Exception | None) -> None:
@@ -458,11 +478,11 @@ class Caller:
         has_failed = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed)
         has_succeeded = isinstance(outcome, Answer) and outcome.code not in (FULL, INVALID, RETRY_AFTER)
         took_ns = now - started_ns if has_failed or has_succeeded else None
-        self.scheduler.ended(_key(offer), now, took_ns=took_ns, succeeded=has_succeeded, running=running)
+        self.scheduler.ended(key_of(offer), now, took_ns=took_ns, succeeded=has_succeeded, running=running)
         if has_failed:
-            self._breakers.failed(_work(offer), _key(offer), self._clock())
+            self._breakers.failed(_work(offer), key_of(offer), self._clock())
         elif has_succeeded:
-            self._breakers.succeeded(_work(offer), _key(offer))
+            self._breakers.succeeded(_work(offer), key_of(offer))
 
     def pause_after(self, failures: int) -> float:
         """How long a call waits that has found all providers full that many times."""
@@ -534,7 +554,7 @@ class Answers:
     async def _ask(self) -> None:
         """Wait until a provider accepts or refuses the call. Raises an error if no other one may be tried."""
         caller, selector = self._caller, self._selector
-        tries = self._tries = self._tries or caller._begin(selector, self._timeout)
+        tries = self._tries = self._tries or caller._begin(self._timeout)
         if self._items is None:
             await caller._wait_for_directory(self._selector, JOIN_S + CATCH_UP_S)
             self._offer = caller._choose(selector, tries) or await caller._wait_for_slot(selector, tries)
@@ -552,7 +572,7 @@ class Answers:
             return
         if answer.code == FULL:
             self._release(answer)
-            tries.refused(_key(self._offer), str(answer.value))
+            tries.refused(key_of(self._offer), str(answer.value))
             return
         caller._value(self._offer, self._selector, answer)
         self._answer = answer
@@ -580,6 +600,11 @@ class Answers:
                 self._loop.call_soon_threadsafe(self._release, self._answer)
 
 
+def is_unavailable(error: Exception) -> bool:
+    """Whether the function did not run, for a reason that may pass, as when its node restarts."""
+    return isinstance(error, SAFE) and not (isinstance(error, NoHandler) and error.instead)
+
+
 def _result(value: Any, is_parts: bool | None, returns: Any, selector: Selector) -> Any:
     if returns is Marked:
         return Marked(value, is_parts)
@@ -598,6 +623,6 @@ def _work(offer: Offer) -> tuple[str, str]:
     return offer[1].namespace, offer[2].name
 
 
-def _key(offer: Offer) -> Key:
+def key_of(offer: Offer) -> Key:
     """Return the key of a provider: its node, and the agent on it."""
     return offer[0], f"{offer[1].namespace}/{offer[1].name}"

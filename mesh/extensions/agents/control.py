@@ -199,6 +199,7 @@ def agent_fields(agent: AgentRecord) -> dict[str, Any]:
         "age_s": round(agent.age_s, 3), "callers": None if agent.callers is None else list(agent.callers),
         "capabilities": {name: _offer_fields(each) for name, each in agent.capabilities.items()},
         "tasks": {each.name: _offer_fields(each) for each in agent.tasks}, "problem": agent.problem,
+        "folder_version": agent.folder_version,
     }  # fmt: skip
 
 

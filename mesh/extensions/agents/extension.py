@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.durations import CALL_S, to_seconds
@@ -132,12 +132,20 @@ class AgentsExtension(Extension):
         return caller.call(selector, arguments, timeout=timeout, retries=retries, key=key, returns=returns)
 
     def call_each(
-        self, capability: str, items: Iterable[Any], *, namespace: str, **options: Any
+        self,
+        capability: str,
+        items: Iterable[Any],
+        *,
+        namespace: str,
+        version: str | None,
+        tags: Sequence[str],
+        agent: str | None,
+        **options: Any,
     ) -> Coroutine[Any, Any, builtins.list[Any]]:
         from mesh.extensions.agents.parallel_map import ParallelMap
 
-        selector = _selector(capability, namespace=namespace, is_repeated=True)
-        return ParallelMap(self.host.caller, selector, [*items], **options).run()
+        selector = _selector(capability, namespace=namespace, version=version, tags=tags, agent=agent)
+        return ParallelMap(self.context, self.host.directory, self.host.caller, selector, [*items], **options).run()
 
     def explain(self, capability: str, **selected: Any) -> builtins.list[dict[str, Any]]:
         self.context.within(selected.get("namespace", "default"))

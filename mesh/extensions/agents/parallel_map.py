@@ -1,23 +1,68 @@
-"""``node.call_each``: spreads a list of items over all providers of a capability."""
+"""``node.call_each``: spreads a list of items over all providers of a capability.
+
+One asyncio task for each slot of the providers takes batches from a common queue. So a fast provider gets more of them,
+and no call waits at a provider while its timeout runs. A batch that was refused or lost returns to the queue.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any
 
-from mesh.base.errors import AnswerLost
-from mesh.extensions.agents.caller import Caller, Selector
-from mesh.extensions.agents.errors import ProvidersBusy
+from mesh.base.durations import CALL_S
+from mesh.base.errors import AnswerLost, RequestTimeout
+from mesh.base.loggers import escaping_logger
+from mesh.core.extension import Context
+from mesh.extensions.agents.caller import Caller, Key, Selector, is_unavailable, key_of
+from mesh.extensions.agents.directory import Directory, Offer
+from mesh.extensions.agents.errors import NoProvider, ProvidersBusy
+from mesh.extensions.agents.provider_choice import LIMIT_USUAL
+from mesh.extensions.agents.records import version_label
+from mesh.transport.identity import NodeId
 
-AT_ONCE = 64  # calls in flight
+CALLS_MAX = 4096  # in flight for one job, however many providers there are
+NAMED_MAX = 5  # nodes that a warning names for each version
+
+log = escaping_logger("gossamer.agents")
+
+
+@dataclass(slots=True, eq=False)
+class _Batch:
+    """The items of one call, from the index ``start`` on. It is that call's ``Assignment``."""
+
+    start: int
+    items: list[Any]
+    retries: int  # that are left
+    in_flight: defaultdict[Key, set[_Batch]]  # of the whole job, by provider
+    offer: Offer | None = None  # of the provider that was asked last
+    asked_at: float = 0.0
+    timeouts: dict[Key, RequestTimeout] = field(default_factory=dict)
+
+    def allows(self, offer: Offer) -> bool:
+        key = key_of(offer)
+        return key not in self.timeouts and len(self.in_flight[key]) < (_declared_slots(offer) or LIMIT_USUAL)
+
+    def assign(self, offer: Offer) -> None:
+        self.release()
+        self.offer = offer
+        self.asked_at = asyncio.get_running_loop().time()
+        self.in_flight[key_of(offer)].add(self)
+
+    def release(self) -> None:
+        if self.offer is not None:
+            self.in_flight[key_of(self.offer)].discard(self)
 
 
 class ParallelMap:
-    """One ``node.call_each``. ``timeout`` limits one call, and how long all providers may refuse without a result."""
+    """One ``node.call_each``. ``timeout`` limits one call, and how long all providers may be full or absent."""
 
     def __init__(
         self,
+        context: Context,
+        directory: Directory,
         caller: Caller,
         selector: Selector,
         items: list[Any],
@@ -28,25 +73,38 @@ class ParallelMap:
         progress: Callable[[int, int], object] | None,
         return_exceptions: bool,
     ) -> None:
-        self._caller, self._selector, self._items, self._batch = caller, selector, items, batch
-        self._timeout, self._retries, self._progress = timeout, retries, progress
+        self._context = context
+        self._directory = directory
+        self._caller = caller
+        self._selector = selector
+        self._items = items
+        self._is_batched = batch is not None
+        self._timeout = timeout
+        self._retries = retries
+        self._progress = progress
         self._returns_errors = return_exceptions
         self._size = 1 if batch is None else batch
         if self._size < 1:
             raise ValueError(f"a batch has at least one item, not {batch!r}")
-        self._starts = iter(range(0, len(items), self._size))
+        self._starts = range(0, len(items), self._size)  # of the batches that were never taken
+        self._returned: deque[_Batch] = deque()  # these are taken first
+        self._in_flight: defaultdict[Key, set[_Batch]] = defaultdict(set)
         self._results: dict[int, Any] = {}  # by the index of the item
-        self._in_flight = 0
-        self._ended = asyncio.Event()  # set when a call ends
-        self._progress_at = 0.0  # when a provider last answered
+        self._versions: defaultdict[str, Counter[NodeId]] = defaultdict(Counter)  # counts the results
+        self._slots = 1
+        self._senders = 0  # tasks in ``_send_batches``
+        self._changed = asyncio.Event()  # the providers may have changed, or the job is complete
+        self._has_begun = False  # a provider has taken a call, so an absent one is probably restarting
+        self._progress_at = 0.0  # when such a call last ended
 
     async def run(self) -> list[Any]:
         """Return the results in the order of the items. An error that is not returned ends the run."""
         self._progress_at = asyncio.get_running_loop().time()
+        unwatch_agents = self._directory.watchers.add(self._changed.set)
+        unwatch_members = self._context.on_members(self._changed.set)
         try:
             async with asyncio.TaskGroup() as group:
-                for _ in range(min(AT_ONCE, -(-len(self._items) // self._size))):
-                    group.create_task(self._work())
+                await self._supervise(group)
         except BaseExceptionGroup as failed:
             error = failed.exceptions[0]
             error.add_note(
@@ -55,55 +113,177 @@ class ParallelMap:
             )
             vars(error)["results"] = dict(sorted(self._results.items()))
             raise error from None
+        finally:
+            unwatch_agents()
+            unwatch_members()
+            self._warn_of_mixed_versions()
         return [self._results[index] for index in range(len(self._items))]
 
-    async def _work(self) -> None:
-        for start in self._starts:
-            part = self._items[start : start + self._size]
-            try:
-                results = await self._results_of(part)
-            except Exception as error:
-                if not self._returns_errors:
-                    raise
-                results = [error] * len(part)
-            self._results.update(enumerate(results, start))
-            # Otherwise the remaining items would wait for a whole timeout again, a few at a time.
-            if not isinstance(results[0], ProvidersBusy):
-                self._progress_at = asyncio.get_running_loop().time()
-            if self._progress is not None:
-                self._progress(len(self._results), len(self._items))
+    async def _supervise(self, group: asyncio.TaskGroup) -> None:
+        """Keep one sender for each slot, until all items have a result."""
+        senders: list[asyncio.Task[None]] = []
+        while len(self._results) < len(self._items):
+            self._changed.clear()
+            self._slots = _total_slots(self._caller.usable(self._selector))
+            senders = [sender for sender in senders if not sender.done()]
+            waiting = len(self._starts) + len(self._returned)
+            for _ in range(min(waiting, self._slots - self._senders)):
+                self._senders += 1
+                senders.append(group.create_task(self._send_batches()))
+            await self._changed.wait()
+        for sender in senders:
+            sender.cancel()  # it pauses after a refusal
 
-    async def _results_of(self, part: list[Any]) -> list[Any]:
-        """Return one result for each item of a batch."""
-        if not self._batch:
-            return [await self._one(part[0])]
-        found = await self._one(part)
-        if not isinstance(found, list) or len(found) != len(part):
-            raise ValueError(
-                f"{self._selector.capability!r} was given {len(part)} items and has to return a list of as many"
-            )
-        return found
-
-    async def _one(self, arguments: Any) -> Any:
-        """One call, which waits while every provider is full, and is repeated when its answer was lost."""
+    async def _send_batches(self) -> None:
         failures = 0
-        retries = self._retries
-        while True:
-            while self._in_flight >= self._caller.capacity(self._selector):
-                self._ended.clear()
-                await self._ended.wait()
-            self._in_flight += 1
-            try:
-                return await self._caller.call(self._selector, arguments, timeout=self._timeout, retries=0)
-            except ProvidersBusy:
-                stalled_s = asyncio.get_running_loop().time() - self._progress_at
-                if self._timeout is not None and stalled_s > self._timeout:
-                    raise
-            except AnswerLost:
-                if (retries := retries - 1) < 0:
-                    raise
-            finally:
-                self._in_flight -= 1
-                self._ended.set()
-            failures += 1
-            await asyncio.sleep(self._caller.pause_after(failures))
+        while self._senders <= self._slots and (batch := self._take()) is not None:
+            if await self._try(batch):
+                failures = 0
+            else:
+                self._returned.append(batch)
+                failures += 1
+                await asyncio.sleep(self._caller.pause_after(failures))
+        self._senders -= 1
+
+    def _take(self) -> _Batch | None:
+        for batch in self._returned:
+            # One that has timed out cannot use every slot, and must not hold up those that can.
+            if not batch.timeouts or any(map(batch.allows, self._caller.usable(self._selector))):
+                self._returned.remove(batch)
+                return batch
+        if not self._starts:
+            return self._returned.popleft() if self._returned else None
+        start = self._starts[0]
+        self._starts = self._starts[1:]
+        return _Batch(start, self._items[start : start + self._size], self._retries, self._in_flight)
+
+    async def _try(self, batch: _Batch) -> bool:
+        """Make one call. Returns whether ``batch`` has its results now."""
+        try:
+            results = await self._call(batch)
+        except Exception as error:  # noqa: BLE001 - it is raised or returned, unless the call is repeated
+            if _is_refusal(error):
+                is_repeated = self._may_wait(error)
+            else:
+                self._note_progress()
+                is_repeated = self._take_retry(batch, error)
+            if is_repeated:
+                return False
+            # A refusal would claim that the function has not run.
+            cause = next(iter(batch.timeouts.values()), error) if _is_refusal(error) else error
+            if not self._returns_errors:
+                raise cause from None
+            results = [cause] * len(batch.items)
+        self._results.update(enumerate(results, batch.start))
+        if self._progress is not None:
+            self._progress(len(self._results), len(self._items))
+        if len(self._results) == len(self._items):
+            self._changed.set()
+        return True
+
+    async def _call(self, batch: _Batch) -> list[Any]:
+        """Return one result for each item of ``batch``."""
+        arguments = batch.items if self._is_batched else batch.items[0]
+        try:
+            value = await self._caller.call(
+                self._selector, arguments, timeout=self._timeout, retries=0, assignment=batch
+            )
+        finally:
+            batch.release()
+        results = value if self._is_batched else [value]
+        count = len(batch.items)
+        if not isinstance(results, list) or len(results) != count:
+            raise ValueError(
+                f"{self._selector.capability!r} was given {count} items and has to return a list of as many"
+            )
+        self._note_progress()
+        assert batch.offer is not None
+        node, entry, capability = batch.offer
+        self._versions[version_label(capability.version, entry.folder_version)][node] += count
+        return results
+
+    def _note_progress(self) -> None:
+        self._has_begun = True
+        self._progress_at = asyncio.get_running_loop().time()
+
+    # -- failures ----------------------------------------------------------------------------------------------------
+
+    def _may_wait(self, refusal: Exception) -> bool:
+        """Whether to keep waiting for a provider. All batches share one deadline, so the job waits only once."""
+        if isinstance(refusal, ProvidersBusy):
+            if self._timeout is None:
+                return True
+        elif not self._has_begun:
+            return False  # the name may be wrong, or no provider was started
+        # Even without a timeout, providers that have left for good must end the job.
+        deadline = self._progress_at + (CALL_S if self._timeout is None else self._timeout)
+        if asyncio.get_running_loop().time() <= deadline:
+            return True
+        # A provider may have returned in time, and still be working on its first calls.
+        return any(batch.asked_at <= deadline for batches in self._in_flight.values() for batch in batches)
+
+    def _take_retry(self, batch: _Batch, error: Exception) -> bool:
+        """Return whether to repeat a call that may have run, and count that."""
+        if isinstance(error, RequestTimeout) and batch.offer is not None:
+            error.add_note(_timeout_advice(batch.offer))
+            batch.timeouts[key_of(batch.offer)] = error
+            _, _, capability = batch.offer
+            is_repeatable = capability.idempotent and self._has_other_provider(batch)
+        else:
+            is_repeatable = isinstance(error, AnswerLost)
+        if not is_repeatable or batch.retries <= 0:
+            return False
+        batch.retries -= 1
+        return True
+
+    def _has_other_provider(self, batch: _Batch) -> bool:
+        """False if ``batch`` has timed out at every provider that is there, or that was and may return."""
+        providers = {*map(key_of, self._caller.usable(self._selector)), *self._in_flight}
+        return not providers.issubset(batch.timeouts)
+
+    def _warn_of_mixed_versions(self) -> None:
+        if len(self._versions) < 2:
+            return
+        shares = []
+        for version, counts in sorted(self._versions.items()):
+            names = sorted(map(self._context.members.name_of, counts))
+            more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+            shares.append(f"{counts.total()} from version {version} on {', '.join(names[:NAMED_MAX])}{more}")
+        log.warning(
+            "the results of call_each(%r) come from different versions of the code: %s. Run it again once `gossamer "
+            "agents` shows one version, or select a version of the capability with version=",
+            self._selector.capability,
+            "; ".join(shares),
+        )
+
+
+def _is_refusal(error: Exception) -> bool:
+    """Whether the function has not run, and a provider may take the call later."""
+    return isinstance(error, ProvidersBusy | NoProvider) or is_unavailable(error)
+
+
+def _declared_slots(offer: Offer) -> int:
+    """Return how many calls of one job a provider gets by its ``max_concurrency``, or 0 if it has none."""
+    _, entry, capability = offer
+    limits = [limit for limit in (entry.limit, capability.limit) if limit]
+    return min(*limits, LIMIT_USUAL) if limits else 0
+
+
+def _total_slots(offers: list[Offer]) -> int:
+    """Providers without a limit share ``LIMIT_USUAL`` calls. Without any provider, one call finds out why."""
+    declared = [*map(_declared_slots, offers)]
+    shared = 0 if all(declared) else LIMIT_USUAL
+    return max(1, min(sum(declared) + shared, CALLS_MAX))
+
+
+def _timeout_advice(offer: Offer) -> str:
+    _, _, capability = offer
+    if slots := _declared_slots(offer):
+        cause = f"That agent gets up to {slots} calls at once there. If they share a core, lower its max_concurrency"
+    else:
+        cause = (
+            f"{capability.name!r} has no max_concurrency, so it gets up to {LIMIT_USUAL} calls at once. If it "
+            "computes, give it max_concurrency=1, or the number of its processes"
+        )
+    repeat = "" if capability.idempotent else ". With idempotent=True, such a call is repeated at another provider"
+    return f"{cause}. If one call needs more time, raise the timeout of call_each{repeat}"

@@ -9,7 +9,7 @@ import msgspec
 
 from mesh.base.errors import MeshError
 from mesh.core.node import CoreNode
-from mesh.extensions.agents.records import AgentRecord
+from mesh.extensions.agents.records import AgentRecord, version_label
 from mesh.extensions.agents.wire import LOAD, handler_name
 from mesh.transport.identity import NodeId
 
@@ -27,6 +27,7 @@ class Pool:
     - ``ready``: how many of them accept calls.
     - ``running``: the number of calls in progress, from all callers.
     - ``free``: how many more concurrent calls they accept.
+    - ``versions``: the names of the nodes that run each version.
 
     An agent without ``max_concurrency`` counts as accepting 64 calls at once.
     """
@@ -37,6 +38,7 @@ class Pool:
     running: int = 0
     free: int = 0
     nodes: list[str] = field(default_factory=list)  # their names
+    versions: dict[str, list[str]] = field(default_factory=dict, compare=False, repr=False)
 
 
 async def pools(node: CoreNode, agents: list[AgentRecord]) -> list[Pool]:
@@ -54,10 +56,12 @@ async def pools(node: CoreNode, agents: list[AgentRecord]) -> list[Pool]:
     loads = dict(zip(asked, await asyncio.gather(*map(load, asked)), strict=True))
     found: dict[str, Pool] = {}
     for each in agents:
-        for name in each.capabilities:
+        for name, capability in each.capabilities.items():
             pool = found.setdefault(name, Pool(name))
             running, free = loads.get(each.node.id, {}).get(handler_name(each.namespace, each.name, name), (0, 0))
             pool.size, pool.ready = pool.size + 1, pool.ready + each.is_callable
             pool.running, pool.free = pool.running + running, pool.free + free
             pool.nodes.append(each.node.name)
+            version = version_label(capability.version, each.folder_version)
+            pool.versions.setdefault(version, []).append(each.node.name)
     return [found[name] for name in sorted(found)]

@@ -97,6 +97,11 @@ class AgentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     folder_version: Annotated[str, Meta(max_length=TITLE_CHARS_MAX)] = ""
 
 
+def version_label(version: str, folder_version: str) -> str:
+    """Name the code of a function for people: "2", or "2 (code@ab12cd34)" if it comes from a folder."""
+    return f"{version} ({folder_version})" if folder_version else version
+
+
 def may_call(callers: list[AgentEntry], entry: AgentEntry) -> bool:
     """Whether a node with the agents ``callers`` may call ``entry``. One without agents is a person, or a gateway."""
     return entry.callers is None or not callers or any(each.name in entry.callers for each in callers)

@@ -1,0 +1,177 @@
+"""`call_each` as a computing job: slots, workers that come and go, and versions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from random import Random
+
+import pytest
+
+from gossamer import Agent, MeshError, Node, NoHandler, NoProvider, RequestTimeout
+from gossamer.sim import World
+from mesh.extensions.agents.extension import AgentsExtension
+
+
+class Lab:
+    """Starts workers, and records what they run."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        (self.desk,) = world.spawn(names=["desk"])
+        self.runs = Counter[str]()
+        self.peaks = Counter[str]()
+
+    def worker(self, name: str, seconds: float = 1, folder: str = "", **offered):
+        def program(name: str, **options) -> Node:
+            agent = Agent(name)
+            running = set()
+
+            @agent.capability("square", **offered)
+            async def square(number: int) -> int:
+                running.add(number)
+                self.runs[name] += 1
+                self.peaks[name] = max(self.peaks[name], len(running))
+                await asyncio.sleep(seconds)
+                running.discard(number)
+                return number**2
+
+            node = Node(name, **options)
+            node.add(agent)
+            AgentsExtension.of(node).set_folder_version(folder)
+            return node
+
+        (host,) = self.world.spawn(names=[name], program=program)
+        self.world.run_for(1)
+        return host
+
+    def start(self, count: int, **options):
+        async def job():
+            try:
+                return await self.desk.node.call_each("square", range(count), **options)
+            except MeshError as error:
+                return error
+
+        return self.world.start_in(self.desk, job())
+
+    def outcome(self, job, within: float):
+        self.world.run_until(job.done, within=within)
+        return job.result()
+
+
+def squares(count: int) -> list[int]:
+    return [number**2 for number in range(count)]
+
+
+@pytest.fixture
+def lab(world: World) -> Lab:
+    return Lab(world)
+
+
+@pytest.mark.parametrize("limits", [[1], [1, 7], [48, 48], [1000, 2], [1] * 10])
+def test_all_declared_slots_stay_filled(lab: Lab, limits: list[int]) -> None:
+    for index, limit in enumerate(limits):
+        lab.worker(f"w{index}", max_concurrency=limit)
+    slots = {f"w{index}": min(limit, 64) for index, limit in enumerate(limits)}
+    count = 3 * sum(slots.values())
+    assert lab.outcome(lab.start(count), within=3.2) == squares(count)
+    assert lab.peaks == slots
+
+
+def test_workers_without_a_limit_share_64_calls_and_a_timeout_names_the_remedy(lab: Lab) -> None:
+    lab.worker("a", 100)
+    lab.worker("b", 100)
+    error = lab.outcome(lab.start(200), within=31)
+    assert isinstance(error, RequestTimeout)
+    assert "max_concurrency=1" in error.__notes__[0]
+    assert lab.runs.total() == 64
+
+
+def test_a_late_worker_is_used_before_any_call_has_ended(lab: Lab) -> None:
+    lab.worker("early", 20, max_concurrency=1)
+    job = lab.start(5)
+    lab.worker("late", 20, max_concurrency=4)
+    assert lab.outcome(job, within=21) == squares(5)
+
+
+@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(8, 200))])
+def test_a_job_survives_workers_that_stop_crash_or_are_slow(seed: int) -> None:
+    rng = Random(seed)
+    with World(seed=seed) as world:
+        lab = Lab(world)
+        workers = [
+            lab.worker(f"w{index}", rng.choice([2, 5, 20]), max_concurrency=rng.randint(1, 4), idempotent=True)
+            for index in range(rng.randint(1, 3))
+        ]
+        if rng.random() < 0.4:
+            lab.worker("slow", 100, max_concurrency=2, idempotent=True)
+        job = lab.start(30)
+        for _ in range(2):
+            world.run_for(rng.uniform(1, 4))
+            victims = rng.sample(workers, rng.randint(1, len(workers)))
+            for victim in victims:
+                rng.choice([victim.stop, victim.crash, victim.kill])()
+            world.run_for(rng.uniform(0, 8))
+            for victim in victims:
+                victim.restart()
+        assert lab.outcome(job, within=900) == squares(30)
+
+
+def test_an_item_that_hangs_everywhere_runs_once_on_each_worker(lab: Lab) -> None:
+    for name in "ab":
+        lab.worker(name, 100, idempotent=True)
+    assert isinstance(lab.outcome(lab.start(1, timeout=5), within=11), RequestTimeout)
+    assert lab.runs == {"a": 1, "b": 1}
+
+
+def test_a_timed_out_item_does_not_hold_up_others_when_the_second_worker_is_lost(lab: Lab) -> None:
+    lab.worker("a", 100, idempotent=True, max_concurrency=1)
+    lost = lab.worker("b", 100, idempotent=True, max_concurrency=1)
+    job = lab.start(4, timeout=5, return_exceptions=True)
+    lab.world.run_for(1)
+    lost.kill()
+    assert [type(error) for error in lab.outcome(job, within=28)] == [RequestTimeout] * 4
+
+
+@pytest.mark.parametrize(("timeout", "waited_s"), [(5, 5), (None, 30)])
+def test_the_wait_for_a_stopped_worker_ends(lab: Lab, timeout: float | None, waited_s: float) -> None:
+    worker = lab.worker("a", max_concurrency=2)
+    job = lab.start(100, timeout=timeout)
+    lab.world.run_for(1.5)
+    worker.stop()
+    lab.world.run_for(waited_s - 2)
+    assert not job.done()
+    error = lab.outcome(job, within=5)
+    assert isinstance(error, NoProvider)
+    assert error.results[1] == 1
+
+
+def test_mistakes_fail_at_once(lab: Lab) -> None:
+    lab.world.run_for(15)
+    assert isinstance(lab.outcome(lab.start(9), within=0.5), NoProvider)
+    agent = Agent("streamer")
+
+    @agent.capability("square")
+    async def square(number: int):
+        yield number
+
+    lab.desk.node.add(agent)
+    errors = lab.outcome(lab.start(99, return_exceptions=True), within=0.5)
+    assert {type(error) for error in errors} == {NoHandler}
+
+
+@pytest.mark.parametrize("selected", [{"version": "2"}, {"agent": "new"}, {"tags": ["gpu"]}])
+def test_selectors_choose_the_workers(lab: Lab, caplog, selected: dict) -> None:
+    lab.worker("old")
+    lab.worker("new", version="2", tags=["gpu"])
+    assert lab.outcome(lab.start(8, **selected), within=2) == squares(8)
+    assert lab.runs == {"new": 8}
+    assert "different versions" not in caplog.text
+
+
+@pytest.mark.parametrize(("new", "label"), [({"version": "2"}, "2"), ({"folder": "code@b"}, "1 (code@b)")])
+def test_a_warning_counts_the_results_of_each_version(lab: Lab, caplog, new: dict, label: str) -> None:
+    lab.worker("old", max_concurrency=1)
+    lab.worker("new", max_concurrency=3, **new)
+    assert lab.outcome(lab.start(8), within=3) == squares(8)
+    assert caplog.text.count(f"2 from version 1 on old; 6 from version {label} on new") == 1
