@@ -132,6 +132,7 @@ class DialFailed:
     address: str
     fault: DialFault
     detail: str = ""
+    was_accepted: bool = False  # it timed out after the host had accepted the TCP connection
 
 
 class Listener(Protocol):

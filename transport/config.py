@@ -26,9 +26,11 @@ class DialerConfig:
     crowd_dials: int = 3
     # Seconds between attempts on two addresses of one peer. RFC 8305 recommends 0.25 for the internet.
     stagger_s: float = 0.05
-    # Seconds that opening a connection may take. TCP repeats a lost SYN after 1 and 3 s.
+    # Seconds that opening a connection may take. TCP repeats a lost SYN after 1 and 3 s. For a host that
+    # accepts the connection and is then too slow, the limit doubles up to two times.
     dial_timeout_s: float = 4.0
-    # Seconds that the handshake may take. It needs two round trips and four Ed25519 operations.
+    # Seconds that the handshake may take. It needs two round trips and four Ed25519 operations. After a timeout,
+    # the limit for that host doubles up to two times.
     handshake_timeout_s: float = 5.0
     # The longest wait after the first failed attempt, in seconds. It doubles with each further failure.
     backoff_min_s: float = 0.2

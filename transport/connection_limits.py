@@ -2,7 +2,7 @@
 
 A connection passes two stages. Until its whole ClientHello has arrived it is *silent*, and costs only a descriptor.
 Then it is *upgrading*, through TLS and HTTP, for which Python takes 300 to 700 kB. It is closed unless it finishes
-both within ``UPGRADE_S``.
+both within ``UPGRADE_S``. That limit grows for a host whose upgrade has begun and timed out.
 
 Each stage is bounded. A new connection evicts the oldest one from a full stage, once that has had ``GRACE_S``. An
 honest upgrade takes 5 ms, so a flood of half-open connections hardly delays it.
@@ -22,6 +22,7 @@ from .process_forks import hold
 from .sockets import abort, tune_socket
 from .system.network import close_quietly
 from .tasks import start_later
+from .timeouts import FACTOR_MAX, GrowingTimeouts
 
 UPGRADE_S = 5.0  # guess: TLS and HTTP upgrade take 2 round trips; 5 s is the slowest usable link
 SILENT_MAX = 256  # sockets without a ClientHello; each costs a descriptor and a task
@@ -50,6 +51,7 @@ class Acceptor:
         self._silent: dict[_PendingSocket, None] = {}
         self._upgrading: dict[_PendingSocket, None] = {}
         self._by_protocol: dict[asyncio.Protocol, _PendingSocket] = {}
+        self._timeouts = GrowingTimeouts()  # by host
         self._tasks = [start_later(self._accept(listener), "door") for listener in listeners]
 
     @property
@@ -85,7 +87,7 @@ class Acceptor:
         while True:
             await self._wait_for_slot(self._silent, SILENT_MAX)
             try:
-                accepted, _ = await self._loop.sock_accept(listener)
+                accepted, remote = await self._loop.sock_accept(listener)
             except OSError as failed:
                 if failed.errno not in (errno.ECONNABORTED, errno.EPROTO):  # these mean that the peer has given up
                     self.counts["no_socket"] += 1
@@ -93,9 +95,9 @@ class Acceptor:
                 continue
             self.counts["accepted"] += 1
             tune_socket(hold(close_quietly(accepted)))
-            entry = _PendingSocket(accepted, self._loop.time())
+            entry = _PendingSocket(accepted, remote[0], self._loop.time())
             self._silent[entry] = None
-            entry.timer = self._loop.call_later(UPGRADE_S, self._evict, entry, "slow")
+            entry.timer = self._loop.call_later(UPGRADE_S * self._timeouts.factor(entry.host), self._expire, entry)
             entry.task = start_later(self._admit(entry), "door admits")
 
     async def _admit(self, entry: _PendingSocket) -> None:
@@ -111,7 +113,7 @@ class Acceptor:
                 lambda: protocol,
                 entry.socket,
                 ssl=self._context,
-                ssl_handshake_timeout=UPGRADE_S,
+                ssl_handshake_timeout=2 * FACTOR_MAX * UPGRADE_S,  # the timer of the entry comes first
                 ssl_shutdown_timeout=1.0,
             )
         except OSError:  # ssl.SSLError and TimeoutError are OSErrors too
@@ -153,6 +155,11 @@ class Acceptor:
             else:
                 await asyncio.sleep(_POLL_S)
 
+    def _expire(self, entry: _PendingSocket) -> None:
+        if entry in self._upgrading:
+            self._timeouts.double(entry.host)
+        self._evict(entry, "slow")
+
     def _evict(self, entry: _PendingSocket, why: str) -> None:
         self.counts[why] += 1
         self._forget(entry)
@@ -178,12 +185,13 @@ def _resolve(future: asyncio.Future[None]) -> None:
 class _PendingSocket:
     """An accepted connection that is not a WebSocket yet."""
 
-    __slots__ = ("protocol", "since", "socket", "task", "timer", "transport")
+    __slots__ = ("host", "protocol", "since", "socket", "task", "timer", "transport")
 
     task: asyncio.Task[None]
     timer: asyncio.TimerHandle
 
-    def __init__(self, accepted: socket.socket, since: float) -> None:
+    def __init__(self, accepted: socket.socket, host: str, since: float) -> None:
+        self.host = host
         self.socket = accepted
         self.since = since  # when it entered its present stage
         self.protocol: asyncio.Protocol | None = None  # once this is set, asyncio owns the socket

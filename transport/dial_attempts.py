@@ -17,6 +17,7 @@ from .base import SECOND, Conduit, DialFailed, DialFault, Env, Timer
 from .candidates import Candidate, Key
 from .config import DialerConfig
 from .opening import Opening
+from .timeouts import GrowingTimeouts
 
 _OTHER_NODE = ("selfie", "copied-key", "unexpected-peer")  # outcomes of an address at which a different node answers
 
@@ -88,6 +89,7 @@ class DialRounds:
         self._hinted_max = config.hinted_dials_max
         self._stagger_ns = round(config.stagger_s * SECOND)
         self._timeout_ns = round(config.dial_timeout_s * SECOND)
+        self._timeouts = GrowingTimeouts()  # by address
         self._on_conduit = on_conduit  # starts the handshake of an attempt
         self._on_attempt_failed = on_attempt_failed
         self._on_failed = on_failed  # all addresses of a round have failed
@@ -209,8 +211,9 @@ class DialRounds:
         self._hinted_dials += attempt.is_hinted
         if round.pending:
             round.stagger = self._env.call_at(self._env.mono() + self._stagger_ns, lambda: self._staggered(round))
+        timeout_ns = self._timeout_ns * self._timeouts.factor(attempt.address)
         attempt.dial = self._env.transport.dial(
-            attempt.address, lambda outcome: self._dialed(attempt, outcome), self._timeout_ns
+            attempt.address, lambda outcome: self._dialed(attempt, outcome), timeout_ns
         )
 
     def _staggered(self, round: DialRound) -> None:
@@ -220,6 +223,11 @@ class DialRounds:
     def _dialed(self, attempt: DialAttempt, outcome: Conduit | DialFailed) -> None:
         attempt.dial = None
         if isinstance(outcome, DialFailed):
+            if outcome.was_accepted:
+                self._timeouts.double(attempt.address)
+            elif outcome.fault in (DialFault.TIMEOUT, DialFault.REFUSED):
+                # TCP repeats a lost SYN ever more slowly, so a longer dial would notice the end of a partition later.
+                self._timeouts.reset(attempt.address)
             self.fail(attempt, outcome.fault.value, outcome.detail)
         elif attempt.round.is_over:
             outcome.close("closed")

@@ -32,6 +32,7 @@ from .link import EstablishedLink, Traffic, ignore
 from .opening import KeyCheck, Opening, Refusal, assume_unused
 from .reconnect import LIVE, DialSchedule
 from .repeated_refusals import RefusalFilter
+from .timeouts import GrowingTimeouts
 
 OVERLAY_LINKS_EXTRA = 96  # accepted beyond ``open_links_max``, so that links on demand cannot lock the overlay out
 
@@ -111,9 +112,9 @@ class Dialer:
         # Handshakes, in either direction.
         self._open = partial(
             Opening, env, identity=identity, mesh=mesh, boot=boot or env.entropy(BOOT_BYTES), on_end=self._ended,
-            timeout_ns=_ns(self._config.handshake_timeout_s), lanes=self._config.lanes, gate=gate,
-            check_key=check_key, running_ms=self._running_ms,
+            lanes=self._config.lanes, gate=gate, check_key=check_key, running_ms=self._running_ms,
         )  # fmt: skip
+        self._timeouts = GrowingTimeouts()  # by host
         self._committed: dict[NodeId, DialAttempt] = {}  # dials that have sent their proof, and wait for the welcome
         self._half_open = HalfOpen(self._config.half_open_max, self._config.half_open_per_host_max)
         self._denied: frozenset[NodeId] = frozenset()  # set by ``deny``
@@ -134,6 +135,9 @@ class Dialer:
     def _running_ms(self) -> int:
         """Return the uptime by which two processes with one key decide which came first. A known clone claims none."""
         return 0 if self.is_clone else (self._env.mono() - self._started_ns) // MILLISECOND
+
+    def _handshake_ns(self, conduit: Conduit) -> int:
+        return _ns(self._config.handshake_timeout_s) * self._timeouts.factor(host_of(conduit.remote))
 
     def _is_denied(self, node: NodeId | None) -> bool:
         return node in self._denied
@@ -181,7 +185,13 @@ class Dialer:
                 self.on_knock(conduit)
 
             return self._open(
-                conduit, dialed=False, on_link=on_link, on_refused=on_refused, admit=admit, on_knock=on_knock
+                conduit,
+                dialed=False,
+                on_link=on_link,
+                on_refused=on_refused,
+                admit=admit,
+                on_knock=on_knock,
+                timeout_ns=self._handshake_ns(conduit),
             )
 
         self._half_open.enter(conduit.remote, begin)
@@ -387,6 +397,7 @@ class Dialer:
         candidate = attempt.round.candidate
         attempt.opening = self._open(
             conduit, dialed=True, expected=candidate.node, insist=candidate.insist,
+            timeout_ns=self._handshake_ns(conduit),
             on_demand=candidate.is_demanded and not candidate.is_wanted,
             on_link=lambda link: self._up(link, attempt), on_refused=lambda refusal: self._declined(attempt, refusal),
             admit=lambda proven: self._admit_outbound(attempt, proven),
@@ -519,6 +530,7 @@ class Dialer:
             old.end("replaced")
         self._links[peer] = link
         self._since[peer] = now
+        self._timeouts.reset(host_of(link.remote))
         self._set_clone(False)
         if attempt is not None:
             via = attempt.round.candidate
@@ -582,5 +594,7 @@ class Dialer:
             self._on_clone()
 
     def _report(self, refusal: Refusal) -> None:
+        if isinstance(refusal.error, HandshakeTimeout):
+            self._timeouts.double(host_of(refusal.address))
         if self._refusals.should_report(refusal, self._env.mono()) and not self._is_closed:
             self._on_refused(refusal)

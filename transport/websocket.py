@@ -11,6 +11,8 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, NoReturn
 
@@ -31,6 +33,8 @@ from .process_forks import hold
 from .sockets import open_listeners, tune_socket
 from .system.network import close_quietly
 from .tasks import start_later
+
+_SOCKETS: ContextVar[list[socket.socket]] = ContextVar("gossamer.dial_sockets")  # that the current dial has created
 
 
 class WebSocketTransport:
@@ -148,16 +152,30 @@ class WebSocketTransport:
     async def _dial(
         self, dial: _Dial, address: str, on_done: Callable[[Conduit | DialFailed], None], timeout_s: float
     ) -> None:
+        sockets: list[socket.socket] = []
+        _SOCKETS.set(sockets)
+        was_accepted = False
+
+        def expire(timeout: asyncio.Timeout) -> None:
+            nonlocal was_accepted
+            # Look now, since the cancellation closes the sockets.
+            was_accepted = bool(sockets) and not any(map(_is_connecting, sockets))
+            timeout.reschedule(self._loop.time())
+
         try:
             host, port = split_address(address)
             if host == ALL_INTERFACES or port == 0:
                 raise ValueError(f"{address!r} cannot be dialled")
-            async with asyncio.timeout(timeout_s):
-                conduit = await self._open(address, host, port)
+            async with asyncio.timeout(None) as timeout:
+                timer = self._loop.call_later(timeout_s, expire, timeout)
+                try:
+                    conduit = await self._open(address, host, port)
+                finally:
+                    timer.cancel()
         except (OSError, aiohttp.ClientError, ValueError) as failed:  # TimeoutError is an OSError
             fault, detail = _fault_of(failed)
             dial.done = True
-            on_done(DialFailed(address, fault, detail))
+            on_done(DialFailed(address, fault, detail, was_accepted))
             return
         dial.done = True
         try:
@@ -222,7 +240,16 @@ class _Resolver(AbstractResolver):
 def _socket_for(place: tuple[Any, ...]) -> socket.socket:
     """Create the socket for a row of ``getaddrinfo``."""
     family, kind, protocol, _, _ = place
-    return hold(close_quietly(socket.socket(family, kind, protocol)))
+    created = hold(close_quietly(socket.socket(family, kind, protocol)))
+    _SOCKETS.get([]).append(created)
+    return created
+
+
+def _is_connecting(created: socket.socket) -> bool:
+    with suppress(OSError):
+        created.getpeername()
+        return False
+    return created.fileno() >= 0  # uvloop detaches a socket once it is connected
 
 
 class _Dial:

@@ -48,10 +48,12 @@ def response(*records: DNSRecord) -> DNSIncoming:
     return DNSIncoming(*message.packets())
 
 
-def test_it_asks_at_once_announces_twice_and_is_then_silent_for_an_hour() -> None:
-    times = sent(MdnsCore(announcement(1), Random(0), 0), 3600)
+def test_it_asks_at_once_announces_twice_and_doubles_its_pauses_up_to_an_hour() -> None:
+    times = sent(MdnsCore(announcement(1), Random(0), 0), 12_000)
     assert [at / SECOND for at in times[MdnsMessage.PROBE]] == [0, 0.25, 0.5]
-    assert [at / SECOND for at in times[MdnsMessage.QUESTION]] == [1.5, 4.5, 13.5]
+    asked_s = [0.5, *(at / SECOND for at in times[MdnsMessage.QUESTION])]
+    pauses_s = [later - earlier for earlier, later in pairwise(asked_s)]
+    assert pauses_s == [1, 3, 9, 18, 36, 72, 144, 288, 576, 1152, 2304, 3600, 3600]
     assert [at / SECOND for at in times[MdnsMessage.RECORDS]] == [0.5, 1.5]
 
 

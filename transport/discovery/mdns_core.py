@@ -18,7 +18,8 @@ from .lan_multicast_core import is_voice
 PROBES = 3
 PROBE_NS = 250 * MILLISECOND  # between probes (section 8.1), and between the answers to them (section 6)
 ASK_AGAIN_NS = (SECOND, 3 * SECOND, 9 * SECOND)  # after the last probe; each at least doubles (section 5.2)
-ASK_SLOWEST_NS = 3600 * SECOND
+ASK_SLOWEST_NS = 3600 * SECOND  # later pauses double up to this, so a network that comes up late is still searched
+KNOWN_NS = 2250 * SECOND  # a known answer counts for half of its lifetime (section 7.1)
 ANSWER_NS = (20 * MILLISECOND, 120 * MILLISECOND)  # a random delay, since many nodes answer (section 6)
 REPEAT_NS = SECOND  # otherwise a record is sent at most this often (section 6)
 # A round ends with the last probe. That covers a lost datagram, and a responder that had just answered another node.
@@ -48,6 +49,8 @@ class MdnsCore:
         self._rng = rng
         self._asked = 0
         self._ask_at = now
+        self._pause_ns = 0  # before the next question
+        self._known_since = now
         self._probes_left = PROBES
         self._announcements_left = ANNOUNCEMENTS
         self._announce_at = now + ANNOUNCE_NS if announces else None
@@ -112,11 +115,13 @@ class MdnsCore:
     def _ask(self, now: int) -> list[MdnsMessage]:
         self._asked += 1
         if self._asked <= len(ASK_AGAIN_NS):
-            self._ask_at = now + ASK_AGAIN_NS[self._asked - 1]
+            self._pause_ns = ASK_AGAIN_NS[self._asked - 1]
         else:
-            self._ask_at = now + ASK_SLOWEST_NS
-        if self._asked > len(ASK_AGAIN_NS) + 1:
-            self.known.clear()  # more than half of their lifetime is over
+            self._pause_ns = min(2 * self._pause_ns, ASK_SLOWEST_NS)
+        self._ask_at = now + self._pause_ns
+        if now - self._known_since > KNOWN_NS:
+            self.known.clear()
+            self._known_since = now
         return [MdnsMessage.QUESTION] if self._asked == 1 or self._is_voice() else []
 
     def _announce(self, now: int) -> bool:
