@@ -1,7 +1,7 @@
 """Pairing: a member hands the secret, or an invitation, to the new node that knows its short code. Pure code.
 
     joiner   KNOCK     in place of the Hello of ``handshake``
-    member   Offer     its key, the name of the mesh, the name in the invitation, the tries that are left
+    member   Offer     its key, the name of the mesh, the name in the invitation, the code's tries and age
     joiner   Start     its key and name, and SPAKE2's first message
     member   Reply     SPAKE2's second message
     joiner   Proof     a MAC and a signature of the transcript
@@ -69,6 +69,7 @@ class Offer(_Message, frozen=True, tag=8):
     mesh: _Name
     invited: _Name
     tries_left: Annotated[int, Meta(ge=1, le=TRIES_MAX)]
+    age_ms: int = 0  # of the code; release 0.5 neither sends nor reads it
 
 
 class Start(_Message, frozen=True, tag=9):
@@ -162,7 +163,8 @@ class MemberExchange:
         self._identity = identity
         self._entropy = entropy
         self._transcript: _Transcript | None = None  # from the Reply until the one Proof that may follow it
-        self.offer = _encode(Offer(identity.id, code.mesh, code.invited, code.tries_left))
+        age_ms = now_ms - (code.expires_ms - LIFETIME_MS)
+        self.offer = _encode(Offer(identity.id, code.mesh, code.invited, code.tries_left, age_ms))
         self.joiner: Start | None = None  # set when the try is counted; its key is proven once ``is_granted``
         self.is_granted = False
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
 from mesh.control.errors import ControlError
@@ -17,13 +17,20 @@ from mesh.transport.pairing import MALFORMED, TRIES_MAX, WRONG_CODE, JoinerExcha
 
 SEARCH_S = 20.0  # guess: the scout repeats its question within 10 s, and mDNS needs about 2 s
 OTHERS_S = 5.0  # after a refusal: another member of this network may show the code
+GATHER_S = 1.5  # after the first offer, for those of other members: a responder of mDNS may wait for a second
 ANSWER_S = 10.0  # for a dial, and for each message
 ADDRESSES_MAX = 64  # that are dialled; any host of the network can announce some
 UNREAD_MAX = 2  # a member sends one message at a time, and perhaps a refusal after it
+REPORTED_MAX = 4  # members that an error names
 
 NEW_CODE = "get a new one on the member: gossamer pair"
-# By the member's reason word. If several members have refused, the first of these is reported.
+# By the member's reason word. If several members have refused, they are reported in this order.
 CAUSES = {
+    "unrelated": (
+        "{detail} has data, and has never met the member at {address}",
+        "to start empty, give a new NAME (gossamer up NAME --pair CODE) or another --data. "
+        "To share all that data with the member's mesh, add --merge",
+    ),
     WRONG_CODE: ("the code is wrong: {address} shows another", "check the digits; tries left: {tries_left}"),
     "used": ("the code of {address} was already used, and is good for one machine", NEW_CODE),
     "no-tries": ("the code of {address} has ended after three failed tries", NEW_CODE),
@@ -43,8 +50,21 @@ NOT_FOUND = (
     "let `gossamer pair` wait on a member. If it does, add the --join that it prints",
 )
 
-# The key and the name with which this node would join, or None if it cannot join that mesh.
-Introduce = Callable[[Offer], tuple[Identity, str] | None]
+# A member keeps answering after its code has ended, so these may be about another code than the one that was typed.
+ENDED = ("used", "no-tries", "expired", "withdrawn")
+REFUSALS = (*ENDED, WRONG_CODE, MALFORMED, "no-code")  # the causes that a member may give
+
+# The key and the name with which this node would join. Raises ``Skipped``.
+Introduce = Callable[[Offer], tuple[Identity, str]]
+
+
+class Skipped(Exception):
+    """This node does not join the mesh of an offer, and spends no try on it. ``cause`` is a key of ``CAUSES``."""
+
+    def __init__(self, cause: str, detail: str) -> None:
+        super().__init__(cause)
+        self.cause = cause
+        self.detail = detail
 
 
 class Granted(NamedTuple):
@@ -63,55 +83,74 @@ class _Failure(NamedTuple):
 
 
 class Joiner:
-    """Tries ``code`` once with each member that shows one, and at most ``TRIES_MAX`` times in all."""
+    """Tries ``code`` once with each member that shows one, and at most ``TRIES_MAX`` times in all.
+
+    A try with the wrong member costs that member's code one of its three. Nothing may reveal which member has this
+    code, so the newest code is tried first: one that has waited for long is more likely a neighbour's.
+    """
 
     def __init__(self, env: Env, code: str, introduce: Introduce) -> None:
         self._env = env
         self._code = code
         self._introduce = introduce
-        self._visits: dict[str, asyncio.Task[None]] = {}  # by address
-        self._tried: set[bytes] = set()  # the keys of members; one may have several addresses
-        self._turn = asyncio.Lock()  # held during a try
+        self._visits: dict[str, asyncio.Task[None]] = {}  # by address; each fetches an offer
+        self._members: dict[str, object] = {}  # by address: the announced key, since a member may have several
+        self._offered: list[tuple[int, str]] = []  # when each untried code was made, and its address
+        self._reached: set[object] = set()  # values of ``_members``
+        self._tried: set[bytes] = set()  # the keys of members
         self._changed = asyncio.Event()  # a visit has ended
         self._failures: list[_Failure] = []
-        self._granted: Granted | None = None
-        self._raised: BaseException | None = None  # by ``introduce``
 
     async def pair(self, addresses: Sequence[str], *, loopback_only: bool = False) -> Granted:
         """Ask the members at ``addresses``, or without any those on the LAN. Raises ``ControlError``."""
-        async with AsyncExitStack() as search:
-            search.push_async_callback(self._end_visits)  # after the search has stopped, which adds to them
+        try:
             if addresses:
                 self._on_hint(Hint("given", tuple(addresses)))
-                await self._until(lambda: all(visit.done() for visit in self._visits.values()), None)
+                granted = None
             else:
-                # This node listens nowhere yet, so its key and port here mean nothing.
-                anonymous = Identity(self._env.entropy(KEY_BYTES))
-                await search.enter_async_context(
-                    searching(
-                        self._env, anonymous, DEFAULT_PORT, self._on_hint, is_member=False, loopback_only=loopback_only
-                    )
-                )
-                if await self._until(self._is_refused, SEARCH_S):
-                    await self._until(lambda: False, OTHERS_S)
-            # A try that is under way may use up the code, so it has to finish. No further one may begin.
-            await self._turn.acquire()
-        if self._granted is None:
-            raise self._raised or self._error()
-        return self._granted
+                granted = await self._search(loopback_only=loopback_only)
+            # A member behind a firewall is only known to be unreachable when its dial has timed out.
+            granted = granted or await self._try_offers(self._are_visits_over, None)
+        finally:
+            await self._end_visits()
+        if granted is None:
+            raise self._error()
+        return granted
 
-    def _is_refused(self) -> bool:
-        return any(failure.cause != "unreachable" for failure in self._failures)
+    async def _search(self, *, loopback_only: bool) -> Granted | None:
+        # This node listens nowhere yet, so its key and port here mean nothing.
+        anonymous = Identity(self._env.entropy(KEY_BYTES))
+        async with searching(
+            self._env, anonymous, DEFAULT_PORT, self._on_hint, is_member=False, loopback_only=loopback_only
+        ):
+            granted = await self._try_offers(lambda: bool(self._reached), SEARCH_S, gather_s=GATHER_S)
+            if granted is None and self._reached:
+                granted = await self._try_offers(lambda: False, OTHERS_S, gather_s=GATHER_S)
+            return granted
 
-    async def _until(self, holds: Callable[[], bool], timeout_s: float | None) -> bool:
-        """Wait for the grant, or until ``holds``. False after ``timeout_s``."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                while self._granted is None and self._raised is None and not holds():
-                    self._changed.clear()
-                    await self._changed.wait()
-                return True
-        return False
+    def _are_visits_over(self) -> bool:
+        return all(visit.done() or self._members[address] in self._reached for address, visit in self._visits.items())
+
+    async def _try_offers(
+        self, is_over: Callable[[], bool], timeout_s: float | None, gather_s: float = 0.0
+    ) -> Granted | None:
+        """Try the offers as they arrive. The timeout never interrupts a try, which may use up the code."""
+        deadline = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    while not (self._offered or is_over()):
+                        self._changed.clear()
+                        await self._changed.wait()
+            if not self._offered:
+                return None
+            await asyncio.sleep(gather_s)
+            while self._offered:
+                self._offered.sort()
+                _, address = self._offered.pop()
+                async with self._connect(address) as connection:
+                    if granted := await self._try(connection):
+                        return granted
 
     async def _end_visits(self) -> None:
         for visit in self._visits.values():
@@ -121,61 +160,72 @@ class Joiner:
     def _on_hint(self, hint: Hint) -> None:
         for address in hint.addresses:
             if address not in self._visits and len(self._visits) < ADDRESSES_MAX:
+                self._members[address] = hint.node or address
                 visit = asyncio.create_task(self._visit(address))
-                visit.add_done_callback(self._on_visited)
+                visit.add_done_callback(lambda _: self._changed.set())
                 self._visits[address] = visit
 
-    def _on_visited(self, visit: asyncio.Task[None]) -> None:
-        if not visit.cancelled():
-            self._raised = self._raised or visit.exception()
-        self._changed.set()
-
     async def _visit(self, address: str) -> None:
+        """Fetch the offer and hang up, since a member closes waiting connections when it has many."""
+        async with self._connect(address) as connection:
+            offer = read_offer(await connection.knock())
+            self._reached.add(self._members[address])
+            self._offered.append((self._env.mono() * 1000 // SECOND - offer.age_ms, address))
+
+    @asynccontextmanager
+    async def _connect(self, address: str) -> AsyncIterator[_Connection]:
+        """A failure ends the block, and is recorded."""
         connection = _Connection(self._env, address)
         try:
-            await connection.opened()
-            raw_offer = await connection.ask(KNOCK)
-            offer = read_offer(raw_offer)
-            async with self._turn:
-                await self._try(connection, raw_offer, offer)
+            yield connection
+        except Skipped as skipped:
+            self._failures.append(_Failure(skipped.cause, address, skipped.detail))
         except PairingFailed as failed:
-            cause = failed.reason if failed.reason in CAUSES else "interrupted"
+            self._reached.add(self._members[address])
+            cause = failed.reason if failed.reason in REFUSALS else "interrupted"
             self._failures.append(_Failure(cause, address, failed.reason))
         except ConnectionError as failed:
             self._failures.append(_Failure("unreachable", address, str(failed)))
         finally:
             connection.close()
 
-    async def _try(self, connection: _Connection, raw_offer: bytes, offer: Offer) -> None:
+    async def _try(self, connection: _Connection) -> Granted | None:
         address = connection.address
-        if self._granted is not None or offer.key in self._tried or len(self._tried) >= TRIES_MAX:
-            return
-        introduction = self._introduce(offer)
-        if introduction is None:
-            self._failures.append(_Failure("other-mesh", address, offer.mesh))
-            return
+        raw_offer = await connection.knock()
+        offer = read_offer(raw_offer)
+        if offer.key in self._tried or len(self._tried) >= TRIES_MAX:
+            return None
+        identity, name = self._introduce(offer)
         # Each begun exchange gives a false member one guess at the code, however it ends.
         self._tried.add(offer.key)
-        exchange = JoinerExchange(self._code, raw_offer, *introduction, self._env.entropy)
+        exchange = JoinerExchange(self._code, raw_offer, identity, name, self._env.entropy)
         try:
             proof = exchange.prove(await connection.ask(exchange.start))
-            self._granted = Granted(offer, exchange.open(await connection.ask(proof)), address)
+            return Granted(offer, exchange.open(await connection.ask(proof)), address)
         except PairingFailed as failed:
-            is_known = failed.reason in CAUSES and failed.reason != MALFORMED
+            is_known = failed.reason in REFUSALS and failed.reason != MALFORMED
             cause = failed.reason if is_known else "interrupted"
             self._failures.append(_Failure(cause, address, failed.reason, offer.tries_left - 1))
         except ConnectionError as failed:
             self._failures.append(_Failure("interrupted", address, str(failed)))
+        return None
 
     def _error(self) -> ControlError:
-        if not self._failures:
+        """Report the outcome with each member, since any of them may be the one that the user means."""
+        by_member: dict[object, _Failure] = {}
+        for failure in sorted(self._failures, key=lambda failure: [*CAUSES].index(failure.cause)):
+            by_member.setdefault(self._members[failure.address], failure)
+        failures = sorted(by_member.values(), key=lambda failure: failure.cause in (*ENDED, "no-code"))
+        if not failures:
             return ControlError(*NOT_FOUND)
-        failure = min(self._failures, key=lambda failure: [*CAUSES].index(failure.cause))
-        text, remedy = CAUSES[failure.cause]
-        if failure.cause == WRONG_CODE and not failure.tries_left:
+        first = failures[0]
+        _, remedy = CAUSES[first.cause]
+        if first.cause == WRONG_CODE and not first.tries_left:
             remedy = f"that was its last try, so {NEW_CODE}"
-        fields = failure._asdict()
-        return ControlError(text.format_map(fields), remedy.format_map(fields))
+        elif first.cause in ENDED:
+            remedy += ". If your code is from another member, add the --join that it prints"
+        texts = (CAUSES[failure.cause][0].format_map(failure._asdict()) for failure in failures[:REPORTED_MAX])
+        return ControlError("; ".join(texts), remedy.format_map(first._asdict()))
 
 
 class _Connection:
@@ -187,8 +237,10 @@ class _Connection:
         self._received: asyncio.Queue[bytes | str] = asyncio.Queue()  # a text is the cause of its end
         self._dial = env.transport.dial(address, self._on_dialed, int(ANSWER_S * SECOND))
 
-    async def opened(self) -> None:
+    async def knock(self) -> bytes:
+        """Wait for the connection, and return the member's first message."""
         await self._next()
+        return await self.ask(KNOCK)
 
     async def ask(self, message: bytes) -> bytes:
         assert self._conduit is not None

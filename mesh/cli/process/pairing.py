@@ -6,14 +6,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from mesh.cli.process.joiner import Granted, Joiner
+from mesh.cli.process.joiner import Granted, Joiner, Skipped
 from mesh.cli.process.up_options import UpOptions, candidates, with_pairing
 from mesh.control.connection import is_running
+from mesh.control.data_directories import PAIRED_MEMBERS
 from mesh.control.errors import ControlError, Misused
 from mesh.control.machine_node import record_machine_node
 from mesh.control.remembered import recall, remember_pairing
 from mesh.core.node import system_env
 from mesh.core.stopped_node import stored_mesh
+from mesh.core.stored_members import has_data, known_keys
 from mesh.transport.address import is_loopback, read_address, read_join
 from mesh.transport.base import Env
 from mesh.transport.errors import KeyFileUnsafe
@@ -69,15 +71,17 @@ class _Applicant:
         self._seed = env.entropy(KEY_BYTES)  # for a directory that has no key yet
         self._places: dict[Offer, _Place] = {}
 
-    def introduce(self, offer: Offer) -> tuple[Identity, str] | None:
+    def introduce(self, offer: Offer) -> tuple[Identity, str]:
         """See ``Introduce``."""
         options = self._options
         if options.is_mesh_given and options.mesh != offer.mesh:
-            return None
+            raise Skipped("other-mesh", offer.mesh)
         name = options.name or offer.invited or None
         place = _free_place(replace(options, mesh=offer.mesh, is_mesh_given=True, name=name))
         if stored_mesh(place.data) not in (None, offer.mesh):
-            return None
+            raise Skipped("other-mesh", offer.mesh)
+        if not options.merge and _is_unrelated(place.data, offer.key):
+            raise Skipped("unrelated", str(place.data))
         self._places[offer] = place
         try:
             return read_identity(place.data), place.name
@@ -104,6 +108,15 @@ class _Applicant:
                 "free disk space, correct its owner, or use --data; then get a new code",
             ) from None
         return place
+
+
+def _is_unrelated(data: Path, member: bytes) -> bool:
+    """Whether pairing with ``member`` would bring data into a mesh that it may not be from.
+
+    Most meshes are named "default", so only a known key shows a change of the secret. The exchange proves that key.
+    """
+    directories = [data, *data.glob(f"{PAIRED_MEMBERS}/*/")]  # these members follow the node into its new mesh
+    return any(map(has_data, directories)) and not any(member in known_keys(directory) for directory in directories)
 
 
 def _free_place(options: UpOptions) -> _Place:
