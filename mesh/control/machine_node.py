@@ -1,4 +1,7 @@
-"""The machine's node: the data directory with which this user has paired last, on either side."""
+"""The machine's node: the data directory with which this user has paired last, on either side.
+
+The node of the service is recorded here too. It is usually the same.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,8 @@ from mesh.control.data_directories import is_default_directory, state_folder, us
 from mesh.control.errors import ControlError
 from mesh.control.remembered import FILE, PAIRED_SECRET, recall, write_private
 from mesh.transport.keyfile import KEY_FILE
+from mesh.transport.system.files import remove
+from mesh.transport.system.private_files import make_private_folder
 
 RECORD = ".machine"  # in the state folder, where no mesh's folder begins with a dot: "MESH/NAME"
 
@@ -40,3 +45,24 @@ def _paired_at_ns(data: Path) -> int:
         with suppress(OSError):
             return (data / name).stat().st_mtime_ns
     return 0
+
+
+def service_folder() -> Path:
+    """The folder for the files of ``gossamer service``."""
+    return state_folder() / ".service"
+
+
+def service_node() -> Path | None:
+    """The resolved directory of the node that is installed as a service."""
+    with suppress(OSError, ValueError, ControlError):
+        return Path((service_folder() / "node").read_text("utf-8").removesuffix("\n"))
+    return None
+
+
+def record_service_node(data: Path | None) -> None:
+    """Raises ``OSError``."""
+    if data is None:
+        remove(service_folder() / "node")
+    else:
+        make_private_folder(service_folder())
+        write_private(service_folder() / "node", str(data.resolve()))

@@ -24,6 +24,15 @@ PAIRED_SECRET = "paired.secret"  # an ordinary secret file, so that other progra
 log = escaping_logger("gossamer.node")
 
 
+class Start(msgspec.Struct, frozen=True):
+    """How ``up`` or ``run`` has started a node, for ``gossamer service install``."""
+
+    name: str
+    folder: str
+    options: dict[str, list[str]]  # the flags of ``up`` by key, without passwords
+    has_agents: bool = False
+
+
 class Remembered(msgspec.Struct, frozen=True, omit_defaults=True):
     """``mesh`` and ``name`` are set if the directory was paired."""
 
@@ -37,6 +46,7 @@ class Remembered(msgspec.Struct, frozen=True, omit_defaults=True):
     listen: str | None = None  # this and the next are for paired members; a plain start does not repeat them
     discovery: bool = True
     member_of: str | None = None  # with ``--paired``: the directory of the machine's node
+    start: Start | None = None
 
 
 def recall(data: Path) -> Remembered:

@@ -42,6 +42,7 @@ from mesh.core.messenger import Messenger
 from mesh.core.release import Release, keeping_at_start
 from mesh.core.runtime import Runtime
 from mesh.core.search import Search
+from mesh.core.stored_members import is_invited
 from mesh.messaging.content.received import Message, at_work, handling
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.joining import DISCOVERY_S, JoinState
@@ -152,7 +153,8 @@ class CoreNode(SharedState, Messenger, Membership):
                 raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
         if listen is not None:
             listen = read_address(listen)
-            if secret is None and invite is None and not open and not is_loopback(listen):
+            is_exposed = secret is None and invite is None and not open and not is_loopback(listen)
+            if is_exposed and not (data and env is None and is_invited(Path(data).expanduser())):
                 raise ValueError(
                     f"listening at {listen} without a secret would admit anyone: "
                     "give secret=…, or open=True to allow that"

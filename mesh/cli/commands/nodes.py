@@ -24,7 +24,7 @@ from mesh.cli.input.options import (
     log_format_option,
     node_options,
 )
-from mesh.cli.output.printer import Output
+from mesh.cli.output.printer import Output, complain
 from mesh.cli.process.plugin import installed_plugins, options_of
 from mesh.control.errors import UnknownRequest
 from mesh.transport.system.console import protect_stdout
@@ -191,8 +191,14 @@ def leave(data: Path | None, mesh: str | None, as_json: bool) -> None:
 
     The command returns when the node has stopped: its running steps have finished, and its tasks are handed over.
     """
+    from mesh.control.machine_node import service_node
+
     with client_of(data, mesh) as client:
         client.leave()
+    if client.data.resolve() == service_node():
+        complain(
+            "this node is a service, and starts again after a reboot", "to prevent that: gossamer service uninstall"
+        )
     Output(json=as_json).value(True, "left")
 
 

@@ -34,7 +34,7 @@ gossamer = Group(
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
     no_args_is_help=True,
     sections={
-        "Start here": ("up", "pair", "members", "status", "doctor", "leave"),
+        "Start here": ("up", "pair", "service", "members", "status", "doctor", "leave"),
         "Agents and tasks": (),
         "Shared state and files": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "watch", "dump", "digest", "drop-space",
@@ -86,6 +86,8 @@ def _add_core_commands() -> None:
     for command in (*found, admin, invite, revoke, pair, check):
         if isinstance(command, click.Command):
             gossamer.add_command(_with_reach(command))
+    summary = "Run this machine's node in the background, also after a reboot."
+    gossamer.add_lazy("service", summary, lambda: import_module("mesh.cli.commands.service").service)
     summary = "Give, list and withdraw rights beyond a role."
     gossamer.add_lazy("grant", summary, lambda: import_module("mesh.cli.commands.grants").grant)
     summary = "Import or export the records of a table, as CSV or JSON."

@@ -17,12 +17,16 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
+import click
+
 from crdt.core.errors import CrdtError
 from mesh import Message, Node
-from mesh.base.adapter_errors import AdapterError
+from mesh.base.adapter_errors import AdapterError, InvalidUrl
 from mesh.base.errors import DataOfAnotherMesh, MeshError, NotAdmitted, UnknownDataFormat
 from mesh.base.escaping import escape
 from mesh.base.version import own_version
+from mesh.cli.config.command import MemberCommand, current_configuration
+from mesh.cli.config.given_options import given_options
 from mesh.cli.output.event_lines import EventPrinter
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.output.values import show
@@ -34,7 +38,7 @@ from mesh.control import data_directories
 from mesh.control.connection import is_running
 from mesh.control.errors import ControlError, Misused
 from mesh.control.remembered import FILE as REMEMBERED
-from mesh.control.remembered import recall, recall_secret_file, remember, this_machine
+from mesh.control.remembered import Start, recall, recall_secret_file, remember, this_machine
 from mesh.control.server import ControlServer
 from mesh.core.node import HAND_OVER_S
 from mesh.transport.address import is_loopback, split_address
@@ -200,13 +204,13 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             advice.warn_of_old_secret(data)
         if options.remembers:
             advice.warn_of_dropped_options(options, data)
-            _remember_start(options, data)
+            _remember_start(options, node.id.short if options.is_named_by_key else options.name_prefix + name, data)
             _warn_of_other_port(options, node, data)
         return node, data
     raise ControlError(f"a node is already running with the data directory {taken}", "use another NAME, or --data")
 
 
-def _remember_start(options: UpOptions, data: Path) -> None:
+def _remember_start(options: UpOptions, name: str, data: Path) -> None:
     """Let the next start without options continue as this one."""
     given = options.secret_file
     role = with_role(options, data)
@@ -218,6 +222,7 @@ def _remember_start(options: UpOptions, data: Path) -> None:
             listen=options.listen,
             discovery=options.discovery,
             member_of=options.paired and str(options.paired.data.resolve()),
+            start=_this_start(options, name),
         )
         if not options.recalls:
             # A pipe, as from `<(…)`, cannot be read again.
@@ -226,6 +231,25 @@ def _remember_start(options: UpOptions, data: Path) -> None:
             remember(data, named_after=this_machine())
     except OSError as failed:
         complain(f"cannot write {data / REMEMBERED}: {failed.strerror}", "give the same options at the next start")
+
+
+def _this_start(options: UpOptions, name: str) -> Start | None:
+    configuration = current_configuration()
+    if configuration is None:
+        return None
+    ctx = click.get_current_context()
+    try:
+        given = given_options(ctx, configuration, dict(os.environ))
+        folder = Path.cwd()
+    except (InvalidUrl, FileNotFoundError):  # the working folder may have been deleted
+        return None
+    root = ctx.find_root().command
+    up = root.get_command(ctx, "up") if isinstance(root, click.Group) else None
+    if isinstance(up, MemberCommand):
+        # The options that only ``run`` has belong to its file, which a service names anew.
+        for key in configuration.options.keys() - up.options_by_key().keys():
+            given.pop(key, None)
+    return Start(name, str(folder), given, has_agents=bool(options.agents))
 
 
 def _warn_of_other_port(options: UpOptions, node: Node, data: Path) -> None:

@@ -1,0 +1,198 @@
+"""Decides which node ``gossamer service install`` means, and the command that starts it. This changes nothing."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import unicodedata
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import click
+from click.core import ParameterSource
+
+from mesh.base.adapter_errors import InvalidUrl
+from mesh.cli.config.command import current_configuration
+from mesh.cli.config.configuration import EXCLUDED
+from mesh.cli.config.given_options import given_options
+from mesh.cli.output.printer import complain
+from mesh.control.connection import Client, connect, is_running, running
+from mesh.control.data_directories import state_folder, stopped_directory, used_directories
+from mesh.control.errors import ControlError, Misused, NoNode
+from mesh.control.paired_mesh import find_machine_node, mesh_of, name_of
+from mesh.control.remembered import Start, recall
+from mesh.transport.keyfile import KEY_FILE
+from mesh.transport.system.services.base import Service
+
+# With -P, as in the script `gossamer`, a file in the working folder cannot shadow a module.
+PROGRAM = (sys.executable, "-P", "-m", "gossamer")
+INHERITED = re.compile(r"PATH|PYTHONPATH|GOSSAMER_\w+_PASSWORD")
+REFUSED = {
+    "pair_code": ("--pair", "pair first, with `gossamer up --pair CODE`"),
+    "invite": ("--invite", "start the node once with it; afterwards it needs none"),
+    "paired": ("--paired", "leave it out: the service is this machine's node itself"),
+    "is_checked": ("--check", "use `gossamer service install --print`"),
+}
+
+
+class Plan(NamedTuple):
+    """The node, and its service. ``arguments`` follow the word gossamer."""
+
+    name: str
+    data: Path
+    arguments: list[str]
+    service: Service
+
+
+class _Typed(NamedTuple):
+    """What follows ``--``."""
+
+    verb: list[str]  # up, or run and its file
+    options: dict[str, list[str]]
+    node: Path | None = None
+    mesh: str | None = None
+
+
+def plan_service(words: Sequence[str], node: Path | None, mesh: str | None) -> Plan:
+    """Raises ``ControlError``, and click's errors for ``words``."""
+    environment = dict(os.environ)
+    typed = _read_words(words, environment) if words else _Typed(["up"], {})
+    data = _choose_node(typed.node or node, typed.mesh or mesh).absolute()
+    last = recall(data).start or _unrecorded_start(data)
+    if last.has_agents and not words:
+        complain("the last start of this node ran agents, and this service runs none", "to run them, add: -- run FILE")
+    repeated = _repeated_options(data, last, typed.options)
+    _check_passwords(repeated)
+    options = [*repeated, *(word for given in typed.options.values() for word in given)]
+    separator = ["--"] if last.name.startswith("-") else []
+    arguments = [*typed.verb, f"--data={data}", f"--mesh={mesh_of(data)}", *options, *separator, last.name]
+
+    if words:
+        folder = Path.cwd()
+    elif any("://" in word for word in options) and Path(last.folder).is_dir():
+        folder = Path(last.folder)  # a URL may have a relative path
+    else:
+        folder = data
+    named = _password_variables(options)
+    variables = {name: value for name, value in environment.items() if name in named or INHERITED.fullmatch(name)}
+    # The user's commands look for the node in their state folder.
+    variables |= {"XDG_STATE_HOME": str(state_folder().parent), "PYTHONUNBUFFERED": "1"}
+    service = Service([*PROGRAM, *arguments], folder, variables)
+    _check_characters(service)
+    return Plan(name_of(data), data, arguments, service)
+
+
+def _read_words(words: Sequence[str], environment: dict[str, str]) -> _Typed:
+    root = click.get_current_context().find_root()
+    assert isinstance(root.command, click.Group)
+    verb, *rest = words
+    command = root.command.get_command(root, verb) if verb in ("up", "run") else None
+    if command is None:
+        raise Misused(f"a service runs `up` or `run`, got {verb!r}", "write: gossamer service install -- run FILE")
+    with command.make_context(verb, rest, parent=root) as ctx:
+        configuration = current_configuration()
+    assert configuration is not None
+    for name, (flag, remedy) in REFUSED.items():
+        if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            raise Misused(f"a service cannot have {flag}", remedy)
+    file = ctx.params.get("file")
+    if file is not None and file.suffix == ".toml":
+        raise Misused("this service is one node, and a crew has several", "see the system unit in docs/service.md")
+    try:
+        options = given_options(ctx, configuration, environment)
+    except InvalidUrl as wrong:
+        raise Misused(wrong.reason, wrong.remedy) from None
+    node = ctx.params["data"] or ctx.params["name"]
+    mesh = None if ctx.get_parameter_source("mesh") is ParameterSource.DEFAULT else ctx.params["mesh"]
+    return _Typed([verb] if file is None else [verb, str(file)], options, node and Path(node), mesh)
+
+
+def _choose_node(node: Path | None, mesh: str | None) -> Path:
+    if node is not None:
+        return _named_node(node, mesh)
+    statuses = [status for status in running(mesh) if recall(Path(status["data"])).member_of is None]
+    paired = find_machine_node()
+    are_all_local = not any(status.get("has_secret_file") or not status["loopback_only"] for status in statuses)
+    if paired is not None and mesh in (None, mesh_of(paired)) and (are_all_local or is_running(paired)):
+        return paired
+    found = [Path(status["data"]) for status in statuses] or used_directories(mesh)
+    if len(found) > 1:
+        names = ", ".join(map(name_of, found))
+        raise NoNode(f"this machine has {len(found)} nodes: {names}", f"choose one: --data {found[0]}")
+    if not found and "SUDO_USER" in os.environ:
+        raise NoNode("no node has run as this user", "run the command without sudo")
+    if not found:
+        raise NoNode("no node has run here", "start one first: gossamer up --pair CODE, or --secret-file FILE")
+    return found[0]
+
+
+def _named_node(node: Path, mesh: str | None) -> Path:
+    try:
+        with connect(node, mesh) as client:
+            data = client.data or node
+    except NoNode as absent:
+        data = stopped_directory(node, mesh, absent)
+    if not (data / KEY_FILE).exists():
+        raise NoNode(f"no node has run in {data}", "start it once with gossamer up")
+    return data
+
+
+def _unrecorded_start(data: Path) -> Start:
+    """What is known of a start by release 0.5 or by a program."""
+    complain(
+        "the last start of this node has not recorded all its options",
+        "if it needs any, such as --listen, give them: gossamer service install -- up OPTIONS",
+    )
+    options = {}
+    if is_running(data):
+        with Client(data) as client:
+            known = client.ask("status") | client.ask("invite")
+        if known["loopback_only"]:
+            options["listen"] = [f"--listen={known['addresses'][0]}"]
+        if not known.get("discovery", True):
+            options["no_discovery"] = ["--no-discovery"]
+        if known.get("open"):
+            options["open"] = ["--open"]
+    return Start(name_of(data), str(data), options)
+
+
+def _repeated_options(data: Path, last: Start, typed: Mapping[str, list[str]]) -> list[str]:
+    remembered = recall(data)
+    options = dict(last.options)
+    if not remembered.keeper:
+        options["no_keeper"] = ["--no-keeper"]
+    if remembered.machine:
+        options["machine"] = [f"--machine={remembered.machine}"]
+    for key in typed:
+        for replaced in (key, *EXCLUDED.get(key, ())):
+            options.pop(replaced, None)
+    if "secret_file" in options and remembered.secret_file is None:
+        raise ControlError(
+            "the last start read its secret from a pipe, which a service cannot do",
+            "save the secret in a file, and add: -- up --secret-file FILE",
+        )
+    if "config" not in options:
+        # The directory remembers its latest secret. A service that named one would return to it after a change.
+        options.pop("secret_file", None)
+    return [word for words in options.values() for word in words]
+
+
+def _password_variables(words: Sequence[str]) -> list[str]:
+    return re.findall(r"[?&]password_env=(\w+)", " ".join(words))
+
+
+def _check_passwords(words: Sequence[str]) -> None:
+    for word in words:
+        for variable in _password_variables([word]):
+            if variable not in os.environ:
+                raise ControlError(f"the password for {word} is not stored", f"set {variable}, and try again")
+
+
+def _check_characters(service: Service) -> None:
+    """No system's file can hold control characters, or bytes that are not UTF-8."""
+    texts = {repr(word): word for word in (*service.command, str(service.folder))}
+    for what, text in (texts | dict(service.environment)).items():
+        if any(unicodedata.category(character) in ("Cc", "Cs") for character in text):
+            raise Misused(f"{what} has a character that the file of a service cannot hold", "rename or change it")

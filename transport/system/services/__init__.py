@@ -1,0 +1,21 @@
+"""Installs a command as a service of this user, with the service manager of this system."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+from .base import Installer
+from .launchd import Launchd
+from .systemd import Systemd
+from .windows import WindowsLogin
+
+
+def installer(folder: Path) -> Installer:
+    """That of this system. ``folder`` is for files that the system has no place for."""
+    if sys.platform == "win32":
+        return WindowsLogin(folder)
+    elif sys.platform == "darwin":
+        return Launchd()
+    else:
+        return Systemd()
