@@ -73,6 +73,7 @@ class Host(SimNode["Node"]):
         self._error: BaseException | None = None  # what has ended it, if it is supervised
         self._supervisor = Supervisor() if restart else None
         self._next_start: Occurrence | None = None  # the supervisor's timer
+        self._was_revived = False  # whether the supervisor has started the current process
         self._exits = 0  # those after which the supervisor has taken over
 
     @property
@@ -169,7 +170,7 @@ class Host(SimNode["Node"]):
         It has started when this returns, except inside a running coroutine, where this returns at once. ``args`` and
         ``environ`` replace those of the program from now on. This does nothing if a supervisor has been faster.
         """
-        if self._supervisor is None or not self.alive or options:
+        if not (self._was_revived and self.alive) or options:
             super().restart(**options)
 
     def _to_restart(self) -> Sequence[Host]:
@@ -212,6 +213,7 @@ class Host(SimNode["Node"]):
         self._is_terminating = False
         self._began_s = world.now
         self._error = None
+        self._was_revived = False
         self._cancel_next_start()
         world.note(f"start {machine.epoch}", self.name)
         main.wake(0)
@@ -302,12 +304,16 @@ class Host(SimNode["Node"]):
             text = f"in {self._entry.name}, which has failed {FAILURES_MAX} times in a row without a fault,"
             world.loop.failures.append((self.process, text, self._error or SystemExit(self.exit_code)))
             return
-        self._next_start = world.loop.at(world.loop.now + round(pause_s * SECOND), self.restart, world.source)
+        self._next_start = world.loop.at(world.loop.now + round(pause_s * SECOND), self._revive, world.source)
         if self.exit_code is not None:
             self._exits += 1
             times = "once, with" if self._exits == 1 else f"{self._exits} times, last with"
             warning = f"the supervised program of {self._label} exited {times} status {self.exit_code}"
             world._ambient.warnings[f"exits of {self.name} {self._programs.index(self)}"] = warning
+
+    def _revive(self) -> None:
+        self.restart()
+        self._was_revived = True
 
     def _cancel_next_start(self) -> None:
         if self._next_start is not None:

@@ -23,6 +23,15 @@ def _refuse(why: str, /, *_: object, **__: object) -> None:
     raise NotSimulated(why)
 
 
+def _in_real_time(name: str, why: str, scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
+    """This works on the real clock, and tests of 0.5 may rely on that. So only an isolated world refuses it."""
+    if scheduler.is_isolated:
+        raise NotSimulated(why)
+    if REPLACEMENTS.running is not None:
+        REPLACEMENTS.running.on_unsimulated(name)
+    return original(*args, **options)
+
+
 def _run_trio(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
     """In a thread of its own, trio works until it waits for a socket, and tests of 0.5 may rely on that."""
     if scheduler.is_isolated or threading.current_thread() is threading.main_thread():
@@ -34,11 +43,9 @@ def _open_channel(scheduler: Scheduler, original: Function, channel: object, tar
     """Unless the world is isolated, a blocking client may call a real server, like any other driver in C."""
     host = target.rpartition("/")[2].partition(":")[0]
     machines = scheduler.loop.network.machines.values()
-    if scheduler.is_isolated or any(host in (machine.name, machine.address) for machine in machines):
+    if any(host in (machine.name, machine.address) for machine in machines):
         raise NotSimulated(_GRPC)
-    if REPLACEMENTS.running is not None:
-        REPLACEMENTS.running.on_unsimulated("grpcio")
-    original(channel, target, *args)
+    _in_real_time("grpcio", _GRPC, scheduler, original, channel, target, *args)
 
 
 def _use_reactor(_: Scheduler, original: Function, reactor: Any, *args: Any, **options: Any) -> Any:
@@ -54,8 +61,9 @@ _ENTRIES: tuple[tuple[str, str, str, Function], ...] = (
     ("trio._core._run", "", "setup_runner", _run_trio),
     ("twisted.internet.posixbase", "PosixReactorBase", "run listenTCP listenUDP connectTCP", _use_reactor),
     ("gevent.monkey", "", "patch_all _patch_module", partial(_refuse, _GEVENT)),
-    ("gevent.hub", "Hub", "__init__", partial(_refuse, _GEVENT)),
-    ("uvloop", "Loop", "run_forever run_until_complete", partial(_refuse, _UVLOOP)),
+    ("gevent.hub", "Hub", "__init__", partial(_in_real_time, "gevent", _GEVENT)),
+    ("gevent.socket", "socket", "__init__", partial(_refuse, _GEVENT)),
+    ("uvloop", "Loop", "run_forever run_until_complete", partial(_in_real_time, "uvloop.Loop", _UVLOOP)),
     ("grpc._channel", "Channel", "__init__", _open_channel),
     ("grpc._server", "_Server", "__init__", partial(_refuse, _GRPC)),
     ("grpc.aio._channel", "Channel", "__init__", partial(_refuse, _GRPC)),

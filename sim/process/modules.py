@@ -8,6 +8,7 @@ from __future__ import annotations
 import builtins
 import importlib
 import logging
+import multiprocessing
 import os
 import sys
 import threading
@@ -130,6 +131,9 @@ class Globals:
         self._variables = {**environ._data, **given}
         if not is_isolated:
             self.attributes.preset(logging.root, "handlers", [*logging.root.handlers])
+        # multiprocessing remembers its temporary folder here, and that of a host is deleted with its world.
+        real_process: Any = multiprocessing.current_process()
+        self.attributes.preset(real_process, "_config", {**real_process._config})
         self._open_handlers: list[object] = []  # those that ``logging.shutdown`` closes
 
     def separate(self, logger: logging.Logger) -> None:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import errno
 import math
+import os
 import select
-from collections.abc import Iterable
+import stat
+from collections.abc import Collection, Iterable
 from typing import Any, Final, Self
 
 from sim.base.errors import NotSimulated
+from sim.base.occurrence import OWNER
 from sim.loop.redirect import copy_of
+from sim.machine.machine import Process
 from sim.sockets.connection import os_error
 from sim.sockets.kernel import FIRST_DESCRIPTOR, Waitable
 from sim.sockets.loop import KernelLoop, descriptor_of
@@ -150,9 +154,20 @@ def wait_for_any(
     return readable, writable, []
 
 
-def _are_real(descriptors: Iterable[int]) -> bool:
+def _are_real(descriptors: Collection[int]) -> bool:
     """Whether all are real, as for a C driver or a debugger. A wait for no descriptor is a simulated sleep."""
-    return max(descriptors, default=FIRST_DESCRIPTOR) < FIRST_DESCRIPTOR
+    if max(descriptors, default=FIRST_DESCRIPTOR) >= FIRST_DESCRIPTOR:
+        return False
+    # An isolated process has no children. So it writes to its pipes itself, and could not during a real wait.
+    owner = OWNER.get()
+    return not (isinstance(owner, Process) and owner.leader.pid and all(map(_is_pipe, descriptors)))
+
+
+def _is_pipe(descriptor: int) -> bool:
+    try:
+        return stat.S_ISFIFO(os.fstat(descriptor).st_mode)
+    except OSError:
+        return False
 
 
 def _poll_real(masks: dict[int, int], seconds: float | None) -> list[tuple[int, int]]:

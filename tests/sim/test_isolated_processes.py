@@ -94,6 +94,13 @@ print(signal.set_wakeup_fd(writing.fileno()))
 os.kill(os.getpid(), signal.SIGUSR1)
 print(reading.recv(1), os.path.exists(f"/proc/{os.getpid()}/status"))
 """,
+    "pipe": """
+import select
+reading, writing = os.pipe()
+signal.signal(signal.SIGALRM, lambda *_: os.write(writing, b"x"))
+signal.setitimer(signal.ITIMER_REAL, 0.01)
+print(select.select([reading], [], [], 30)[0] == [reading])
+""",
     "exit": """
 weakref.finalize(sys, print, "finalized")
 atexit.register(print, "at exit")
@@ -136,7 +143,7 @@ def test_pids_follow_the_seed_and_reach_the_living_processes_of_one_machine():
             time.sleep(60)
 
         def end_all():
-            assert [os.path.exists(f"/proc/{pid}") for pid in pids] == [False, False, True]
+            assert [Path(f"/proc/{pid}").exists() for pid in pids] == [False, False, True]
             for pid in pids:
                 with suppress(ProcessLookupError):
                     os.kill(pid, 15)
@@ -164,7 +171,7 @@ def test_a_file_lock_excludes_other_processes_until_its_holder_ends(call, seed):
 
     def main(index):
         while True:
-            with open("lock", "a") as file:
+            with Path("lock").open("a") as file:
                 getattr(fcntl, call)(file, fcntl.LOCK_EX)
                 assert not holders
                 holders.add(index)

@@ -45,6 +45,17 @@ def test_the_supervisor_backs_off_and_reports_each_kind_of_exit(end):
     assert "worker exited 11 times" in world.warnings[0]
 
 
+def test_a_restart_may_come_after_that_of_the_supervisor():
+    with World(isolated=True) as world:
+        host = world.host("worker", idle, restart=True)
+        with pytest.raises(ValueError, match="already runs"):
+            host.restart()
+        host.kill()
+        world.run_until(lambda: host.answers)
+        host.restart()
+        assert host.machine.epoch == 2
+
+
 def wrapped_assertion():
     try:
         raise AssertionError("lost")

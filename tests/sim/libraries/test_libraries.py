@@ -65,8 +65,7 @@ REFUSED = [
     ("twisted", "from twisted.internet import reactor; reactor.run()", "asyncio"),
     ("twisted", "from twisted.internet import protocol, reactor; reactor.listenTCP(80, protocol.Factory())", "asyncio"),
     ("gevent", "from gevent import monkey; monkey.patch_all()", "threads"),
-    ("gevent", "import gevent; gevent.sleep(1)", "threads"),
-    ("uvloop", "import uvloop; uvloop.Loop().run_forever()", "uvloop.run"),
+    ("gevent", "import gevent.socket; gevent.socket.socket()", "threads"),
 ]
 IN_BOTH_KINDS_OF_WORLD = """
 import sys
@@ -79,6 +78,7 @@ for isolated in (True, False):
             world.run_for(1)
     except NodeFailed as error:
         print("refused:", repr(error.__cause__), file=sys.__stdout__)
+print(world.warnings, file=sys.__stdout__)
 """
 
 
@@ -91,6 +91,20 @@ def test_what_cannot_be_simulated_is_refused_at_once_with_a_remedy(package, prog
     command = [sys.executable, "-c", IN_BOTH_KINDS_OF_WORLD, *(["app.py"] if is_script else program)]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert len(re.findall(f"refused: NotSimulated.*{remedy}", done.stdout)) == 2, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("package", "script"),
+    [("gevent", "gevent.spawn(int).join()"), ("uvloop", "uvloop.Loop().run_until_complete(asyncio.sleep(0))")],
+)
+def test_a_loop_on_the_real_clock_is_refused_if_isolated_and_else_warns(package, script, tmp_path):
+    need(package)
+    (tmp_path / "app.py").write_text(f"import asyncio, {package}; {script}")
+    command = [sys.executable, "-c", IN_BOTH_KINDS_OF_WORLD, "app.py"]
+    output = subprocess.check_output(command, cwd=tmp_path, text=True)
+    assert output.count("refused:") == 1
+    assert re.search(f"refused: NotSimulated.*{package}.*not simulated: {package}", output, re.DOTALL)
 
 
 def test_psutil_sees_the_processes_of_its_host(tmp_path, monkeypatch):
