@@ -123,6 +123,7 @@ class Node(CoreNode, Work):
         *_if_installed("blobs", "extension:BlobsExtension"),
         *_if_installed("records", "extension:RecordsExtension"),
         *_if_installed("agents", "extension:AgentsExtension"),
+        *_if_installed("folders", "extension:FoldersExtension"),
         *_if_installed("consensus", "loader:ConsensusLoader"),
         *_if_installed("tasks", "loader:TasksLoader"),
         *_if_installed("namespaces", "extension:PrivacyExtension"),

@@ -84,6 +84,7 @@ CORES = (
     "mesh/extensions/agents/cron.py", "mesh/extensions/yjs/wire.py", "mesh/extensions/yjs/presence.py",
     "mesh/extensions/observe/tracing/tree.py", "mesh/extensions/records/log.py", "mesh/extensions/records/wire.py",
     *(f"mesh/extensions/blobs/{each}.py" for each in ("wire", "log", "chunks")), "mesh/base/placement.py",
+    *(f"mesh/extensions/folders/{each}.py" for each in ("errors", "head", "tree")),
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
     "mesh/state/base/visitors.py", "mesh/state/disk/lost_data.py", "mesh/state/disk/room.py",
     *(f"mesh/state/replica/{each}/*" for each in ("model", "compaction", "repair", "joining")),
@@ -99,6 +100,7 @@ CORE_NEVER = frozenset(
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
     "mesh/control/connection.py",  # a command waits for real nodes to meet
+    "mesh/extensions/folders/cli/commands.py",  # a command waits for a real node to restart
     "mesh/extensions/consensus/cli/held_command.py",  # supervises a real process, and never runs in a world
     "transport/system/*", "transport/system_env/*", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/core/function_threads.py",

@@ -22,6 +22,7 @@ NAMES = (
     "blobs",
     "records",
     "agents",
+    "folders",
     "quotas",
     "consensus",
     "tasks",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,10 +22,11 @@ from mesh.extensions.consensus.extension import ConsensusExtension
 from sim import SimNode, World
 from tests.mesh.extensions.audit.support import logged
 from tests.mesh.extensions.audit.test_rights import clerk
+from tests.mesh.extensions.folders.support import push
 
 # A new request that is no query must be a ``DangerousRequest`` with a case in ``CASES``, or be entered here.
 ORDINARY = """table-put table-add table-delete table-save table-revert table-import table-update table-look-up
-    table-batch table-expire table-fill
+    table-batch table-expire table-fill folder-push folder-pull folder-outcome
     audit.read audit.heads consensus.etcd consensus.transact voters.list send request publish subscribe tap
     dead-letters redeliver pending-letters invite admission leave cut heal put incr add remove field edit delete
     trust.cut blob-put blob-upload call call-stream explain-call client-plan client-read client-load client-note
@@ -37,6 +39,7 @@ CASES = {  # the fields of the request, its entry, and words of its preview
     "retire": ({"member": "b"}, "member.retired", "without b the voters have no majority"),
     "discard-letters": ({"to": "c"}, "letters.discarded", "deleted (1)"),
     "blob-delete": ({}, "blob.deleted", "all copies"),
+    "folder-delete": ({"name": "code"}, "folder.deleted", "removed from all members"),
     "drain": ({}, "member.drained", "approve, price, prices, report"),
     "consensus.use": ({"target": "voters"}, "consensus.moved", "tokens can fall"),
     "voters.found": ({"names": ["a"], "force": True}, "voters.founded", "voters a, b are discarded"),
@@ -68,7 +71,7 @@ def test_no_request_is_taken_as_harmless_by_default() -> None:
 
 
 @pytest.mark.parametrize("do", CASES)
-def test_a_dangerous_request_is_previewed_and_audited(mesh: World, do: str) -> None:
+def test_a_dangerous_request_is_previewed_and_audited(mesh: World, do: str, tmp_path: Path) -> None:
     fields, event, words = CASES[do]
     a, b, c = mesh.nodes
 
@@ -78,6 +81,8 @@ def test_a_dangerous_request_is_previewed_and_audited(mesh: World, do: str) -> N
         await a.node.send("c", "tea", durable=True)
         return str(await a.node.blobs.put(b"data"))
 
+    if do == "folder-delete":
+        push(mesh, a, tmp_path, {"worker.py": b"pass"})
     request = {"do": do, "ref": mesh.run_in(a, fill()), **fields}
     with mesh.partition([a, b], [c]):
         mesh.run_in(a, a.node.voters.found("a", "b"))

@@ -16,7 +16,8 @@ from sim.world import World
 REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans: the draws of a seed may change since
 CHAOS = ["chaos", "chaos-folding"]
 SLOW = {
-    "agents", "blobs", "bursts", "clients", "consensus-chaos", "crowd", "few-subscribers", "keepers", "newcomers",
+    "agents", "blobs", "bursts", "clients", "consensus-chaos", "crowd", "few-subscribers", "folders", "keepers",
+    "newcomers",
     "partial-spaces", "private-namespace", "quota-retired", "quota-retired-too-early", "quota-scale-down", "quotas",
     "ring", "rollout", "size", "task-deploy", "task-on-both-sides", "task-once", "task-scale-down", "task-schedule",
     "site", "tasks", "weak-devices",

@@ -13,18 +13,21 @@ from mesh.compat.cli.program_names import add_former_name
 from mesh.control.errors import ControlError
 
 
-def load_module(target: Path, remedy: str) -> ModuleType:
+def load_module(target: Path, remedy: str, folder: Path | None = None) -> ModuleType:
     """Run a file (``shop/worker.py``) or module (``shop.worker``).
 
     Modules in its folder, in the folder of its package and in the current folder can be imported. Unlike for a script,
     standard and installed modules come first, so the file may be called ``queue.py`` or ``openai.py``. Raises
     ``ControlError`` with ``remedy`` if there is none. An exception in the file itself propagates with its traceback.
+
+    An absolute ``folder`` takes the place of the current one.
     """
-    path = file_of(target, Path())
+    here = folder or Path.cwd()
+    path = file_of(target, here)
     try:
-        return _import_installed(target, remedy) if path is None else _load(path.resolve())
+        return _import_installed(target, remedy) if path is None else _load(path.resolve(), here)
     except (AttributeError, ImportError) as error:
-        _name_hidden_module(error, {Path.cwd(), (path or target).resolve().parent})
+        _name_hidden_module(error, {here, (path or target).resolve().parent})
         raise
 
 
@@ -54,15 +57,15 @@ def file_of(target: Path, folder: Path) -> Path | None:
     return next((each for each in tried if each.suffix == ".py" and each.is_file()), None)
 
 
-def import_root(path: Path) -> Path:
+def import_root(path: Path, here: Path | None = None) -> Path:
     """Return the folder from which the absolute ``path`` has its name as a module.
 
     That is the one above its outermost package. A folder without ``__init__.py`` counts as a package if it is below the
-    current folder.
+    current folder, or below ``here``.
     """
     folder = path.parent
     if not (folder / "__init__.py").is_file():
-        here = Path.cwd()
+        here = here or Path.cwd()
         is_below = folder.is_relative_to(here) and all(map(str.isidentifier, folder.relative_to(here).parts))
         return here if is_below else folder
     while (folder / "__init__.py").is_file() and folder.name and "." not in folder.name:
@@ -88,9 +91,9 @@ def _import_installed(target: Path, remedy: str) -> ModuleType:
         raise ControlError(f"there is no file or module {target}", remedy) from None
 
 
-def _load(path: Path) -> ModuleType:
-    root = import_root(path)
-    _add_to_path(root, path.parent, Path.cwd())
+def _load(path: Path, here: Path) -> ModuleType:
+    root = import_root(path, here)
+    _add_to_path(root, path.parent, here)
     if root == path.parent or "." in path.stem:
         add_former_name(path, path.stem)
         return _import_file(path) or _execute(f"agent_{path.stem}", path)

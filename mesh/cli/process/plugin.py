@@ -37,6 +37,9 @@ class Plugin:
     async def prepare_directory(self, options: UpOptions, name: str, data: Path) -> None:
         """The node is about to open the directory ``data``, which may not exist yet."""
 
+    def prepare_node(self, node: Node) -> None:
+        """``node`` has its agents, and is about to start."""
+
     async def serve(self, node: Node, until_stop: AsyncExitStack) -> dict[str, str]:
         """The node runs. Returns the URLs of its servers, by kind. ``until_stop`` is closed before the node stops."""
         return {}

@@ -164,6 +164,8 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             is_new = options.is_named_by_host and not (data / KEY_FILE).exists()
             make_private_folder(data)
             node = build_node(options, secret or read_remembered_secret(options, data), name, data)
+            for plugin in options.plugins:
+                plugin.prepare_node(node)
             await node.start()
         except StorageInUse:
             continue

@@ -51,9 +51,22 @@ class _Part:
 
 
 class Upload:
-    """One ``put``. It makes attempts until enough members have the blob, or no other can take it."""
+    """One ``put``. It makes attempts until enough members have the blob, or no other can take it.
 
-    def __init__(self, shard: Shard, source: Source, name: Fingerprint, copies: int, keep_ms: int) -> None:
+    ``epoch`` orders it among deletes, in place of the clock. ``labels`` are stored in the header of a new copy.
+    """
+
+    def __init__(
+        self,
+        shard: Shard,
+        source: Source,
+        name: Fingerprint,
+        copies: int,
+        keep_ms: int,
+        *,
+        epoch: int | None = None,
+        labels: Mapping[str, str] | None = None,
+    ) -> None:
         self._shard = shard
         self._context = shard.context
         self._placement = shard.placement
@@ -62,9 +75,9 @@ class Upload:
         self._id = str(name)
         self._copies = copies
         self._keep_ms = keep_ms
-        self._head = {"size": name.size}
+        self._head = {"size": name.size, **(labels or {})}
         # The clock only matters where this put cannot reach the tombstone of an earlier delete.
-        self._epoch = self._context.now_ms(), str(self._context.id)
+        self._epoch = epoch or self._context.now_ms(), str(self._context.id)
         self._size = name.size + name.parts  # on disk: an upper bound, until it is measured
         self._is_measured = False
         self._asked: list[NodeId] = []  # members that were asked to take it

@@ -20,6 +20,7 @@ from tests.mesh.test_client import connect
 ALLOWED = {
     "this machine": """invite admission leave retire cut heal drop-space put incr add remove field edit delete send
         tap pair check backup backup.key-copies table-import table-update table-look-up import-file
+        folder-push folder-pull folder-delete folder-outcome
         request publish dead-letters redeliver pending-letters discard-letters drain blob-put consensus.etcd""",
     "admin": "audit.read audit.heads latest-dead-letters",
     "writer": """blob-upload blob-delete* consensus.transact consensus.lease* voters.found voters.add voters.remove
@@ -27,7 +28,7 @@ ALLOWED = {
     "reader": """status* members* explain* topology* findings* readiness* metrics* metrics-history* agent-metrics*
         agents* pools* watch-mesh* trace* traces* history* questions* task-list* client-list* spaces* subscribe
         blob-get* blob-list* consensus.read* consensus.watch* voters.list* voters.status* client-now* member-rights*
-        watch-agents* routes* schedules* locks* kv-keys* largest-blobs* task-batch
+        watch-agents* routes* schedules* locks* kv-keys* largest-blobs* folder-list* task-batch
         trust.statements* trust.cut trust.publish""",
     "by its fields": """preview*
         get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*

@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from mesh.base.extensions import load, require
 from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
 from mesh.cli.commands.nodes import read_options, up
 from mesh.cli.config.command import MemberCommand, current_configuration
@@ -24,10 +25,15 @@ _namespace_option = click.option("--namespace", default="default", show_default=
 _reload_option = click.Option(
     ["--reload", "is_reloaded"], is_flag=True, help="For development: restart when a Python file changes."
 )
+_folder_option = click.Option(
+    ["--folder", "pushed_folder"], metavar="NAME", help="Run FILE from this pushed folder, and restart at each push."
+)
 
 
-@command(cls=MemberCommand, params=[click.Argument(["file"], type=PathName()), *up.params, _reload_option])
-def run(file: Path, is_reloaded: bool, is_checked: bool, **options: Any) -> int:
+@command(
+    cls=MemberCommand, params=[click.Argument(["file"], type=PathName()), *up.params, _reload_option, _folder_option]
+)
+def run(file: Path, is_reloaded: bool, pushed_folder: str | None, is_checked: bool, **options: Any) -> int:
     """Run a node with the agents that FILE defines, or all agents of a crew (CREW.toml), until Ctrl-C.
 
     FILE is a Python file (shop/worker.py) or a module (shop.worker). It takes the options of `gossamer up`. Run the
@@ -42,16 +48,27 @@ def run(file: Path, is_reloaded: bool, is_checked: bool, **options: Any) -> int:
 
     Reloading watches up to 20,000 files in the current folder, or in the file's package if that is elsewhere. After a
     syntax error or a crash it waits for the next change.
+
+    With --folder, FILE is a path inside what `gossamer folder push` has sent. Every member that has the secret, or with
+    invitations every administrator, can then run code on this machine. If a version fails to start, the previous one
+    continues. On a paired machine it runs as the machine's node if that is stopped, and otherwise as with --paired.
     """
     import asyncio
 
     from mesh.cli.output.logs import show_logs
 
     show_logs(options["log_level"], options["log_format"])  # also for what the program logs while it is imported
-    if options["pair_code"] is not None and (is_reloaded or file.suffix == ".toml"):
+    if options["pair_code"] is not None and (is_reloaded or pushed_folder is not None or file.suffix == ".toml"):
         raise click.UsageError(
             "a code is good for one start of one node. Pair with `gossamer up --pair CODE` first, and then use --paired"
         )
+    names = [str(file)] if options["name"] is None else [str(file), options["name"]]
+    if pushed_folder is not None:
+        if is_reloaded:
+            raise click.UsageError("--folder restarts at each push, so it cannot be combined with --reload")
+        require("folders", "gossamer run --folder")
+        arguments = ["run", *_as_typed(options), f"--folder={pushed_folder}", "--", *names]
+        return int(load("folders", "cli.supervisor:run")(file, pushed_folder, options, arguments, is_checked))
     if file.suffix == ".toml":
         if click.get_current_context().get_parameter_source("name") is click.core.ParameterSource.ENVIRONMENT:
             options["name"] = None  # the crew's file names its nodes
@@ -71,11 +88,10 @@ def run(file: Path, is_reloaded: bool, is_checked: bool, **options: Any) -> int:
         _check_node(file, options)
         return 0
     if is_reloaded:
-        from mesh.extensions.agents.cli.reload import run as run_again
+        from mesh.extensions.agents.cli.reload import SourceSupervisor
 
-        names = [str(file)] if options["name"] is None else [str(file), options["name"]]
         arguments = ["run", *_as_typed(options), "--set=reload=false", "--", *names]
-        return asyncio.run(run_again(file, arguments, options["grace"]))
+        return asyncio.run(SourceSupervisor(file, arguments, options["grace"]).run())
     if file.suffix == ".toml":
         from mesh.extensions.agents.cli.crew import run as run_crew
 

@@ -14,11 +14,12 @@ if TYPE_CHECKING:
     from mesh import Agent
 
 
-def agents_in(target: Path) -> tuple[Agent, ...]:
+def agents_in(target: Path, folder: Path | None = None) -> tuple[Agent, ...]:
     """Run a file or module as ``load_module`` does, and return the agents that it has, in order."""
     from mesh import Agent
 
-    module = load_module(target, "give a Python file (shop/worker.py) or a module (shop.worker) that defines an Agent")
+    remedy = "give a Python file (shop/worker.py) or a module (shop.worker) that defines an Agent"
+    module = load_module(target, remedy, folder)
     found = tuple(dict.fromkeys(each for each in vars(module).values() if isinstance(each, Agent)))
     if not found:
         raise ControlError(f"{target} defines no agent", 'write in it: agent = Agent("name")')

@@ -1,4 +1,7 @@
-"""``gossamer run --reload``: runs the command in a child process, and restarts it when a source file changes."""
+"""``gossamer run --reload``: runs the command in a child process, and restarts it when a source file changes.
+
+``gossamer run --folder`` uses the same ``Supervisor``, with other reasons for a restart.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +20,7 @@ from mesh.cli.process.stopping import handle_signals, stop_timeout_s
 from mesh.transport.system.paths import relative
 from mesh.transport.system.processes import ChildProcess
 from mesh.transport.system.service_manager import child_environment, send_reload_signal
+from mesh.transport.tasks import start_later
 
 POLL_S = 0.3
 ENTRIES_MAX = 20_000  # files and folders that are looked at in each round, which takes about 50 ms
@@ -76,62 +80,102 @@ def _is_entered(entry: os.DirEntry[str]) -> bool:
     return not any(os.path.exists(f"{entry.path}/{mark}") for mark in ("pyvenv.cfg", "conda-meta"))  # noqa: PTH110
 
 
-async def run(target: Path, arguments: Sequence[str], grace_s: float) -> int:
-    """Run ``gossamer`` with ``arguments`` until it ends by itself or a signal arrives, and return its exit code.
+class Supervisor:
+    """Runs ``gossamer`` with ``arguments`` in one child process after another. A subclass decides when."""
 
-    After a failure, such as a syntax error, it waits for the next change.
-    """
-    sources, over = Sources(target), asyncio.Event()
-    safe_path = () if {"", str(Path.cwd())} & {*sys.path} else ("-P",)  # the child imports what this process would
-    # Bytecode hides a second change within a second.
-    environment = {**child_environment(), "PYTHONDONTWRITEBYTECODE": "1"}
-    child: ChildProcess | None = None
+    def __init__(self, arguments: Sequence[str], grace_s: float) -> None:
+        self._arguments = ("-m", "mesh.cli", *arguments)
+        self._stop_timeout_s = stop_timeout_s(grace_s)
+        self._child: ChildProcess | None = None
+        self._is_ready = False
+        self.over = asyncio.Event()  # a signal has arrived
 
-    def force(number: int) -> None:
-        if child is not None:
-            child.end_by(number)
+    async def start(self, arguments: Sequence[str], environment: dict[str, str]) -> ChildProcess:
+        """Start Python with ``arguments``."""
+        raise NotImplementedError
 
-    def reload_child() -> None:
-        if child is not None and child.process.returncode is None:
-            send_reload_signal(child.process.pid)
+    async def wait_for_restart(self, process: asyncio.subprocess.Process) -> bool:
+        """Return True when ``process`` is to be replaced, or False when the command is to end. A signal cancels it."""
+        raise NotImplementedError
 
-    handle_signals(over.set, force)
-    report_ready(reload_child)
-    complain(f"restarting whenever a Python file in {sources.folders[-1]} changes")
-    while not over.is_set():
-        child = await ChildProcess.start(sys.executable, *safe_path, "-m", "mesh.cli", *arguments, env=environment)
-        process = child.process
+    def exit_code(self, process: asyncio.subprocess.Process) -> int:
+        return max(0, process.returncode or 0)
+
+    def report_ready(self) -> None:
+        """Notify the service manager, the first time only."""
+        if not self._is_ready:
+            self._is_ready = True
+            report_ready(self._reload_configuration)
+
+    async def run(self) -> int:
+        """Returns the exit code of the command."""
+        handle_signals(self.over.set, self._force)
+        while True:
+            # Bytecode hides a second change within a second.
+            environment = {**child_environment(), "PYTHONDONTWRITEBYTECODE": "1"}
+            self._child = await self.start(self._arguments, environment)
+            try:
+                restarts = await self._watch(self._child.process)
+                if not restarts:
+                    report_stopping(self._stop_timeout_s)
+            finally:
+                await self._stop(self._child)
+            if not restarts or self.over.is_set():
+                return self.exit_code(self._child.process)
+
+    async def _watch(self, process: asyncio.subprocess.Process) -> bool:
+        restart = start_later(self.wait_for_restart(process), "wait for a restart")
+        signal = start_later(self.over.wait(), "wait for a signal")
         try:
-            changed = await _next_change(sources, process, over)
-            if not changed:
-                report_stopping(stop_timeout_s(grace_s))
-            else:
+            await asyncio.wait((restart, signal), return_when=asyncio.FIRST_COMPLETED)
+            return not self.over.is_set() and restart.result()
+        finally:
+            restart.cancel()
+            signal.cancel()
+
+    async def _stop(self, child: ChildProcess) -> None:
+        child.request_stop()
+        try:
+            await asyncio.wait_for(child.process.wait(), self._stop_timeout_s)
+        except TimeoutError:
+            complain(f"the node has not stopped within {self._stop_timeout_s:g} s, and is killed")
+            child.kill()
+            await child.process.wait()
+
+    def _force(self, number: int) -> None:
+        if self._child is not None:
+            self._child.end_by(number)
+
+    def _reload_configuration(self) -> None:
+        if self._child is not None and self._child.process.returncode is None:
+            send_reload_signal(self._child.process.pid)
+
+
+class SourceSupervisor(Supervisor):
+    """Restarts when a source file changes. After a failure, such as a syntax error, it waits for the next change."""
+
+    def __init__(self, target: Path, arguments: Sequence[str], grace_s: float) -> None:
+        super().__init__(arguments, grace_s)
+        self._sources = Sources(target)
+
+    async def start(self, arguments: Sequence[str], environment: dict[str, str]) -> ChildProcess:
+        if not self._is_ready:
+            self.report_ready()
+            complain(f"restarting whenever a Python file in {self._sources.folders[-1]} changes")
+        self._sources.changed()  # this process reads what was saved meanwhile
+        safe_path = () if {"", str(Path.cwd())} & {*sys.path} else ("-P",)  # the child imports what this process would
+        return await ChildProcess.start(sys.executable, *safe_path, *arguments, env=environment)
+
+    async def wait_for_restart(self, process: asyncio.subprocess.Process) -> bool:
+        has_failed = False
+        while True:
+            await asyncio.sleep(POLL_S)
+            if process.returncode == 0:
+                return False
+            if changed := self._sources.changed():
                 more = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
                 complain(f"{relative(changed[0])}{more} changed; restarting")
-        finally:
-            child.request_stop()
-            try:
-                await asyncio.wait_for(process.wait(), stop_timeout_s(grace_s))
-            except TimeoutError:
-                complain(f"the node has not stopped within {stop_timeout_s(grace_s):g} s, and is killed")
-                child.kill()
-                await process.wait()
-        if not changed:
-            break
-        sources.changed()  # the next process reads what was saved meanwhile
-    return max(0, child.process.returncode or 0) if child else 0
-
-
-async def _next_change(sources: Sources, process: asyncio.subprocess.Process, over: asyncio.Event) -> list[str]:
-    """Return the files that changed, or none if it is time to end."""
-    has_failed = False
-    while True:
-        with suppress(TimeoutError):
-            await asyncio.wait_for(over.wait(), POLL_S)
-        if over.is_set() or process.returncode == 0:
-            return []
-        if changed := sources.changed():
-            return changed
-        if process.returncode is not None and not has_failed:
-            has_failed = True
-            complain(f"the node ended with exit code {process.returncode}", "it starts again when a file changes")
+                return True
+            if process.returncode is not None and not has_failed:
+                has_failed = True
+                complain(f"the node ended with exit code {process.returncode}", "it starts again when a file changes")

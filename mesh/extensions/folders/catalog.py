@@ -1,0 +1,167 @@
+"""The heads of all folders, of which every member has a copy.
+
+They decide which code runs, so they are not in a space, which pages and gateways can write. For the same reason no
+request carries a head: a member only reports the digest of its catalog, and the receiver then fetches that catalog.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import aclosing, suppress
+
+import msgspec
+
+from mesh.base.errors import MeshError, NoHandler, StorageFault
+from mesh.core.extension import Context
+from mesh.extensions.folders.head import Head
+from mesh.extensions.folders.names import CHANGED, HEADS, STORE
+from mesh.transport.identity import NodeId, fingerprint
+
+FOLDERS_MAX = 1000  # a push of a further one is refused
+DELETED_MAX = 1000  # the oldest tombstones beyond it are forgotten
+ANSWER_S = 5.0  # guess: a member that takes longer is synchronised in the background
+RETRY_S = 1.0  # doubles after each failure
+RETRY_S_MAX = 30.0
+FIRST_PROTOCOL = 5  # earlier members have no folders
+
+
+class Catalog:
+    """One node's copy. Joining two copies keeps the head with the greater rank for each name."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._store = context.store(STORE)
+        self._writing = asyncio.Lock()
+        self._informed: dict[NodeId, tuple[int, bytes]] = {}  # a member's incarnation, and the digest it has fetched
+        self.changed = asyncio.Event()  # is set and replaced whenever a head or a member changes
+        # A damaged record is skipped, and returns from the other members.
+        stored = self._store.page("", "\U0010ffff", 10 * (FOLDERS_MAX + DELETED_MAX))
+        self.heads = {name: msgspec.msgpack.decode(raw, type=Head) for name, raw in stored}
+        self._digest = _digest_of(self.heads)
+        context.on_members(self._wake)
+        context.spawn(self._keep_members_informed(), "catalog of folders")
+
+    def get(self, name: str) -> Head | None:
+        """The latest push, unless the folder was deleted."""
+        head = self.heads.get(name)
+        return None if head is None or head.is_deleted else head
+
+    def existing(self) -> list[Head]:
+        return [head for _, head in sorted(self.heads.items()) if not head.is_deleted]
+
+    def members(self) -> list[NodeId]:
+        """The online members that support folders, including this node."""
+        peers = self._context.peers.values()
+        return [peer.id for peer in peers if peer.is_present and peer.version >= FIRST_PROTOCOL]
+
+    async def wait_for_push(self, name: str, other_than: Head | None) -> Head:
+        while (head := self.get(name)) is None or head == other_than:
+            await self.changed.wait()
+        return head
+
+    async def pause(self, seconds: float) -> None:
+        """Wait before a retry, but only until a head or a member changes."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.changed.wait()
+
+    def _wake(self) -> None:
+        self.changed.set()
+        self.changed = asyncio.Event()
+
+    # -- receiving ---------------------------------------------------------------------------------------------------
+
+    async def refresh(self) -> None:
+        """Fetch the heads of all members that answer."""
+        context = self._context
+        await context.wait_for("required member")
+        await context.catch_up()
+        writers = [member for member in self.members() if member != context.id and context.rights.may_write(member)]
+        await asyncio.gather(*map(self._try_fetch, writers))
+
+    async def on_changed(self, member: NodeId, digest: bytes) -> bool:
+        """Returns whether this node now has the heads of ``member``."""
+        return digest == self._digest or await self._try_fetch(member)
+
+    async def _try_fetch(self, member: NodeId) -> bool:
+        try:
+            await self._fetch(member)
+        except (MeshError, StorageFault, TimeoutError):
+            return False  # that member reports its digest again
+        return True
+
+    async def _fetch(self, member: NodeId) -> None:
+        heads = []
+        async with asyncio.timeout(ANSWER_S), aclosing(self._context.stream(member, HEADS, self._digest)) as records:
+            async for raw in records:
+                with suppress(TypeError, ValueError, msgspec.DecodeError):
+                    heads.append(msgspec.msgpack.decode(raw, type=Head))
+        await self._join(heads)
+
+    async def _join(self, heads: Iterable[Head]) -> None:
+        context = self._context
+        async with self._writing:
+            joined = {**self.heads}
+            for head in heads:
+                is_newer = head.name not in joined or head.rank > joined[head.name].rank
+                if is_newer and head.is_valid(context.identity.suite, context.mesh):
+                    joined[head.name] = head
+            tombstones = sorted((head.stamp, name) for name, head in joined.items() if head.is_deleted)
+            for _, name in tombstones[:-DELETED_MAX]:
+                del joined[name]
+            if joined == self.heads:
+                return
+            new = {name: msgspec.msgpack.encode(head) for name, head in joined.items() if head != self.heads.get(name)}
+            await self._store.update(new, sorted(self.heads.keys() - joined.keys()))
+            self.heads = joined
+            self._digest = _digest_of(joined)
+            self._wake()
+
+    # -- sending -----------------------------------------------------------------------------------------------------
+
+    async def publish(self, head: Head) -> None:
+        """Store ``head`` here and on the members that answer. The others get it later."""
+        await self._join([head])
+        await self._inform_members()
+
+    async def records(self, their_digest: bytes) -> AsyncIterator[bytes]:
+        if their_digest != self._digest:
+            for head in [*self.heads.values()]:
+                yield msgspec.msgpack.encode(head)
+
+    async def _keep_members_informed(self) -> None:
+        pause_s = RETRY_S
+        while True:
+            changed = self.changed
+            if await self._inform_members():
+                pause_s = RETRY_S
+                await changed.wait()
+            elif not changed.is_set():
+                await self.pause(pause_s)
+                pause_s = min(2 * pause_s, RETRY_S_MAX)
+
+    async def _inform_members(self) -> bool:
+        """Returns whether all online members now have this node's heads."""
+        context = self._context
+        if not self.heads or not context.rights.may_write(context.id):
+            return True
+        others = [member for member in self.members() if member != context.id]
+        self._informed = {member: self._informed[member] for member in others if member in self._informed}
+        wanted = {member: (context.peers[member].incarnation, self._digest) for member in others}
+        behind = [member for member in others if self._informed.get(member) != wanted[member]]
+        return all(await asyncio.gather(*(self._inform(member, *wanted[member]) for member in behind)))
+
+    async def _inform(self, member: NodeId, incarnation: int, digest: bytes) -> bool:
+        try:
+            with suppress(NoHandler):  # it lacks this extension
+                if not await self._context.query(member, CHANGED, digest, timeout=ANSWER_S):
+                    return False
+        except MeshError:
+            return False
+        self._informed[member] = incarnation, digest
+        return True
+
+
+def _digest_of(heads: dict[str, Head]) -> bytes:
+    return fingerprint(*(heads[name].signature for name in sorted(heads)))

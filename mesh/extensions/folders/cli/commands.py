@@ -1,0 +1,247 @@
+"""``gossamer folder``. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from mesh.base.escaping import escape
+from mesh.base.sizes import show_size
+from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
+from mesh.cli.input.group import Command
+from mesh.cli.input.options import PathName, client_of, node_options
+from mesh.cli.output.printer import Output, complain
+from mesh.cli.output.progress import ProgressLine
+from mesh.control.errors import ControlError, Misused, Refused, Unanswered
+
+if TYPE_CHECKING:
+    from mesh.control.connection import Client
+
+WAIT_S = 120.0  # a node that has just started waits for the mesh, and a member may be slow
+RECONNECT_S = 0.3  # while the node restarts, as a runner does at each push
+SKIPPED_NAMED_MAX = 20  # for each reason; the JSON has all
+
+folder = click.Group("folder", help="Send a directory to other machines.")
+folder.command_class = Command
+
+
+@folder.command()
+@click.argument("name")
+@click.argument("directory", metavar="DIR", type=PathName(exists=True, file_okay=False))
+@click.option("--copies", type=click.IntRange(1, 16), default=2, show_default=True, help="Members that keep each file.")
+@click.option(
+    "--timeout", type=click.IntRange(1, 86_400), default=300, show_default=True, help="Seconds to wait for runners."
+)
+@node_options
+def push(
+    name: str, directory: Path, copies: int, timeout: int, data: Path | None, mesh: str | None, as_json: bool
+) -> int:
+    """Make the files in DIR the new version of the folder NAME.
+
+    Only new data is sent, also after an interrupted push. Hidden files, environments, secrets and links are skipped,
+    and listed. The command waits until each online `gossamer run --folder NAME` has loaded the version, and exits
+    with 1 if one has failed.
+
+    The JSON has the keys name, version, files, bytes, copies, skipped and runners. Each runner has the keys id, name,
+    version and error.
+    """
+    from msgspec.structs import astuple
+
+    from mesh.extensions.folders.source import scan
+
+    check_folder_name(name)
+    out = Output(json=as_json)
+    with client_of(data, mesh) as client:
+        secret_file = client.ask("invite").get("secret_file")
+        with _reported_as(ControlError):
+            found = scan(directory, Path(secret_file) if secret_file else None)
+        _print_skipped(found.skipped, out)
+        path = str(directory.absolute())
+        events = client.exchange("folder-push", map(astuple, found.entries), name=name, path=path, copies=copies)
+        pushed = next(_show_progress(events, f"pushing {name}"))
+        out.note(f"pushed {_summary(pushed)}")
+        if pushed["copies"] < copies:
+            complain(f"stored on {pushed['copies']} of {copies} members: no more with a disk and free space are online")
+        for member in pushed["silent"]:
+            complain(f"{member} does not answer", "it gets this version when it is reached again")
+        runners = _wait_for_runners(client, pushed, timeout, out)
+    if as_json:
+        result = {key: pushed[key] for key in ("name", "version", "files", "bytes", "copies")}
+        out.value({**result, "skipped": found.skipped, "runners": runners})
+    return 1 if any(runner["error"] for runner in runners) else 0
+
+
+def _print_skipped(skipped: dict[str, str], out: Output) -> None:
+    for reason in sorted({*skipped.values()}):
+        paths = sorted(path for path in skipped if skipped[path] == reason)
+        more = f" and {len(paths) - SKIPPED_NAMED_MAX} more" if len(paths) > SKIPPED_NAMED_MAX else ""
+        out.note(escape(f"skipped ({reason}): {', '.join(paths[:SKIPPED_NAMED_MAX])}{more}"))
+
+
+def _wait_for_runners(client: Client, pushed: dict[str, Any], timeout_s: float, out: Output) -> list[dict[str, Any]]:
+    deadline = time.monotonic() + timeout_s
+    runners = []
+    for id, name in pushed["runners"].items():
+        with closing(ProgressLine()) as progress:
+            progress(f"waiting for {name}", 0, 0)
+            outcome = _ask_outcome(client, id, pushed["stamp"], deadline)
+        if outcome["error"] is None and outcome["version"] != pushed["version"]:
+            outcome["error"] = "a later push has replaced this one"
+        label = f"{pushed['name']}@{outcome['version']}"
+        if outcome["error"] is None:
+            out.note(escape(f"{name}: runs {label}"))
+        else:
+            kept = f", and keeps {label}" if outcome["version"] else ""
+            out.note(escape(f"{name}: failed{kept}: {outcome['error']}"))
+        runners.append({"id": id, "name": name, **outcome})
+    return runners
+
+
+def _ask_outcome(client: Client, runner: str, stamp: int, deadline: float) -> dict[str, Any]:
+    while True:
+        left_s = max(RECONNECT_S, deadline - time.monotonic())
+        try:
+            return dict(client.ask("folder-outcome", wait=left_s + WAIT_S, runner=runner, stamp=stamp, timeout=left_s))
+        except Unanswered:
+            if time.monotonic() > deadline:
+                return {"version": None, "error": "its outcome is unknown, since the node on this machine has stopped"}
+            time.sleep(RECONNECT_S)
+
+
+@folder.command()
+@click.argument("name")
+@click.argument("directory", metavar="DIR", type=PathName(file_okay=False))
+@click.option("--follow", is_flag=True, help="Pull again after each push, until Ctrl-C.")
+@node_options
+def pull(name: str, directory: Path, follow: bool, data: Path | None, mesh: str | None, as_json: bool) -> int:
+    """Write the latest version of the folder NAME into DIR.
+
+    A pull replaces and removes only files that a pull has written, and that were not edited since. If another file is
+    in the way, it stays and is named, and the command exits with 1. An interrupted pull continues where it stopped.
+
+    The JSON has the keys name, version, files, bytes, written, removed and kept, with --follow once for each version.
+    """
+    from mesh.extensions.folders.target import Target
+    from mesh.transport.system.files import folder_lock
+
+    check_folder_name(name)
+    out = Output(json=as_json)
+    target = Target(directory.absolute(), name)
+    with client_of(data, mesh) as client, ExitStack() as held:
+        if not follow and name not in [row["name"] for row in client.ask("folder-list", wait=WAIT_S)]:
+            raise ControlError(f"no online member knows a folder {name!r}", "see gossamer folder list")
+        with _reported_as(ControlError):
+            target.create()
+        try:
+            held.enter_context(folder_lock(target.records))
+        except BlockingIOError:
+            raise ControlError(f"another command pulls {name!r} into {directory}", "stop that one first") from None
+        if follow:
+            with suppress(KeyboardInterrupt):
+                _follow(client, name, target.root, out)
+            return 0
+        events = client.stream("folder-pull", name=name, path=str(target.root))
+        pulled = next(_show_progress(events, f"pulling {name}"))
+    _print_pulled(pulled, out)
+    return 1 if pulled["kept"] else 0
+
+
+def _follow(client: Client, name: str, root: Path, out: Output) -> None:
+    last_reason = None
+    for event in _show_progress(_events_across_restarts(client, name, root), f"pulling {name}"):
+        if event["event"] == "pulled":
+            _print_pulled(event, out)
+        elif event["reason"] != last_reason:
+            complain(event["reason"])
+        last_reason = event.get("reason")
+
+
+def _events_across_restarts(client: Client, name: str, root: Path) -> Iterator[dict[str, Any]]:
+    while True:
+        try:
+            yield from client.stream("folder-pull", name=name, path=str(root), follow=True)
+        except Refused:
+            raise
+        except ControlError:
+            client.close()
+            yield {"event": "waiting", "reason": "the node has stopped; waiting until it runs again"}
+            time.sleep(RECONNECT_S)
+
+
+def _print_pulled(pulled: dict[str, Any], out: Output) -> None:
+    for path, reason in sorted(pulled["kept"].items()):
+        complain(f"{path} was left as it is, because {reason}", "move it away, and pull again")
+    result = {key: value for key, value in pulled.items() if key != "event"}
+    out.value(result, f"pulled {_summary(pulled)}; {pulled['written']:,} written, {pulled['removed']:,} removed")
+
+
+@folder.command("list")
+@node_options
+def list_(data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """List the folders with their latest versions.
+
+    Each JSON object has the keys name, version, files, bytes, by and at_ms.
+    """
+    with client_of(data, mesh) as client:
+        rows = client.ask("folder-list", wait=WAIT_S)
+    shown = [{**row, "size": show_size(row["bytes"]), "pushed": _show_time(row["at_ms"])} for row in rows]
+    Output(json=as_json).table(shown, ("name", "version", "files", "size", "pushed", "by"), rows)
+
+
+def _show_time(at_ms: int) -> str | None:
+    with suppress(OverflowError, OSError, ValueError):  # the clock of the pushing node can show anything
+        return time.strftime("%Y-%m-%d %H:%M", time.localtime(at_ms / 1000))
+    return None
+
+
+@folder.command()
+@click.argument("name")
+@dry_run_option
+@node_options
+def delete(name: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Remove the folder NAME from all members. Pulled files stay, and runners keep their version.
+
+    The JSON has the keys name and deleted.
+    """
+    check_folder_name(name)
+    with client_of(data, mesh) as client:
+        was_there = ask_dangerous(client, "folder-delete", wait=WAIT_S, name=name)
+    Output(json=as_json).value({"name": name, "deleted": was_there}, "deleted" if was_there else "no member has it")
+
+
+def check_folder_name(name: str) -> None:
+    from mesh.extensions.folders.head import check_name
+
+    with _reported_as(Misused):
+        check_name(name)
+
+
+@contextmanager
+def _reported_as(kind: type[ControlError]) -> Iterator[None]:
+    from mesh.extensions.folders.errors import FolderError
+
+    try:
+        yield
+    except FolderError as failed:
+        raise kind(str(failed)) from None
+
+
+def _show_progress(events: Iterable[dict[str, Any]], stage: str) -> Iterator[dict[str, Any]]:
+    """Yield the events that are not about progress."""
+    with closing(ProgressLine()) as progress:
+        for event in events:
+            if event["event"] == "progress":
+                progress(stage, event["done"], event["total"])
+            else:
+                progress.close()
+                yield event
+
+
+def _summary(version: dict[str, Any]) -> str:
+    files = "1 file" if version["files"] == 1 else f"{version['files']:,} files"
+    return escape(f"{version['name']}@{version['version']}: {files}, {show_size(version['bytes'])}")

@@ -1,0 +1,93 @@
+"""What the two processes of ``run --folder`` share: the supervisor, and the node that it starts for each version."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Collection
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from mesh.extensions.folders.head import Head
+from mesh.transport.system.files import remove, replace, sync_folder
+from mesh.transport.system.paths import quote_reserved
+
+ASSIGNMENT_VARIABLE = "_GOSSAMER_RUNNER"
+FOLDERS = "folders"  # in a node's data directory
+
+
+class Member(Struct, frozen=True):
+    """The node of a runner. It is chosen once, so that each restart is the same member."""
+
+    name: str
+    mesh: str
+    data: str
+    is_paired: bool
+
+
+class Failure(Struct, frozen=True):
+    head: Head
+    error: str
+
+
+class Assignment(Struct, frozen=True):
+    """From the supervisor. Without ``head``, the node runs no agents. It does not try the push of ``failure`` again."""
+
+    member: Member
+    head: Head | None
+    failure: Failure | None
+
+    @staticmethod
+    def take() -> Assignment | None:
+        """That of this process, if a supervisor has started it. Its own children do not inherit it."""
+        text = os.environ.pop(ASSIGNMENT_VARIABLE, None)
+        return None if text is None else msgspec.json.decode(text, type=Assignment)
+
+
+class Report(Struct, frozen=True):
+    """From the node. ``fetched`` is a newer version that is complete on disk, and ``error`` why it could not start."""
+
+    is_ready: bool = False
+    fetched: Head | None = None
+    error: str | None = None
+
+
+class RunnerFiles:
+    """A directory for each version of one folder, and the head of the last one that started."""
+
+    def __init__(self, data: Path, folder: str) -> None:
+        self.root = data / FOLDERS / quote_reserved(folder)
+        self._good = self.root / "good.json"
+
+    def directory(self, head: Head) -> Path:
+        return self.root / head.version
+
+    def last_good(self) -> Head | None:
+        try:
+            head = msgspec.json.decode(self._good.read_bytes(), type=Head)
+        except (FileNotFoundError, msgspec.DecodeError):
+            return None  # the node fetches the latest version again
+        return head if self.directory(head).is_dir() else None
+
+    def mark_good(self, head: Head) -> None:
+        if head == self.last_good():
+            return
+        temporary = self._good.with_suffix(".new")
+        try:
+            with temporary.open("wb") as file:
+                file.write(msgspec.json.encode(head))
+                file.flush()
+                os.fsync(file.fileno())
+            replace(temporary, self._good)
+        finally:
+            remove(temporary)
+        sync_folder(self.root)
+
+    def prune(self, but: Collection[Head | None]) -> None:
+        """Remove the directories of all other versions than these and the last good one."""
+        kept = {self.directory(head) for head in (*but, self.last_good()) if head is not None}
+        for directory in self.root.glob("*/"):
+            if directory not in kept:
+                shutil.rmtree(directory, ignore_errors=True)

@@ -1,0 +1,167 @@
+"""The node's process of ``run --folder``: it runs one version, and fetches the next one for its supervisor."""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from mesh import Agent, Node
+from mesh.cli.commands.nodes import read_options
+from mesh.cli.input.modules import file_of
+from mesh.cli.output.printer import complain
+from mesh.cli.process.plugin import Plugin
+from mesh.cli.process.up import main, with_invitation
+from mesh.cli.process.up_options import UpOptions, as_paired_member
+from mesh.control.errors import ControlError
+from mesh.extensions.agents.cli.program import agents_in
+from mesh.extensions.agents.extension import AgentsExtension
+from mesh.extensions.folders.catalog import RETRY_S, RETRY_S_MAX
+from mesh.extensions.folders.cli.runner_files import Assignment, Member, Report, RunnerFiles
+from mesh.extensions.folders.errors import FolderError
+from mesh.extensions.folders.extension import FoldersExtension
+from mesh.extensions.folders.head import Head
+from mesh.extensions.folders.pull import UNAVAILABLE, Pull, explain
+from mesh.extensions.folders.runners import Runner
+from mesh.transport.base import Timer
+from mesh.transport.identity import NodeId
+from mesh.transport.system.tied_processes import ParentProcess
+from mesh.trust.policy import Need
+
+PUSH_CODE = Need(None, "push code", role="admin")
+ERROR_CHARS_MAX = 1000  # the runner's own log has the whole traceback
+
+
+def run_node(file: Path, folder: str, given: Mapping[str, Any], assignment: Assignment) -> None:
+    supervisor = ParentProcess()
+    files = RunnerFiles(Path(assignment.member.data), folder)
+    directory = None if assignment.head is None else files.directory(assignment.head).resolve()
+    try:
+        agents = () if directory is None else _agents_in(file, directory)
+        options = _as_member(read_options(**given), assignment.member)
+        plugin = RunnerPlugin(file, folder, assignment, supervisor)
+        main(replace(options, agents=agents, plugins=(*options.plugins, plugin)))
+    except (Exception, SystemExit) as failed:
+        supervisor.send(msgspec.json.encode(Report(error=_describe(failed, directory))))
+        raise
+
+
+def _as_member(options: UpOptions, member: Member) -> UpOptions:
+    if member.is_paired and options.paired is None:
+        options = as_paired_member(options)
+    return replace(with_invitation(options), name=member.name, mesh=member.mesh, data=Path(member.data))
+
+
+def _agents_in(file: Path, directory: Path) -> tuple[Agent, ...]:
+    if file_of(file, directory) is None:
+        raise ControlError(f"the folder has no Python file {file}")
+    return agents_in(file, directory)
+
+
+def _describe(failed: BaseException, directory: Path | None) -> str:
+    """One line for the user who has pushed, with the innermost place in the pushed code."""
+    text = failed.text if isinstance(failed, ControlError) else f"{type(failed).__name__}: {failed}"
+    text = text[:ERROR_CHARS_MAX]
+    for frame in reversed(traceback.extract_tb(failed.__traceback__)):
+        if directory is not None and Path(frame.filename).is_relative_to(directory):
+            text += f" ({Path(frame.filename).relative_to(directory)}, line {frame.lineno})"
+            break
+    return text.encode(errors="replace").decode()
+
+
+class RunnerPlugin(Plugin):
+    """Follows the folder, and answers the pushes that need no restart."""
+
+    def __init__(self, file: Path, folder: str, assignment: Assignment, supervisor: ParentProcess) -> None:
+        self._file = file
+        self._folder = folder
+        self._head = assignment.head
+        self._failure = assignment.failure
+        self._supervisor = supervisor
+        self._files = RunnerFiles(Path(assignment.member.data), folder)
+        self._runner = Runner(folder, None if self._head is None else self._head.version)
+        self._last_complaint = ""
+        self._following: Timer | None = None
+
+    def prepare_node(self, node: Node) -> None:
+        self._folders = FoldersExtension.of(node)
+        self._folders.runner = self._runner
+        if self._head is not None:
+            AgentsExtension.of(node).set_folder_version(self._head.label)
+
+    def on_ready(self, node: Node, data: Path) -> None:
+        if self._head is not None:
+            self._files.mark_good(self._head)
+            complain(f"running {self._file} from {self._head.label}")
+        elif self._failure is None:
+            complain(f"waiting for the folder {self._folder!r}", f"to send it: gossamer folder push {self._folder} DIR")
+        self._supervisor.send(msgspec.json.encode(Report(is_ready=True)))
+        self._following = self._folders.context.spawn(self._follow(), "runner of a folder")
+
+    def on_stopping(self) -> None:
+        # A version that arrives now must not undo a `gossamer leave`.
+        if self._following is not None:
+            self._following.cancel()
+
+    async def _follow(self) -> None:
+        catalog = self._folders.catalog
+        answered = None
+        pause_s = RETRY_S
+        while True:
+            head = await catalog.wait_for_push(self._folder, other_than=answered)
+            if not self._folders.context.rights.allows(NodeId(head.author), PUSH_CODE) and head != self._head:
+                self._refuse(head, f"only an administrator's push runs, and {head.author_name} lacks the role admin")
+                await catalog.pause(RETRY_S_MAX)  # its invitation may still be on the way to this node
+                continue
+            try:
+                await self._handle(head)
+            except FolderError as failed:
+                self._refuse(head, str(failed))
+            except (*UNAVAILABLE, OSError) as failed:
+                if catalog.get(self._folder) == head:
+                    # Keepers that are runners too return in a moment, so only a failed write is an outcome.
+                    if isinstance(failed, OSError):
+                        self._refuse(head, explain(head, failed))
+                    else:
+                        self._complain(explain(head, failed))
+                    await catalog.pause(pause_s)
+                    pause_s = min(2 * pause_s, RETRY_S_MAX)
+                continue
+            answered = head
+            pause_s = RETRY_S
+
+    async def _handle(self, head: Head) -> None:
+        await self._folders.context.offload(partial(self._files.prune, (self._head, head)))
+        if self._head is not None and head.tree == self._head.tree:
+            self._runner.report(head, None)
+        elif self._failure is not None and head == self._failure.head:
+            self._runner.report(head, self._failure.error)
+        else:
+            await self._fetch(head)
+            # This node may be the one that pushes, and has to finish that first.
+            async with self._folders.pushing(self._folder):
+                if self._folders.catalog.get(self._folder) == head:
+                    self._supervisor.send(msgspec.json.encode(Report(fetched=head)))
+                    await asyncio.Future()  # until the stop: the next process deals with further pushes
+
+    async def _fetch(self, head: Head) -> None:
+        directory = self._files.directory(head)
+        earlier = None if self._head is None else self._files.directory(self._head)
+        async for event in Pull(self._folders, head, directory, earlier).run():
+            if event.get("kept"):
+                raise FolderError(f"{min(event['kept'])} was changed in {directory}. Remove it, and push again")
+
+    def _refuse(self, head: Head, error: str) -> None:
+        self._runner.report(head, error)
+        self._complain(f"{head.label} is not loaded: {error}")
+
+    def _complain(self, text: str) -> None:
+        if text != self._last_complaint:
+            self._last_complaint = text
+            complain(text)

@@ -1,0 +1,100 @@
+"""Stores, reads and releases the blobs of one folder.
+
+Safety: a push puts *every* blob of its version, with its stamp as the epoch. It releases the others by tombstones with
+that same epoch, and a keeper applies a tombstone only to copies with a lower one. So a release cannot remove a blob of
+a push that wins over it, however the two overlap, and whatever the clocks show.
+
+The blobs carry the folder's name as a label, by which a release also finds those of interrupted and losing pushes.
+They bypass the node's cache, since a pull keeps them as files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Collection
+from contextlib import aclosing
+from functools import partial
+
+from mesh.extensions.blobs.download import Download
+from mesh.extensions.blobs.listing import list_all
+from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_complete, tombstone
+from mesh.extensions.blobs.lookup import locate
+from mesh.extensions.blobs.names import LIST
+from mesh.extensions.blobs.shard import Shard
+from mesh.extensions.blobs.sources import Bytes
+from mesh.extensions.blobs.upload import Upload
+from mesh.extensions.blobs.wire import COPIES, Extend, Header
+from mesh.extensions.folders.catalog import FIRST_PROTOCOL
+from mesh.extensions.folders.errors import FolderError
+from mesh.extensions.folders.head import Head
+from mesh.extensions.folders.names import OLD_BLOBS
+from mesh.extensions.folders.tree import TREE_BYTES_MAX, Tree, blob_prefix, fingerprint
+from mesh.extensions.storage.errors import BlobDamaged
+
+LABEL = "folder"
+RELEASES_AT_ONCE = 64
+
+
+class Contents:
+    """The blobs of the folder ``name``. Its methods raise the errors of blobs."""
+
+    def __init__(self, shard: Shard, name: str) -> None:
+        self._shard = shard
+        self._context = shard.context
+        self._prefix = blob_prefix(name)
+        self.name = name
+
+    async def put(self, data: bytes, stamp: int, copies: int) -> tuple[str, int]:
+        """Returns the blob, and the number of its copies."""
+        blob = await self._context.offload(partial(fingerprint, self.name, data))
+        source = Bytes(self._prefix + data)
+        upload = Upload(self._shard, source, blob, copies, FOREVER_MS, epoch=stamp, labels={LABEL: self.name})
+        return str(blob), await upload.run()
+
+    async def get(self, blob: str, bytes_max: int) -> bytes:
+        received = bytearray()
+        header = await locate(self._shard, blob)
+        async with aclosing(Download(self._shard, header).parts()) as parts:
+            async for part in parts:
+                received += part
+                if len(received) > len(self._prefix) + bytes_max:
+                    raise FolderError(f"{blob} is larger than the folder {self.name!r} declares. Push it again")
+        data = bytes(memoryview(received)[len(self._prefix) :])
+        if str(await self._context.offload(partial(fingerprint, self.name, data))) != blob:
+            raise BlobDamaged(blob, [])
+        return data
+
+    async def tree(self, head: Head) -> Tree:
+        raw = await self.get(head.tree, TREE_BYTES_MAX)
+        return await self._context.offload(partial(Tree.decode, raw))
+
+    async def older_than(self, stamp: int) -> list[Header]:
+        """The blobs that no push since ``stamp`` has put, on the members that answer."""
+        context = self._context
+        if any(peer.is_present and peer.version < FIRST_PROTOCOL for peer in context.peers.values()):
+            headers, _ = await list_all(context, LIST, BLOB)  # those members can only list all their blobs
+        else:
+            headers, _ = await list_all(context, OLD_BLOBS, f"{self.name}/{stamp}")
+        return [header for header in headers if self._is_older(header, stamp)]
+
+    async def local_older_than(self, stamp: int) -> AsyncIterator[Header]:
+        await self._shard.loaded.wait()
+        async for header in self._shard.store.headers():
+            if self._is_older(header, stamp):
+                yield header
+
+    def _is_older(self, header: Header, stamp: int) -> bool:
+        return is_complete(header) and header.head.get(LABEL) == self.name and header.epoch[0] < stamp
+
+    async def release(self, blobs: list[Header], stamp: int, needed: Collection[str] = ()) -> None:
+        """Delete ``blobs`` as of ``stamp``, except the ``needed`` ones. The next push finds any that this misses."""
+        unneeded = [header for header in blobs if header.id not in needed]
+        for first in range(0, len(unneeded), RELEASES_AT_ONCE):
+            batch = unneeded[first : first + RELEASES_AT_ONCE]
+            await asyncio.gather(*(self._delete(header, stamp) for header in batch))
+
+    async def _delete(self, blob: Header, stamp: int) -> None:
+        now = self._context.now_ms()
+        header = tombstone(Header(BLOB, blob.id, blob.copies, (stamp, "")), now + TOMBSTONE_MS)
+        holders = self._shard.placement.holders(blob.id, max(blob.copies, COPIES))
+        await self._shard.questions.ask_all(holders, Extend(header, 0, b"", [FIRST], now))

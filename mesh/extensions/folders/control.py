@@ -1,0 +1,104 @@
+"""The control requests about folders. Every command loads this module, so it imports the rest at first use."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from pathlib import Path
+from typing import Annotated, Any, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from mesh.base.dangers import Danger
+from mesh.core.control_request import (
+    ControlExchange,
+    ControlQuery,
+    ControlRequest,
+    ControlStream,
+    DangerousRequest,
+    Name,
+    Seconds,
+)
+from mesh.core.node import CoreNode
+from mesh.extensions.folders.extension import FoldersExtension
+from mesh.transport.identity import NodeId
+
+Directory: TypeAlias = Annotated[str, Meta(min_length=1, max_length=4096)]
+
+
+class FolderPush(ControlExchange, frozen=True, tag="folder-push"):
+    """Push the entries of ``path`` that follow; answered with the events of a ``Push``."""
+
+    name: Name
+    path: Directory
+    copies: Annotated[int, Meta(ge=1, le=16)] = 2
+
+    async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
+        from mesh.extensions.folders.push import Push
+        from mesh.extensions.folders.source import Entry
+        from mesh.extensions.folders.tree import check_size
+
+        entries = []
+        async for item in items:
+            entries.append(msgspec.convert(item, Entry))
+            check_size(len(entries), 0)
+        push = Push(FoldersExtension.of(node), self.name, Path(self.path), entries, self.copies)
+        async with aclosing(push.run()) as events:
+            async for event in events:
+                yield event
+
+
+class FolderOutcome(ControlRequest, frozen=True, tag="folder-outcome"):
+    """Wait until a runner has loaded or refused a push; answered with its version and its error."""
+
+    runner: Name
+    stamp: int
+    timeout: Seconds
+
+    async def answer(self, node: CoreNode) -> Any:
+        from mesh.extensions.folders.runners import wait_for_outcome
+
+        return await wait_for_outcome(FoldersExtension.of(node), NodeId.parse(self.runner), self.stamp, self.timeout)
+
+
+class FolderPull(ControlStream, frozen=True, tag="folder-pull"):
+    """Write a folder into ``path``, which the command has locked; answered with the events of each ``Pull``."""
+
+    name: Name
+    path: Directory
+    follow: bool = False
+
+    def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        from mesh.extensions.folders.pull import follow, pull
+
+        return (follow if self.follow else pull)(FoldersExtension.of(node), self.name, Path(self.path))
+
+
+class FolderList(ControlQuery, frozen=True, tag="folder-list"):
+    """The latest version of each folder."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        from mesh.extensions.folders.push import describe
+
+        catalog = FoldersExtension.of(node).catalog
+        await catalog.refresh()
+        return [{**describe(head), "by": head.author_name, "at_ms": head.at_ms} for head in catalog.existing()]
+
+
+class FolderDelete(DangerousRequest, frozen=True, tag="folder-delete"):
+    """Remove a folder from all members; answered with whether there was one."""
+
+    name: Name
+
+    async def danger(self, node: CoreNode) -> Danger | None:
+        from mesh.extensions.folders.push import danger_of_delete
+
+        catalog = FoldersExtension.of(node).catalog
+        await catalog.refresh()
+        return None if catalog.get(self.name) is None else danger_of_delete(self.name)
+
+    async def answer(self, node: CoreNode) -> Any:
+        from mesh.extensions.folders.push import delete
+
+        return await delete(FoldersExtension.of(node), self.name)

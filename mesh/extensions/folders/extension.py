@@ -1,0 +1,87 @@
+"""The extension for folders."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
+
+from mesh.core.extension import Context, Extension
+from mesh.extensions.blobs.extension import BlobsExtension
+from mesh.extensions.folders.names import CHANGED, HEADS, OLD_BLOBS, OUTCOME, RUNS, STORE
+from mesh.messaging.content.received import Request
+
+if TYPE_CHECKING:
+    from mesh.extensions.folders.catalog import Catalog
+    from mesh.extensions.folders.contents import Contents
+    from mesh.extensions.folders.runners import Runner
+
+
+class FoldersExtension(Extension):
+    """Does nothing until the mesh has a folder. ``runner`` is set by ``gossamer run --folder``."""
+
+    control = ("mesh.extensions.folders.control",)
+
+    def __init__(self) -> None:
+        self._catalog: Catalog | None = None
+        self._pushing = WeakValueDictionary[str, asyncio.Lock]()
+        self.runner: Runner | None = None
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        context.serve(HEADS, self._on_heads)
+        context.serve(CHANGED, self._on_changed)
+        context.serve(OLD_BLOBS, self._on_old_blobs)
+        context.serve(RUNS, self._on_runs)
+        context.serve(OUTCOME, self._on_outcome)
+
+    def start(self) -> None:
+        if not self.context.store(STORE).is_empty:
+            _ = self.catalog
+
+    @property
+    def is_idle(self) -> bool:
+        return True
+
+    def close(self) -> None:
+        self._catalog = None
+        super().close()
+
+    @property
+    def catalog(self) -> Catalog:
+        """Raises ``Closed``."""
+        if self._catalog is None:
+            from mesh.extensions.folders.catalog import Catalog
+
+            self._catalog = Catalog(self.context)
+        return self._catalog
+
+    def contents(self, name: str) -> Contents:
+        from mesh.extensions.folders.contents import Contents
+
+        return Contents(BlobsExtension.of(self.context.node).shard, name)
+
+    def pushing(self, name: str) -> asyncio.Lock:
+        """The lock that a push or a delete of that folder holds on this node."""
+        return self._pushing.setdefault(name, asyncio.Lock())
+
+    async def _on_heads(self, request: Request[bytes]) -> AsyncIterator[bytes]:
+        async for record in self.catalog.records(request.body):
+            yield record
+
+    async def _on_changed(self, request: Request[bytes]) -> bool:
+        return await self.catalog.on_changed(request.sender, request.body)
+
+    async def _on_old_blobs(self, request: Request[str]) -> AsyncIterator[bytes]:
+        from mesh.extensions.blobs.listing import pages
+
+        name, _, stamp = request.body.partition("/")
+        async for page in pages(self.contents(name).local_older_than(int(stamp))):
+            yield page
+
+    async def _on_runs(self, request: Request[str]) -> bool:
+        return self.runner is not None and self.runner.folder == request.body
+
+    async def _on_outcome(self, request: Request[int]) -> dict[str, Any] | None:
+        return None if self.runner is None else await self.runner.outcome(request.body)

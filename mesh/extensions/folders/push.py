@@ -1,0 +1,154 @@
+"""Makes the files of a directory the new version of a folder, or deletes the folder."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from mesh.base.dangers import Danger
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context
+from mesh.extensions.folders.catalog import FOLDERS_MAX
+from mesh.extensions.folders.errors import FolderError
+from mesh.extensions.folders.extension import FoldersExtension
+from mesh.extensions.folders.head import STAMP_STEP, Head, check_name, next_stamp
+from mesh.extensions.folders.runners import find_runners
+from mesh.extensions.folders.source import Entry, read_piece
+from mesh.extensions.folders.transfers import Transfer, run_all
+from mesh.extensions.folders.tree import File, Tree, check_path, check_size, count_pieces
+from mesh.extensions.storage.errors import BlobsFull
+from mesh.trust.policy import Need
+
+WRITE_FOLDERS = Need(None, "push or delete folders")
+
+
+class Push:
+    """One push of the ``entries`` of ``root``. The folder changes only when all of them are stored."""
+
+    def __init__(self, folders: FoldersExtension, name: str, root: Path, entries: Sequence[Entry], copies: int) -> None:
+        check_name(name)
+        check_size(len(entries), sum(entry.size for entry in entries))
+        for entry in entries:
+            check_path(entry.path)
+        if all(entry.is_directory for entry in entries):
+            raise FolderError(f"{root} has no file to push. To remove the folder: gossamer folder delete {name}")
+        self._folders = folders
+        self._context = folders.context
+        self._catalog = folders.catalog
+        self._contents = folders.contents(name)
+        self._name = name
+        self._root = root
+        self._entries = entries
+        self._copies = copies
+        self._fewest_copies = copies
+        self._stamp = 0
+
+    async def run(self) -> AsyncGenerator[dict[str, Any], None]:
+        """Yield the progress, and then the event "pushed". Raises ``MeshError`` and ``OSError``."""
+        self._context.rights.require(WRITE_FOLDERS)
+        async with self._folders.pushing(self._name):
+            await self._catalog.refresh()
+            if self._catalog.get(self._name) is None and len(self._catalog.existing()) >= FOLDERS_MAX:
+                raise FolderError(f"a mesh can have at most {FOLDERS_MAX:,} folders. Delete one first")
+            self._stamp = next_stamp(self._catalog.heads.get(self._name), self._context.now_ms())
+            tree, transfers = self._plan()
+            try:
+                async with aclosing(run_all(transfers)) as progress:
+                    async for event in progress:
+                        yield event
+                blob = await self._put(tree.encode())
+            except BlobsFull as full:
+                with suppress(MeshError):
+                    await self._release_own_blobs()
+                raise FolderError(f"{self._root} does not fit, so the folder keeps its version. {full}") from full
+            yield await self._publish(tree, blob)
+
+    def _plan(self) -> tuple[Tree, list[Transfer]]:
+        """The transfers enter the names of the pieces into the tree."""
+        tree = Tree([], [])
+        transfers = []
+        for entry in self._entries:
+            if entry.is_directory:
+                tree.empty_directories.append(entry.path)
+                continue
+            file = File(entry.path, entry.size, entry.is_executable, [""] * count_pieces(entry.size))
+            tree.files.append(file)
+            for index in range(len(file.pieces)):
+                transfers.append(Transfer(file.piece_size(index), partial(self._put_piece, entry, file, index)))
+        return tree, transfers
+
+    async def _put_piece(self, entry: Entry, file: File, index: int) -> None:
+        data = await self._context.offload(partial(read_piece, self._root, entry, index))
+        file.pieces[index] = await self._put(data)
+
+    async def _put(self, data: bytes) -> str:
+        blob, copies = await self._contents.put(data, self._stamp, self._copies)
+        self._fewest_copies = min(self._fewest_copies, copies)
+        return blob
+
+    async def _publish(self, tree: Tree, blob: str) -> dict[str, Any]:
+        # Members are asked first, since those that run the folder restart as soon as they have the head.
+        old = await self._contents.older_than(self._stamp)
+        runners, silent = await find_runners(self._folders, self._name)
+        head = _sign(self._context, self._name, self._stamp, blob, tree)
+        await self._catalog.publish(head)
+        winner = self._catalog.heads[self._name]
+        if winner != head:
+            action = "deleted" if winner.is_deleted else "pushed"
+            raise FolderError(f"{winner.author_name} has {action} {self._name!r} meanwhile. Push again to replace that")
+        await self._contents.release(old, self._stamp, needed={blob, *tree.blobs})
+        name_of = self._context.members.name_of
+        return {
+            "event": "pushed",
+            **describe(head),
+            "stamp": head.stamp,
+            "copies": self._fewest_copies,
+            "runners": {str(runner): name_of(runner) for runner in runners},
+            "silent": [*map(name_of, silent)],
+        }
+
+    async def _release_own_blobs(self) -> None:
+        """Otherwise the keepers would stay full, also for other programs and for a smaller push."""
+        await self._catalog.refresh()
+        head = self._catalog.get(self._name)
+        needed = set() if head is None else {head.tree, *(await self._contents.tree(head)).blobs}
+        after = self._stamp + STAMP_STEP // 2
+        own = [blob for blob in await self._contents.older_than(after) if blob.epoch[1] == str(self._context.id)]
+        await self._contents.release(own, after, needed)
+
+
+async def delete(folders: FoldersExtension, name: str) -> bool:
+    """Delete a folder, and what interrupted pushes have stored for it. Returns whether there was anything."""
+    check_name(name)
+    context = folders.context
+    catalog = folders.catalog
+    context.rights.require(WRITE_FOLDERS)
+    async with folders.pushing(name):
+        await catalog.refresh()
+        stamp = next_stamp(catalog.heads.get(name), context.now_ms())
+        contents = folders.contents(name)
+        blobs = await contents.older_than(stamp)
+        if catalog.get(name) is None and not blobs:
+            return False
+        context.dangers.begin(danger_of_delete(name))
+        await catalog.publish(_sign(context, name, stamp, "", Tree([], [])))
+        await contents.release(blobs, stamp)
+        return True
+
+
+def danger_of_delete(name: str) -> Danger:
+    loss = f"the folder {name!r} is removed from all members. Pulled files stay, and runners keep their version"
+    return Danger("folder.deleted", {"folder": name}, [loss])
+
+
+def describe(head: Head) -> dict[str, Any]:
+    return {"name": head.name, "version": head.version, "files": head.files, "bytes": head.size}
+
+
+def _sign(context: Context, name: str, stamp: int, blob: str, tree: Tree) -> Head:
+    now_ms = max(0, context.now_ms())
+    head = Head(name, stamp, blob, len(tree.files), tree.size, now_ms, bytes(context.id), context.node.name)
+    return head.sign(context.identity, context.mesh)

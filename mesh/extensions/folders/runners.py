@@ -1,0 +1,77 @@
+"""How a push learns which nodes run the folder's code, and whether they have loaded it."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from mesh.base.errors import MeshError, NoHandler
+from mesh.extensions.folders.catalog import ANSWER_S, RETRY_S
+from mesh.extensions.folders.head import Head
+from mesh.extensions.folders.names import OUTCOME, RUNS
+from mesh.transport.identity import NodeId
+
+if TYPE_CHECKING:
+    from mesh.extensions.folders.extension import FoldersExtension
+
+POLL_S = 5.0  # how long a runner holds a request that it cannot answer yet
+DOWN_S = 20.0  # a runner that restarts has "left". One that is down for this long is no longer awaited
+
+
+class Runner:
+    """What this node reports about the folder that it runs. ``version`` is the loaded one, if any."""
+
+    def __init__(self, folder: str, version: str | None) -> None:
+        self.folder = folder
+        self._version = version
+        self._stamp = 0  # of the latest push with an outcome
+        self._error: str | None = None
+        self._changed = asyncio.Event()
+
+    def report(self, head: Head, error: str | None) -> None:
+        self._stamp = head.stamp
+        self._error = error
+        self._changed.set()
+
+    async def outcome(self, stamp: int) -> dict[str, Any] | None:
+        """The outcome of that push or a later one, or None if there is none within ``POLL_S``."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(POLL_S):
+                while self._stamp < stamp:
+                    self._changed.clear()
+                    await self._changed.wait()
+                return {"version": self._version, "error": self._error}
+        return None
+
+
+async def find_runners(folders: FoldersExtension, name: str) -> tuple[list[NodeId], list[NodeId]]:
+    """The online members that run the folder, and those that did not answer."""
+
+    async def ask(member: NodeId) -> bool | None:
+        try:
+            return bool(await folders.context.query(member, RUNS, name, timeout=ANSWER_S))
+        except NoHandler:
+            return False
+        except MeshError:
+            return None
+
+    members = folders.catalog.members()
+    answers = dict(zip(members, await asyncio.gather(*map(ask, members)), strict=True))
+    return [member for member in members if answers[member]], [member for member in members if answers[member] is None]
+
+
+async def wait_for_outcome(folders: FoldersExtension, runner: NodeId, stamp: int, timeout_s: float) -> dict[str, Any]:
+    """Ask ``runner``, across its restarts, until it has loaded or refused the push with ``stamp``."""
+    context = folders.context
+    deadline = context.clock() + timeout_s
+    while True:
+        with suppress(MeshError):
+            if outcome := await context.request(runner, OUTCOME, stamp, timeout=POLL_S + ANSWER_S):
+                return {"version": outcome["version"], "error": outcome["error"]}
+        peer = context.peers.get(runner)
+        if peer is not None and peer.state == "down" and context.clock() - peer.since > DOWN_S:
+            return {"version": None, "error": "it went offline, and loads the folder when it returns"}
+        if context.clock() >= deadline:
+            return {"version": None, "error": "it has not loaded the folder in time. See its log, or raise --timeout"}
+        await folders.catalog.pause(RETRY_S)

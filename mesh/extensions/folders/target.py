@@ -1,0 +1,251 @@
+"""The directory that a folder is pulled into. Its methods block, and raise ``OSError``.
+
+A pull may replace or remove a file only if it has written that very content there. The ledger records each content
+*before* the file is renamed into place, so that a pull which is killed at any point still knows its own files.
+Unfinished files wait beside the ledger, on the same file system, where the next pull continues them.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import shutil
+import stat
+import unicodedata
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path, PureWindowsPath
+
+import msgspec
+from msgspec import Struct
+
+from mesh.extensions.folders.errors import FolderError
+from mesh.extensions.folders.source import is_link
+from mesh.extensions.folders.tree import (
+    PIECE_BYTES,
+    File,
+    Tree,
+    check_path,
+    digest,
+    fingerprint,
+    parents,
+    problem_on_windows,
+)
+from mesh.transport.system.files import open_without_waiting, remove, replace, sync_folder
+
+RECORDS = ".gossamer-folder"
+NAMED_MAX = 10  # of the impossible names in one error
+PORTABLE_NAME = re.compile(r"[\w.-]{0,99}\w", re.ASCII)  # needs no trial
+
+
+class Ledger(Struct):
+    """What pulls have created. A file has the digests of several contents only while a pull is unfinished."""
+
+    files: dict[str, list[str]] = {}
+    executables: set[str] = set()
+    directories: set[str] = set()
+
+
+class Status(Struct, frozen=True):
+    """Changes whenever the file is edited or replaced."""
+
+    is_file: bool
+    size: int
+    changed_ns: int
+    inode: int
+
+
+class Target:
+    """The files of the folder ``name`` below ``root``. Only one pull may use it at a time."""
+
+    def __init__(self, root: Path, name: str) -> None:
+        self.root = root
+        self.records = root / RECORDS / digest(name)[:8]
+        self.ledger = Ledger()
+        self._name = name
+        self._ledger_file = self.records / "ledger.json"
+        self._partial = self.records / "partial"
+        self._changed_directories: set[Path] = set()
+
+    def create(self) -> None:
+        self.root.mkdir(parents=True, exist_ok=True)
+        for directory in (self.records.parent, self.records, self._partial):
+            directory.mkdir(exist_ok=True)
+            if is_link(directory.lstat()):
+                raise FolderError(f"{directory} is a link, but a pull keeps its records there. Remove it")
+
+    def load(self) -> None:
+        try:
+            with suppress(FileNotFoundError):
+                self.ledger = msgspec.json.decode(self._ledger_file.read_bytes(), type=Ledger)
+            for path in (*self.ledger.files, *self.ledger.directories):
+                check_path(path)
+        except (ValueError, msgspec.DecodeError, FolderError) as wrong:
+            raise FolderError(f"{self._ledger_file} is damaged: {wrong}. Pull into a new directory") from None
+
+    def save(self) -> None:
+        # The ledger must not forget a content that a power cut could bring back.
+        for directory in sorted(self._changed_directories):
+            with suppress(FileNotFoundError, NotADirectoryError):
+                sync_folder(directory)
+        self._changed_directories.clear()
+        temporary = self._partial / "ledger"
+        remove(temporary)
+        with temporary.open("xb") as file:
+            file.write(msgspec.json.encode(self.ledger, order="sorted"))
+            file.flush()
+            os.fsync(file.fileno())
+        replace(temporary, self._ledger_file)
+        sync_folder(self.records)
+
+    # -- names -------------------------------------------------------------------------------------------------------
+
+    def check_names(self, tree: Tree) -> None:
+        """Raise ``FolderError`` if a name cannot exist here. Each file system has its own rules, so it is asked."""
+        paths = sorted({*tree.paths, *tree.directories})
+        similar = Counter(map(fold, paths))
+        trials = self._partial / "names"
+        shutil.rmtree(trials, ignore_errors=True)
+        problems = []
+        for path in paths:
+            parent, _, name = path.rpartition("/")
+            problem = problem_on_windows(name) if isinstance(self.root, PureWindowsPath) else None
+            if problem is None and (similar[fold(path)] > 1 or not PORTABLE_NAME.fullmatch(name)):
+                problem = _try_name(trials / digest(parent)[:12], name)
+            if problem is not None:
+                problems.append(f"{path!r} ({problem})")
+        shutil.rmtree(trials, ignore_errors=True)
+        if problems:
+            more = f" and {len(problems) - NAMED_MAX} more" if len(problems) > NAMED_MAX else ""
+            raise FolderError(
+                f"these names cannot exist in {self.root}, so nothing was changed: "
+                f"{', '.join(problems[:NAMED_MAX])}{more}. Rename them, and push again"
+            )
+
+    # -- reading -----------------------------------------------------------------------------------------------------
+
+    def obstacle(self, path: str) -> str | None:
+        """The file or link that is where ``path`` needs a directory. A link could lead out of the target."""
+        for parent in reversed([*parents(path)]):
+            try:
+                status = (self.root / parent).lstat()
+            except FileNotFoundError:
+                break
+            if is_link(status) or not stat.S_ISDIR(status.st_mode):
+                return parent
+        return None
+
+    def status(self, path: str) -> Status | None:
+        """None if nothing is at ``path``, without following links."""
+        if self.obstacle(path) is None:
+            with suppress(FileNotFoundError):
+                status = (self.root / path).lstat()
+                return Status(stat.S_ISREG(status.st_mode), status.st_size, status.st_mtime_ns, status.st_ino)
+        return None
+
+    def hash_piece(self, path: str, index: int) -> str:
+        return str(fingerprint(self._name, _read_piece(self.root / path, index)))
+
+    # -- unfinished files --------------------------------------------------------------------------------------------
+
+    def _staged(self, file: File) -> Path:
+        return self._partial / digest(file.path, str(file.is_executable))
+
+    def discard_staged(self, but: list[File]) -> None:
+        for path in {*self._partial.iterdir()} - {*map(self._staged, but)}:
+            remove(path)
+
+    def reuse_piece(self, file: File, index: int, earlier: Path) -> bool:
+        """Take a piece from an interrupted pull, or from the directory ``earlier``. Returns whether one had it."""
+        for source in (self._staged(file), earlier / file.path):
+            data = _read_piece(source, index)[: file.piece_size(index)]
+            if str(fingerprint(self._name, data)) == file.pieces[index]:
+                if source != self._staged(file):
+                    self.write_piece(file, index, data)
+                return True
+        return False
+
+    def write_piece(self, file: File, index: int, data: bytes) -> None:
+        with self._create_staged(file).open("r+b") as staged:
+            staged.seek(index * PIECE_BYTES)
+            staged.write(data)
+            staged.flush()
+            os.fsync(staged.fileno())  # one sync of a whole large file would hold up the node's thread
+
+    def finish(self, file: File) -> None:
+        with self._create_staged(file).open("r+b") as staged:
+            if staged.seek(0, os.SEEK_END) != file.size:
+                staged.truncate(file.size)
+            os.fsync(staged.fileno())
+
+    def _create_staged(self, file: File) -> Path:
+        path = self._staged(file)
+        with suppress(FileExistsError):
+            path.touch(0o777 if file.is_executable else 0o666, exist_ok=False)
+        return path
+
+    # -- changing ----------------------------------------------------------------------------------------------------
+
+    def install(self, file: File, replaces: Status | None) -> bool:
+        """Rename a finished file into place, unless something other than ``replaces`` is in the way."""
+        if self.obstacle(file.path) is not None or self.status(file.path) not in (None, replaces):
+            return False
+        path = self.root / file.path
+        replace(self._staged(file), path)
+        self._changed_directories.add(path.parent)
+        return True
+
+    def remove(self, path: str, expected: Status) -> bool:
+        """Remove a file, unless it has changed since it was read."""
+        if self.status(path) != expected:
+            return False
+        remove(self.root / path)
+        self._changed_directories.add((self.root / path).parent)
+        return True
+
+    def make_directory(self, path: str) -> str | None:
+        """Returns what is in the way, if anything."""
+        obstacle = self.obstacle(f"{path}/")
+        if obstacle is None:
+            (self.root / path).mkdir(parents=True, exist_ok=True)
+        return obstacle
+
+    def remove_directory(self, path: str) -> bool:
+        """Remove a directory if it is empty. Returns whether there is none now."""
+        if self.obstacle(f"{path}/") is None:
+            try:
+                (self.root / path).rmdir()
+            except OSError as failed:
+                return isinstance(failed, FileNotFoundError)
+        return True
+
+
+def fold(path: str) -> str:
+    """Equal for paths that some file systems do not distinguish."""
+    return unicodedata.normalize("NFD", path).casefold()
+
+
+def _try_name(directory: Path, name: str) -> str | None:
+    directory.mkdir(parents=True, exist_ok=True)
+    try:
+        (directory / name).touch(exist_ok=False)
+    except FileExistsError:
+        return "this file system takes it for another name in the folder, which differs only in case or accents"
+    except UnicodeEncodeError:
+        return "this system's encoding lacks one of its characters"
+    except OSError as failed:
+        if failed.errno not in (errno.EINVAL, errno.EILSEQ, errno.ENAMETOOLONG, errno.ENOENT):
+            raise
+        return failed.strerror
+    return None
+
+
+def _read_piece(path: Path, index: int) -> bytes:
+    """Empty if the file cannot be read, which then matches no piece."""
+    with suppress(OSError):
+        if path.is_file():
+            with open_without_waiting(path) as file:
+                file.seek(index * PIECE_BYTES)
+                return file.read(PIECE_BYTES)
+    return b""

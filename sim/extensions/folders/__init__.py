@@ -1,0 +1,1 @@
+"""The extension ``folders`` in the simulator."""

@@ -1,0 +1,1 @@
+"""The scenarios of folders, which ``gossamer sim list`` shows."""

@@ -1,0 +1,195 @@
+"""``gossamer folder`` and ``gossamer run --folder``, in real processes."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+from contextlib import ExitStack
+
+import pytest
+
+from sim.extensions.folders.scenarios.folders import read_files, write_files
+from tests.lan.lan import NEVER_S, eventually
+from tests.mesh.extensions.folders.machines import Machine
+
+pytestmark = [pytest.mark.posix, pytest.mark.slow, pytest.mark.timeout(900)]
+
+RUN = "run worker.py --folder code"
+WORKER = """
+import multiprocessing, os
+from concurrent.futures import ProcessPoolExecutor
+from gossamer import Agent
+import helper
+
+agent = Agent("worker", version="7")
+pool = ProcessPoolExecutor(1, multiprocessing.get_context({method!r}))
+
+def compute():
+    return [helper.ANSWER, os.getpid()]
+
+@agent.capability("answer")
+def answer() -> list:
+    return [*pool.submit(compute).result(), os.getpid()]
+"""
+
+
+@pytest.fixture
+def machines(tmp_path):
+    with ExitStack() as cleanup:
+        yield Machine(tmp_path / "desk", cleanup), Machine(tmp_path / "attic", cleanup)
+
+
+def push(machine, helper, code=0, method="fork", more=""):
+    worker = WORKER.format(method=method) + more
+    write_files(machine.home / "code", {"worker.py": worker.encode(), "helper.py": helper.encode()})
+    return machine.run("folder push code code", code)
+
+
+def answer(machine):
+    """With the process of the pool, and that of the node."""
+    return json.loads(machine.run("call answer --json"))
+
+
+def has_ended(node_pid):
+    """Whether no process of that node's group runs."""
+    rows = map(str.split, subprocess.check_output(["ps", "-Ao", "pgid=,stat="], text=True).splitlines())
+    return all(state.startswith("Z") for group, state in rows if int(group) == node_pid)
+
+
+def test_push_follow_list_and_delete(machines):
+    desk, attic = machines
+    desk.start()
+    node = attic.start(join=desk)
+    assert "no online member knows" in attic.run("folder pull site nowhere", 1)
+    assert not (attic.home / "nowhere").exists()
+    follower = attic.spawn("folder pull site copy --follow", "waiting for a push")
+    write_files(desk.home / "site", {".env\x1b": b"x"})
+    assert "no file to push" in desk.run("folder push site site", 1)
+    write_files(desk.home / "site", {"a": b"1"})
+    printed = desk.run("folder push site site")
+    assert "skipped (hidden): .env" in printed and "\x1b" not in printed
+    eventually(lambda: read_files(attic.home / "copy") == {"a": b"1"}, within_s=30)
+    assert "another command pulls" in attic.run("folder pull site copy", 1)
+
+    node.kill()
+    node.wait()
+    write_files(desk.home / "site", {"a": b"2"})
+    version = json.loads(desk.run("folder push site site --json"))["version"]
+    attic.start(join=desk)
+    eventually(lambda: read_files(attic.home / "copy") == {"a": b"2"}, within_s=30)
+    follower.terminate()
+    follower.wait()
+    write_files(attic.home / "copy", {"a": b"3"})
+    assert "a was left as it is" in attic.run("folder pull site copy", 1)
+    desk.run("folder delete site --dry-run")
+    assert version in attic.run("folder list")
+    desk.run("folder delete site")
+    assert json.loads(attic.run("folder list --json")) == []
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+def test_pools_run_the_new_code_and_none_is_left(machines, method):
+    desk, _ = machines
+    write_files(desk.home, {"helper.py": b"ANSWER = 'local'", "worker.py": b"raise SystemExit"})
+    runner = desk.start(RUN)
+    push(desk, "ANSWER = 1", method=method)
+    one, _, first = answer(desk)
+    assert not has_ended(first)
+    assert "desk: runs code@" in push(desk, "ANSWER = 2", method=method)
+    two, _, second = answer(desk)
+    starts = desk.log.count("ready: ")
+    os.kill(second, signal.SIGKILL)
+    eventually(lambda: desk.log.count("ready: ") > starts, within_s=30)
+    again, _, third = answer(desk)
+    assert (one, two, again) == (1, 2, 2)
+    assert len([*desk.home.glob("state/**/helper.py")]) == 1
+    runner.kill()
+    eventually(lambda: all(map(has_ended, (first, second, third))), within_s=30)
+
+
+def test_a_runner_keeps_its_last_good_version(machines):
+    desk, attic = machines
+    node = desk.start()
+    runner = attic.start(RUN, join=desk)
+    assert "attic: failed: SyntaxError" in push(desk, "ANSWER =", 1)
+    push(desk, "ANSWER = 1")
+    before = answer(desk)
+    push(desk, "ANSWER = 1")
+    assert answer(desk) == before, "an unchanged push restarts nothing"
+    hook = "@agent.on_start\nasync def start():\n    raise ValueError('no database')"
+    assert "no database" in push(desk, "ANSWER = 2", 1, more=hook)
+    assert "exit code 0" in push(desk, "import os; os._exit(0)", 1)
+    printed = push(desk, "ANSWER = open('installed').read()", 1)
+    assert "keeps code@" in printed and "(helper.py, line 1)" in printed
+    assert answer(desk)[0] == 1
+    (attic.home / "installed").write_text("now")
+    desk.run("folder push code code")
+    assert answer(desk)[0] == "now"
+
+    node.kill()
+    attic.run("leave")
+    assert runner.wait(NEVER_S) == 0
+    runner = attic.start(RUN)
+    assert answer(attic)[0] == "now"
+    runner.terminate()
+    assert runner.wait(NEVER_S) == 0
+
+
+def test_a_restored_runner_has_its_folder(machines):
+    desk, _ = machines
+    runner = desk.start(RUN)
+    push(desk, "ANSWER = 1")
+    desk.run("backup mesh.backup --all")
+    desk.run("leave")
+    runner.wait(NEVER_S)
+    shutil.rmtree(desk.home / "state")
+    desk.start(f"{RUN} --restore mesh.backup")
+    eventually(lambda: "running worker.py" in desk.log, within_s=30)
+    assert answer(desk)[0] == 1
+
+
+def test_with_invitations_only_an_administrators_push_runs(machines):
+    desk, attic = machines
+    desk.run("admin create --key admin.key")
+    for machine, role in ((desk, "admin"), (attic, "writer")):
+        (machine.home / "invite").write_text(desk.run(f"invite {machine.home.name} --key admin.key --role {role}"))
+        machine.admission = "--invite invite"
+    desk.start()
+    attic.start(RUN, join=desk)
+    push(desk, "ANSWER = 1")
+    assert "only an administrator's push runs" in push(attic, "ANSWER = 2", 1)
+    assert answer(desk)[0] == 1
+    push(desk, "ANSWER = 2")
+    assert answer(desk)[0] == 2
+
+
+def test_beside_the_machines_node_a_runner_is_a_further_member(machines):
+    desk, attic = machines
+    desk.start()
+    desk.spawn("pair", "--pair ")
+    code = desk.log.partition("--pair ")[2].split()[0]
+    attic.spawn(f"up attic --pair {code} --no-discovery --listen {attic.address} --join {desk.address}", "ready: ")
+    attic.spawn(RUN, "ready: ")
+    eventually(lambda: "attic-run-code" in desk.run("members"), within_s=30)
+    for number in (1, 2):
+        assert "attic-run-code: runs" in push(desk, f"ANSWER = {number}")
+        assert answer(desk)[0] == number
+    assert len(json.loads(desk.run("members --json"))) == 3
+
+
+@pytest.mark.parametrize(
+    ("command", "words"),
+    [
+        (RUN, "needs a mesh with a secret"),
+        (f"{RUN} --open --no-discovery --listen 127.0.0.1:0", "needs a mesh with a secret"),
+        (f"{RUN} --reload", "cannot be combined"),
+        ("run ../worker.py --folder code", "inside the folder"),
+        ("run crew.toml --folder code", "cannot run a crew"),
+        ("run worker.py --folder ../code", "a folder's name"),
+    ],
+)
+def test_a_runner_refuses_to_start(machines, command, words):
+    assert words in machines[0].run(command, 2)

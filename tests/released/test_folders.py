@@ -1,0 +1,29 @@
+"""A member of the previous release keeps and releases the blobs of folders, which it does not know."""
+
+import json
+from contextlib import ExitStack
+
+import pytest
+
+from sim.extensions.folders.scenarios.folders import read_files, write_files
+from tests.mesh.extensions.folders.machines import Machine
+
+pytestmark = [pytest.mark.released, pytest.mark.previous, pytest.mark.timeout(900)]
+
+
+def test_the_only_keeper_is_of_the_previous_release(tmp_path, previous_python):
+    with ExitStack() as cleanup:
+        old = Machine(tmp_path / "old", cleanup, previous_python)
+        desk = Machine(tmp_path / "desk", cleanup)
+        old.start()
+        desk.start("up --no-keeper", join=old)
+        for content in (b"1", b"2", b"1"):
+            files = {"same": b"same", "changing": content}
+            write_files(desk.home / "site", files)
+            desk.run("folder push site site")
+            assert len(json.loads(old.run("blob list --json"))) == 3  # with the list of files
+        desk.run("folder pull site copy")
+        assert read_files(desk.home / "copy") == files
+        desk.run("folder delete site")
+        assert json.loads(old.run("blob list --json")) == []
+        assert "Traceback" not in old.log
