@@ -245,7 +245,8 @@ class World(TimeControl, Trouble, Generic[P]):
         machine = self._new_machine(name)
         if self._options.project is not None:
             folder = Folder(self._options.project, machine.clock.read(0))
-            machine.files = FileSystem(self.loop, folder, self.seed.stream(f"files/{name}"))
+            rng = self.seed.stream(f"files/{name}")
+            machine.files = FileSystem(self.loop, folder, rng, writes_back=self.scheduler.is_isolated)
         host = Host(self, machine, entry, args, environ or {}, restart=restart)
         self.nodes.append(cast("SimNode[P]", host))
         if self.skip_idle is None:

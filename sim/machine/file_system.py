@@ -17,10 +17,10 @@ from sim.machine.storage import Fate
 class FileSystem:
     """Combines ``folder``, which has the files, and ``cache``, which knows the changes that are not synced."""
 
-    def __init__(self, loop: SimLoop, folder: Folder, rng: Random) -> None:
+    def __init__(self, loop: SimLoop, folder: Folder, rng: Random, *, writes_back: bool) -> None:
         self._loop = loop
         self.folder = folder
-        self.cache = PageCache(self.folder, rng)
+        self.cache = PageCache(self.folder, rng, lambda: loop.now, writes_back=writes_back)
         self._used: set[str] = set()  # the real paths that were used since the last ``restamp``
         self._used_ns = 0  # the machine's time of that use
 

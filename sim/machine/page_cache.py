@@ -7,6 +7,7 @@ with the usual file systems of Linux (Pillai et al. 2014, "All File Systems Are 
 - ``fsync`` of a file stores its content, and its name if the file is new.
 - A rename or removal is stored by ``fsync`` of its folder. Until then, such changes are lost from the newest backwards.
 - New and removed folders are stored at once.
+- With write-back, a change is also stored once it is ``WRITE_BACK_NS`` old, with all later writes to the same file.
 """
 
 from __future__ import annotations
@@ -19,9 +20,11 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
+from mesh.transport.base import SECOND
 from sim.machine.folder import Folder, is_below, status_of
 from sim.machine.storage import Fate
 
+WRITE_BACK_NS = 60 * SECOND  # Linux begins after 30 s (``vm.dirty_expire_centisecs``)
 CHANGES_MAX = 256  # unsynced creations, renames and removals that can be undone; older ones count as stored
 FATES = (*[Fate.LOST] * 2, *[Fate.TORN] * 3, Fate.KEPT)  # ``KEPT`` is rare, since a kill already tests it
 EMPTY_CHANCE = 0.3  # the chance that a torn file has none of its new bytes, which is the usual result on ext4
@@ -34,6 +37,7 @@ class _Inode:
     real: str  # where it was last seen
     synced: bytes | None = None  # its content on the disk; None for a folder, or a file that a power cut leaves alone
     untruncated: int = 0  # its smallest size since the sync
+    dirty_since: int | None = None  # the time of its first change since the sync, in ns
 
 
 @dataclass(eq=False, slots=True)
@@ -44,6 +48,7 @@ class _NameChange:
     paths: Sequence[str]
     stored_by: Sequence[_Inode]  # a sync of any of these makes the change durable
     undo: Callable[[Sequence[Fate]], object]
+    at: int  # ns
 
 
 class PageCache:
@@ -52,7 +57,9 @@ class PageCache:
     All paths are real ones, as ``Folder.locate`` returns them. Call its methods inside ``SimLoop.outside``.
     """
 
-    def __init__(self, folder: Folder, rng: Random) -> None:
+    def __init__(self, folder: Folder, rng: Random, now: Callable[[], int], *, writes_back: bool) -> None:
+        self._now = now
+        self._writes_back = writes_back
         self._folder = folder
         self._rng = rng
         self.is_used = False  # whether the host has ever opened a file or a database for writing
@@ -66,8 +73,22 @@ class PageCache:
         """Remember the synced content of a file that is about to be opened for writing."""
         self.is_used = True
         status = status_of(real)
-        if status is not None and stat.S_ISREG(status.st_mode) and self._inode(real).synced is None:
-            self._remember(self._inode(real))
+        if status is not None and stat.S_ISREG(status.st_mode):
+            if self._inode(real).synced is None:
+                self._remember(self._inode(real))
+            self.before_change(status.st_ino)
+
+    def before_change(self, number: int) -> None:
+        """The content of the file with this inode number is about to change. Write-back needs no timer this way."""
+        if (inode := self._inodes.get(number)) is None:
+            return
+        if self._is_written_back(inode.dirty_since) and self._find(number, inode):
+            self._remember(inode)
+        if inode.dirty_since is None:
+            inode.dirty_since = self._now()
+
+    def _is_written_back(self, changed_at: int | None) -> bool:
+        return self._writes_back and changed_at is not None and self._now() - changed_at >= WRITE_BACK_NS
 
     def created(self, real: str) -> None:
         """Record the creation of a file, or of a hard link."""
@@ -153,6 +174,7 @@ class PageCache:
 
         One of ``fates`` is drawn for the content of each file, and one for all changes of names together.
         """
+        self._store(lambda change: self._is_written_back(change.at))
         losses = []
         paths = {os.lstat(real).st_ino: real for real in self._folder.files()}
         for number, inode in self._inodes.items():
@@ -185,7 +207,7 @@ class PageCache:
 
     def _surviving(self, inode: _Inode, written: bytes, fates: Sequence[Fate]) -> bytes:
         """Draw the content that a file has after the power cut. A torn file has a prefix of its new bytes."""
-        if inode.synced is None or inode.synced == written:
+        if inode.synced is None or inode.synced == written or self._is_written_back(inode.dirty_since):
             return written
         fate = self._rng.choice(fates)
         if fate is not Fate.TORN:
@@ -232,11 +254,12 @@ class PageCache:
         if inode.real not in self._databases:
             inode.synced = Path(inode.real).read_bytes()
             inode.untruncated = len(inode.synced)
+            inode.dirty_since = None
 
     def _add(
         self, text: str, paths: Sequence[str], stored_by: Sequence[_Inode], undo: Callable[[Sequence[Fate]], object]
     ) -> None:
-        self._changes.append(_NameChange(text, [path.rstrip(os.sep) for path in paths], stored_by, undo))
+        self._changes.append(_NameChange(text, [path.rstrip(os.sep) for path in paths], stored_by, undo, self._now()))
         del self._changes[:-CHANGES_MAX]
 
     def _store(self, is_stored: Callable[[_NameChange], bool]) -> None:

@@ -160,6 +160,7 @@ def _write(scheduler: Scheduler, original: Function, file: Any, /, *args: Any, *
         return original(file, *args, **options)
     if entry.is_own:
         _raise_injected_fault(scheduler)
+        _before_change(scheduler, entry)
     count = original(file, *args, **options)
     if entry.is_own:
         touch(scheduler, _descriptor(file))
@@ -175,8 +176,11 @@ def _write(scheduler: Scheduler, original: Function, file: Any, /, *args: Any, *
 @stand_in(io.FileIO, "truncate")
 @stand_in(os, "ftruncate")
 def _truncate(scheduler: Scheduler, original: Function, file: Any, /, *size: int | None) -> Any:
+    entry = _entry(scheduler, file)
+    if entry is not None and entry.is_own:
+        _before_change(scheduler, entry)
     result = original(file, *size)
-    if (entry := _entry(scheduler, file)) is not None:
+    if entry is not None:
         length = os.fstat(_descriptor(file)).st_size
         disk = _machine(scheduler).files
         if entry.is_own and disk is not None:
@@ -185,6 +189,13 @@ def _truncate(scheduler: Scheduler, original: Function, file: Any, /, *size: int
         scheduler.report("file", f"truncate {entry.name} to {length} bytes")
         scheduler.after_call("truncate", may_pause=False)
     return result
+
+
+def _before_change(scheduler: Scheduler, entry: Descriptor) -> None:
+    disk = _machine(scheduler).files
+    if disk is not None:
+        with scheduler.loop.outside():
+            disk.cache.before_change(entry.status.st_ino)
 
 
 def _raise_injected_fault(scheduler: Scheduler) -> None:
