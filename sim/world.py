@@ -43,6 +43,7 @@ from sim.process import files, locks, record_locks, sockets, sqlite  # noqa: F40
 from sim.process.entry_point import Main, entry_point
 from sim.process.event_loop import WorldLoop
 from sim.process.modules import advice_on
+from sim.process.preemption import Preemption
 from sim.process.prometheus import forget_hosted_metrics
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import ISOLATED_STAND_INS, STAND_INS
@@ -144,6 +145,8 @@ class World(TimeControl, Trouble, Generic[P]):
         self.network = Network(self.loop, self.seed, self.trace, round(least_s * 1e9), round(mean_s * 1e9))
         self.loop.network = self.network
         self.scheduler = Scheduler(self.loop, self.seed, is_isolated=isolated)
+        if isolated:
+            Preemption(self.scheduler, self.fault).install()
         self.source = self.seed.source("world")
         self.nodes: list[SimNode[P]] = []
         self._ambient = Ambient(self.loop, self.seed)

@@ -41,6 +41,8 @@ SIGNAL_POLL_S = 0.25  # real seconds after which the test's thread handles its s
 STUCK_S = 60  # the real seconds that one turn may take; a busy loop is ended much sooner (``step_timeout``)
 THREADS_MAX = 10_000  # in one world, with those of crashed processes
 
+Hook = Callable[[FrameType, str, object], None]  # for ``sys.setprofile``
+
 # The real methods, taken before ``locks.py`` replaces them.
 _acquire = _thread.LockType.acquire
 _release = _thread.LockType.release
@@ -64,6 +66,7 @@ class Scheduler:
         self.handed_over: WeakSet[Coroutine[Any, Any, Any]] = WeakSet()  # given to ``run_coroutine_threadsafe``
         # Adds a row to the report of the run. ``sim/tools/taps/storage.py`` sets it while it records one.
         self.report: Callable[[str, str], None] = lambda kind, text: None
+        self.preemption: Callable[[SimThread], Hook] | None = None  # set by ``preemption.py``, for some seeds
         self._of_test: dict[object, Any] = {}  # the ``locals`` of code outside of any process
 
     @staticmethod
@@ -177,6 +180,7 @@ class SimThread:
         self._globals: AbstractContextManager[object] = nullcontext() if process is None else process.globals
         self._is_woken = False  # whether its next turn is scheduled
         self._unwinds = 0  # how often it has tried to wait since the world was closed
+        self._hook: Hook | None = None  # preempts it during this turn
         scheduler.threads[self] = None
 
     @property
@@ -263,10 +267,36 @@ class SimThread:
 
     def give_way(self) -> None:
         """Like ``block``, but no fault is aimed at this wait, and no signal handler runs."""
+        if self._hook is not None:
+            self.set_hook(None)
         if not self.scheduler.is_closed:
             self._switch_out()
         if self.scheduler.is_closed:
             self._leave_closed_world()
+        if self.scheduler.preemption is not None:
+            self.allow_preemption()
+
+    def allow_preemption(self) -> None:
+        """Let the seed interrupt the calling thread until its next wait, if its process has other threads."""
+        hook_for = self.scheduler.preemption
+        if hook_for is None or self._hook is not None or self.process is None or isinstance(self, BlockedCallback):
+            return
+        if any(other.process is self.process and other is not self for other in self.scheduler.threads):
+            self.set_hook(hook_for(self))
+
+    def set_hook(self, hook: Hook | None) -> None:
+        """Replace the profile function of the calling thread."""
+        self._hook = hook
+        sys.setprofile(hook)
+
+    def preempt(self) -> None:
+        """Let other threads run, for as long as a context switch takes."""
+        hook = self._hook
+        self.wake()
+        self.give_way()
+        self.set_hook(hook)
+        if self.interruptions:
+            self.wake()  # a signal has arrived meanwhile, and must end the next wait
 
     def _leave_closed_world(self) -> None:
         """Unwind the thread with ``WorldEnded`` if that is allowed, or else suspend it for good. Does not return."""
@@ -286,6 +316,8 @@ class SimThread:
             self.block()
 
     def _end(self) -> None:
+        if self._hook is not None:
+            self.set_hook(None)
         self.has_ended = True
         self.scheduler.threads.pop(self, None)
         for thread in self.joining:
@@ -404,12 +436,15 @@ class OsThread(SimThread):
         with scheduler.loop.outside():
             threading.Thread.start(thread)
         attributes["_daemonic"] = is_daemon
+        if scheduler.current is not None:
+            scheduler.current.allow_preemption()
 
     def _run(self) -> None:
         _acquire(self._its_turn)
         try:
             if not self.scheduler.is_closed:
                 self._outermost = getcurrent()
+                self.allow_preemption()
                 greenlet(self._context.run).switch(self._target)
         except (SystemExit, WorldEnded):
             pass

@@ -1,0 +1,144 @@
+"""Switches threads at calls in the app's code, where Python may switch real threads too.
+
+Otherwise a thread runs until it waits or takes a lock, so code that has forgotten its lock is never interrupted.
+
+A seed must give the same run whatever the Python process has done before. So no thread is switched inside a shared
+library, whose calls depend on its caches. And each draw is a hash of the place and the time, which does not shift if
+other calls come or go. The hook is ``sys.setprofile``, since coverage.py and debuggers need ``sys.settrace``.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sqlite3
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from functools import cache
+from random import Random
+from types import CodeType, FrameType
+from typing import Any
+
+from sim.base.faults import Fault
+from sim.base.place import is_of_library
+from sim.process.scheduler import Hook, Scheduler, SimThread
+from sim.process.stand_ins import Function, stand_in
+
+# Each seed picks one of these as the chance of a switch at a call. The hook slows all calls, so many seeds go without.
+CHANCES = (0.0, 0.0, 0.0, 0.05, 0.2, 0.5)
+# Between two waits of a thread. Beyond either limit it runs undisturbed, so that a computation takes no virtual time.
+SWITCHES_MAX = 20
+CALLS_MAX = 10_000
+# No thread is switched below these. How often they run depends on hashes, log handlers and earlier imports.
+_IMPLICIT_METHODS = frozenset({"__del__", "__eq__", "__hash__", "__repr__", "__str__"})
+_ATOMIC_MODULES = frozenset({"logging", "importlib._bootstrap", "sim.process.sqlite"})
+
+
+class Preemption:
+    """The thread switches of one world. They count as one fault, which ``shrink`` may leave out."""
+
+    def __init__(self, scheduler: Scheduler, register: Callable[[str, str], Fault]) -> None:
+        self._scheduler = scheduler
+        self._register = register
+        self._chance = Random(scheduler.seed.digest("preemption")).choice(CHANCES)
+        self._fault: Fault | None = None
+
+    def install(self) -> None:
+        if self._chance:
+            self._scheduler.preemption = self._hook_for
+
+    def _hook_for(self, thread: SimThread) -> Hook:
+        """Return the profile function of ``thread`` until its next wait. Each place gets one draw in that time."""
+        assert thread.process is not None
+        app = getattr(thread.process.globals, "app", None)
+        is_of_app: dict[str, bool] = thread.process.locals.setdefault(Preemption, {})  # by file
+        visited: set[tuple[CodeType, int, str]] = set()
+        calls = 0
+        switches = 0
+
+        def is_own(frame: FrameType) -> bool:
+            file = frame.f_code.co_filename
+            if file not in is_of_app:
+                is_named = app is not None and app.is_named(str(frame.f_globals.get("__name__")))
+                is_of_app[file] = not file.startswith("<") and (is_named or not is_of_library(file))
+            return is_of_app[file]
+
+        def on_event(frame: FrameType, event: str, argument: object) -> None:
+            nonlocal calls, switches
+            if event == "return":
+                caller = frame.f_back
+                if caller is None or not is_own(caller) or is_own(frame) or not _is_explicit_call(frame, caller):
+                    return
+                callee = frame.f_code.co_name
+                frame = caller
+            elif event == "c_call" or not is_own(frame):
+                return
+            else:
+                callee = getattr(argument, "__name__", "")  # empty at the start of one of the app's functions
+            calls += 1
+            place = frame.f_code, frame.f_lineno, callee
+            if place not in visited and self._may_switch(thread, frame):
+                visited.add(place)
+                if self._is_drawn(*place):
+                    switches += 1
+                    self._switch(thread, frame)
+            if calls >= CALLS_MAX or switches >= SWITCHES_MAX:
+                thread.set_hook(None)
+
+        return on_event
+
+    def _may_switch(self, thread: SimThread, frame: FrameType) -> bool:
+        if Scheduler.here() is not self._scheduler or self._scheduler.current is not thread or thread.is_dead:
+            return False
+        callbacks = self._scheduler.locals.get(_note_callback, ())
+        return not any(
+            call.f_code.co_name in _IMPLICIT_METHODS
+            or call.f_globals.get("__name__") in _ATOMIC_MODULES
+            or call.f_code in callbacks
+            for call, _ in traceback.walk_stack(frame)
+        )
+
+    def _is_drawn(self, code: CodeType, line: int, callee: str) -> bool:
+        scheduler = self._scheduler
+        place = f"{code.co_name}+{line - code.co_firstlineno}/{callee}"  # a replay survives edits elsewhere
+        digest = scheduler.seed.digest(f"preemption/{place}/{scheduler.loop.now}", 4)
+        return int.from_bytes(digest, "big") < self._chance * (1 << 32)
+
+    def _switch(self, thread: SimThread, frame: FrameType) -> None:
+        if self._fault is None:
+            self._fault = self._register("preemption", "of threads at calls in the app, from here on")
+            self._fault.asked = False
+            self._fault.remove()  # an active fault would prevent the skipping of idle time
+        if self._fault.muted:
+            return
+        self._fault.fire()
+        self._scheduler.report("fault", f"{threading.current_thread().name} is preempted in {frame.f_code.co_name}")
+        # Main threads share one real thread, which Python would otherwise take to be inside a hook all the while.
+        sys.call_tracing(thread.preempt, ())
+
+
+@stand_in(sqlite3.Connection, "create_function", "create_aggregate", "create_window_function", "create_collation")
+def _note_callback(scheduler: Scheduler, original: Function, connection: Any, *args: Any, **options: Any) -> None:
+    """Record what SQLite calls. It holds a real lock meanwhile, on which another thread would block for good."""
+    if scheduler.preemption is not None:
+        callbacks = scheduler.locals.setdefault(_note_callback, set())
+        for given in filter(callable, (*args, *options.values())):
+            methods = [method for _, method in inspect.getmembers(given, inspect.isroutine)]  # of a class or partial
+            callbacks.update(getattr(function, "__code__", None) for function in (given, *methods))
+    original(connection, *args, **options)
+
+
+def _is_explicit_call(callee: FrameType, caller: FrameType) -> bool:
+    """Whether the app calls this function of a library in each run, unlike an import hook or a cached function."""
+    code = callee.f_code
+    is_named = code.co_name in caller.f_code.co_names
+    return is_named and not _is_cached(str(callee.f_globals.get("__name__")), code.co_qualname)
+
+
+@cache
+def _is_cached(module: str, qualified_name: str) -> bool:
+    found: Any = sys.modules.get(module)
+    for name in qualified_name.split("."):
+        found = getattr(found, "__dict__", {}).get(name)
+    return hasattr(getattr(found, "__func__", found), "cache_info")
