@@ -92,7 +92,7 @@ class Trap:
     begin: int
     end: int
     place: str
-    strike: Callable[[Visit], bool]
+    strike: Callable[[Process, Visit], bool]
 
 
 @dataclass(slots=True)
@@ -160,7 +160,8 @@ class Traps:
 
     def on_connection(self, flow: Flow) -> None:
         """Offer the connection on which the app is about to send as a place for a reset or a stall."""
-        process = flow.path.sender.process
+        owner = OWNER.get()
+        process = owner.leader if isinstance(owner, Process) else flow.path.sender.process
         if process is None or flow.path.sender is flow.path.receiver or not self._traps[process.machine.name]:
             return
         if not self._sends:
@@ -192,7 +193,7 @@ class Traps:
                 return
             places[visit.place] = _PlaceStats(visit.weight, self._began - SECOND // 2)
         for trap in self._due(machine, visit.place, process.loop.now):
-            if trap.strike(visit):
+            if trap.strike(process, visit):
                 self._traps[machine].remove(trap)
                 places[visit.place].strikes += 1
                 self._struck[machine] = process.loop.now

@@ -4,7 +4,7 @@ Half the seeds draw a random subset of the fault classes (Groce et al. 2012: swa
 measured on toy protocols, each half finds bugs that the other misses. Each class draws from a stream of its own, so
 leaving one out changes no other's times.
 
-Pauses, crashes, kills, resets and stalls are drawn twice: at random times, and aimed at the app (``awaits.py``).
+The kinds in ``MIXED`` are drawn twice: at random times, and aimed at the app (``awaits.py``).
 """
 
 from __future__ import annotations
@@ -89,6 +89,7 @@ CLASSES: dict[str, tuple[int, int, Draw]] = {
     "rot": (25 * SECOND, 0, _one_node),
     "reset": (8 * SECOND, 0, _two_nodes),
     "stall": (8 * SECOND, 2 * SECOND, _two_nodes),
+    "sigterm": (12 * SECOND, SECOND, _one_node),
 }
 OF_CONNECTIONS = ("reset", "stall")  # these break single connections, and leave the network intact
 FOR_GOOD = ("wipe", "death")  # a lost disk, and a machine that never restarts
@@ -99,7 +100,7 @@ ONCE = frozenset({"wipe", "death"})  # at most one of each in a run, so that oth
 # These may have no effect: a crash point may not be reached, a disk may be empty, and a link may already be cut.
 MAY_MISS = frozenset({"point", "rot", "swizzle", *OF_CONNECTIONS})
 # These give the same trace on every Python. "busy" depends on the number of steps of a task, which differs by version.
-CORE = tuple(kind for kind in CLASSES if kind not in ("busy", *OF_CONNECTIONS))
+CORE = tuple(kind for kind in CLASSES if kind not in ("busy", "sigterm", *OF_CONNECTIONS))
 BETWEEN_MACHINES = frozenset({"partition", "one_way", "flapping", "clog", "swizzle", *OF_CONNECTIONS})
 
 AIM_WITHIN_NS = 10 * SECOND  # an aimed fault waits this long for its place
@@ -107,8 +108,8 @@ SHORT_PAUSES_S = (0.2, 0.6, 1.2, 1.2, 2.5, 5.0)  # let others overtake, and let 
 LONG_PAUSES_S = (20.0, 45.0, 45.0, 75.0)  # outlast the usual leases
 DOWN_S = (0.25, 0.25, 0.25, 0.5, 2.0)  # until the restart after an aimed crash; mostly brief, to allow more crashes
 
-# kind: (mean ns between two aimed faults, the seconds that one may last)
-Aims = Mapping[str, tuple[int, Sequence[float]]]
+Rate = tuple[int, Sequence[float]]  # the mean ns between two faults, and the seconds that one may last
+Aims = Mapping[str, Rate]  # by kind
 # The aimed faults of a seed that is not focused (see below).
 MIXED: Aims = {
     "pause": (6 * SECOND, SHORT_PAUSES_S * 2 + LONG_PAUSES_S),
@@ -116,6 +117,7 @@ MIXED: Aims = {
     "kill": (12 * SECOND, DOWN_S),
     "reset": (12 * SECOND, (0.0,)),
     "stall": (6 * SECOND, SHORT_PAUSES_S),
+    "sigterm": (12 * SECOND, DOWN_S),
 }
 # Under all faults at once an app gets little done, and seldom reaches its critical lines. So some seeds are *focused*:
 # they use one entry of ``FOCUSED``, and no other class of faults.
@@ -125,12 +127,21 @@ CONNECTIONS: Aims = {
     "stall": (SECOND // 2, SHORT_PAUSES_S),
     "pause": (3 * SECOND, SHORT_PAUSES_S),  # for an app that sends nothing
 }
+DEPLOYS: Aims = {"sigterm": (2 * SECOND, DOWN_S)}
+# For isolated worlds. These are not aimed, but begin at random times, with these intervals and lengths.
+PARTITIONS: Aims = {
+    "partition": (3 * SECOND, (0.6, 1.2, 2.5, 5.0, 10.0)),
+    "one_way": (8 * SECOND, SHORT_PAUSES_S),
+    "loss": (8 * SECOND, SHORT_PAUSES_S),
+}
 FOCUSED: Sequence[Aims] = (
     {"pause": (SECOND // 2, SHORT_PAUSES_S)},
     {"pause": (2 * SECOND, LONG_PAUSES_S)},
     {"crash": (2 * SECOND, DOWN_S), "kill": (2 * SECOND, DOWN_S)},
     POWER_CUTS,
     CONNECTIONS,
+    DEPLOYS,
+    PARTITIONS,
 )
 FOCUS_CHANCE = 0.6  # that a seed is focused, in a world without hosts
 HOSTS_FOCUS_CHANCE = 0.8  # the same in a world with hosts, to which more entries of ``FOCUSED`` apply
@@ -144,7 +155,8 @@ def draw_plan(
     """Draw faults for the next ``seconds`` from the world's seed, ordered by their start.
 
     ``classes`` are the kinds of faults to draw. With hosts, the default leaves out "wipe" and "death", and with
-    ``disks=True`` also "failing_disk" and "rot". Without hosts, it leaves out "reset" and "stall".
+    ``disks=True`` also "failing_disk" and "rot". Without hosts, it leaves out "reset" and "stall". It includes
+    "sigterm" only for hosts with ``isolated=True``.
 
     If the machines run an app, some faults fall where its own code waits, writes or sends, and such a pause lasts up
     to 75 s. ``aimed=False`` leaves those out. In a replay, this returns the recorded faults.
@@ -165,6 +177,9 @@ def draw_plan(
             is_included = kind in aims
         if not is_included or not names:
             continue
+        if aims is PARTITIONS:
+            plan += _at_random_times(rng, kind, names, seconds, aims[kind])
+            continue
         if kind in aims:
             plan += _aimed(world.seed.stream(f"nemesis/{kind}/aimed"), kind, aims, victims, round(seconds * 1e9))
         if (aims in FOCUSED and not chance(rng, UNAIMED_CHANCE)) or (kind in BETWEEN_MACHINES and len(names) < 2):
@@ -182,6 +197,8 @@ def _usual_classes(world: World) -> list[str]:
     left_out: Sequence[str] = OF_CONNECTIONS
     if _has_hosts(world):
         left_out = ON_REQUEST if _has_disks(world) else FOR_GOOD
+    if not _has_hosts(world) or not world.scheduler.is_isolated:
+        left_out = (*left_out, "sigterm")
     return [kind for kind in CLASSES if kind not in left_out]
 
 
@@ -208,6 +225,8 @@ def _draw_aims(world: World, classes: Sequence[str]) -> Aims:
     # Only sockets have places for faults of connections. The links of nodes get them at random times.
     if not _has_hosts(world) or not {*OF_CONNECTIONS} & {*classes}:
         choices = [aims for aims in choices if aims is not CONNECTIONS]
+    if not world.scheduler.is_isolated or len(world.nodes) < 2:
+        choices = [aims for aims in choices if aims is not PARTITIONS]
     rng = world.seed.stream("nemesis/focus")
     focus = rng.choice(choices or [MIXED])
     return focus if chance(rng, HOSTS_FOCUS_CHANCE if _has_hosts(world) else FOCUS_CHANCE) else MIXED
@@ -219,12 +238,17 @@ def _draw_victims(world: World, aims: Aims) -> list[str]:
     return [rng.choice(names)] if chance(rng, ONE_VICTIM_CHANCE) and aims is not POWER_CUTS else names
 
 
-def _at_random_times(rng: Random, kind: str, names: Sequence[str], seconds: float) -> list[Planned]:
+def _at_random_times(
+    rng: Random, kind: str, names: Sequence[str], seconds: float, focus: Rate | None = None
+) -> list[Planned]:
     interval_ns, duration_ns, draw_parameters = CLASSES[kind]
+    interval_ns, lengths_s = focus or (interval_ns, ())
     plan: list[Planned] = []
     at = exponential(rng, interval_ns)
     while at < seconds * 1e9 and not (plan and kind in ONCE):
         length = exponential(rng, duration_ns) if duration_ns else 0
+        if lengths_s:
+            length = round(rng.choice(lengths_s) * SECOND)
         remaining = round(seconds * 1e9) - at
         if kind == "swizzle":
             length += SWIZZLE_LEAST_NS

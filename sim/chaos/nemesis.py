@@ -24,6 +24,7 @@ from sim.host import Host
 
 if TYPE_CHECKING:
     from sim.base.faults import Fault
+    from sim.machine.machine import Process
     from sim.machine.stream import Flow
     from sim.node import SimNode
     from sim.world import World
@@ -41,6 +42,7 @@ OVERTIME_NS = QUIET_NS + 4 * SECOND
 WITNESS_NS = 2 * SECOND
 # An aimed pause beyond this is *long*. Only one is active at a time, so that the other machines can take over.
 LONG_PAUSE_S = 5.0
+SIGTERM_GRACE_S = 10.0  # until SIGKILL, as with `docker stop`
 
 
 class _Action(NamedTuple):
@@ -65,6 +67,7 @@ class Nemesis:
         self._pending: list[_Action] = []  # a heap
         self._recovering: dict[SimNode, int] = {}  # the end of ``WITNESS_NS`` for each
         self._failing_disks: dict[SimNode, list[Fault]] = {}
+        self._stopping: set[SimNode] = set()  # the hosts whose programs have got SIGTERM, and still run
         self._number = 0  # of the latest action
         self._began = 0  # when ``run`` was called; the times of the plan count from there
         self._traps = Traps(world.seed, world.loop.now)  # for aimed pauses, crashes and kills
@@ -81,7 +84,8 @@ class Nemesis:
     def run(self, seconds: float) -> None:
         """Advance virtual time and inject the planned faults.
 
-        This takes longer if a drawn fault has had no effect yet, or a pause at an ``await`` is not over.
+        This takes longer if a drawn fault has had no effect yet, if a pause at an ``await`` is not over, or if a
+        program is still shutting down.
         """
         if self._world.loop.is_running():
             raise RuntimeError("a Nemesis lets time pass: make the scenario a plain `def`, and use world.start(…)")
@@ -110,7 +114,7 @@ class Nemesis:
     def _is_unfinished(self, until: int) -> bool:
         """Whether the run has to continue beyond its planned end ``until``."""
         now = self._world.loop.now
-        if now < max(self._paused_until(), self._overtime) or self._is_quiet():
+        if now < max(self._paused_until(), self._overtime) or self._is_quiet() or self._stopping:
             return True
         return now < until + GRACE_NS and bool(self._without_effect())
 
@@ -124,8 +128,8 @@ class Nemesis:
         while True:
             is_due = bool(self._pending) and self._pending[0].at <= until
             stop = self._pending[0].at if is_due else until
-            if world.loop.on_wait is not None and stop > world.loop.now + RECHECK_NS:
-                world.run_to(world.loop.now + RECHECK_NS)  # an aimed crash may add its restart meanwhile
+            if (world.loop.on_wait is not None or self._stopping) and stop > world.loop.now + RECHECK_NS:
+                world.run_to(world.loop.now + RECHECK_NS)  # an aimed crash or an exit may add a restart meanwhile
                 continue
             world.run_to(stop)
             if not is_due:
@@ -171,23 +175,28 @@ class Nemesis:
             fault.remove()
         self._pending.clear()
         for node in self._world.nodes:
-            if self._is_down(node):
-                node.restart()
+            self._start_programs(node)
+
+    def _start_programs(self, node: SimNode) -> None:
+        for program in node.programs:
+            if self._is_down(program):
+                program.restart()
 
     def _is_down(self, node: SimNode) -> bool:
         """Whether the node needs a restart. A program that has exited by itself does not."""
-        has_finished = isinstance(node, Host) and node.exit_code is not None
-        return not node.alive and not has_finished and node.name not in self._world.damage.dead
+        is_down = node.is_down if isinstance(node, Host) else not node.alive
+        return is_down and node.name not in self._world.damage.dead
 
     def _restart(self, node: SimNode) -> None:
-        if not self._is_down(node):
+        node = node.programs[0]
+        if not any(map(self._is_down, node.programs)):
             return
         if isinstance(node, Host) and any(fault.active for fault in self._failing_disks.get(node, ())):
             # No program can be expected to start then, and the error would end its ``main``.
             self._at(self._world.loop.now + RETRY_NS, lambda: self._restart(node))
             return
         try:
-            node.restart()
+            self._start_programs(node)
         except StorageFault:  # a disk fault is still active
             self._at(self._world.loop.now + RETRY_NS, lambda: self._restart(node))
 
@@ -195,7 +204,7 @@ class Nemesis:
         """Inject a fault that was planned for ``due``. It may be later by now, since a restart takes time."""
         world = self._world
         is_drawn = planned.name in self._drawn
-        node = world.named(planned.parameters[0]) if planned.kind in _NODE_FAULTS else None
+        node = self._target_of(planned) if planned.kind in _NODE_FAULTS else None
         if node is not None and not _can_begin(planned.kind, node):
             if is_drawn and node.name not in world.damage.dead:
                 again = world.loop.now + RECHECK_NS
@@ -215,6 +224,14 @@ class Nemesis:
         over = due + planned.length
         self._at(over, lambda: self._expire(planned, fault, over))
 
+    def _target_of(self, planned: Planned) -> SimNode:
+        """Return the machine of a fault, or one of its running programs if the fault needs one."""
+        node = self._world.named(planned.parameters[0])
+        running = [program for program in node.programs if program.alive]
+        if not running or planned.kind not in _PROCESS_FAULTS | _ENDING_FAULTS:
+            return node
+        return self._world.seed.briefly(f"program/{planned.name}").choice(running)
+
     def _aim(self, planned: Planned) -> None:
         """Set a trap for an aimed fault. It is recorded with the place and time of its strike, or with length 0."""
         if not planned.length:
@@ -227,11 +244,14 @@ class Nemesis:
             act = self._break_at
         elif planned.kind == "pause":
             act = self._pause_at
+        elif planned.kind == "sigterm" and isinstance(node, Host):
+            act = self._terminate_at
         else:
             act = self._crash_at
 
-        def strike(visit: Visit) -> bool:
-            if self._is_quiet() or not act(planned, node, seconds, visit):
+        def strike(process: Process, visit: Visit) -> bool:
+            program = next((program for program in node.programs if program.process is process), node)
+            if self._is_quiet() or not act(planned, program, seconds, visit):
                 return False
             begin = world.loop.now - self._began
             parameters = (name, mark, visit.place, seconds)
@@ -300,7 +320,7 @@ class Nemesis:
         if process is None or not (node.answers or is_recovering) or planned.name in world.plan.left_out:
             return False
 
-        if any(other is not node and world.loop.now < until for other, until in self._recovering.items()):
+        if any(other.name != node.name and world.loop.now < until for other, until in self._recovering.items()):
             return False
         if planned.kind == "crash" and planned.name in self._drawn and self._has_nothing_to_lose(node):
             return False
@@ -312,7 +332,7 @@ class Nemesis:
         def crash() -> None:
             if process.alive:
                 with world.naming(planned.name):
-                    fault = node.kill() if planned.kind == "kill" else node.crash()
+                    fault = node.crash() if planned.kind == "crash" else node.kill()
                 fault.text += f" {place}"
                 fault.source_line = source_line
                 self._at(world.loop.now + down_ns, lambda: self._restart(node))
@@ -324,13 +344,46 @@ class Nemesis:
             world.loop.soon(crash)
         return True
 
+    def _terminate_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
+        """Send SIGTERM as soon as the program next waits. Returns false to wait for another visit."""
+        if not node.answers or node.programs[0] in self._stopping or planned.name in self._world.plan.left_out:
+            return False
+        with self._world.naming(planned.name):
+            fault = self._terminate(node, round(seconds * 1e9))
+        fault.text += f" {visit}"
+        fault.source_line = visit.source_line
+        return True
+
+    def _terminate(self, node: SimNode, down_ns: int) -> Fault:
+        """Stop all programs of a host as a deploy does, and start them again ``down_ns`` after the last has ended."""
+        world = self._world
+        host = node.programs[0]
+        assert isinstance(host, Host)
+        fault = world.fault("sigterm", host.name)
+        if fault.muted:
+            return fault
+
+        def on_ended() -> None:
+            self._stopping.discard(host)
+            self._at(world.loop.now + max(RECHECK_NS, down_ns), restart)
+
+        def restart() -> None:
+            self._restart(host)
+            fault.remove()
+
+        fault.fire()
+        self._faults.append(fault)
+        self._stopping.add(host)
+        world.loop.soon(partial(host.terminate, SIGTERM_GRACE_S, on_ended))
+        return fault
+
     def _has_nothing_to_lose(self, node: SimNode) -> bool:
         """Whether other hosts have written files, and this one has stored nothing.
 
         Its power cut would lose no data, and would delay those of the others (``WITNESS_NS``).
         """
         writers = [host for host in self._world.nodes if host.machine.files and host.machine.files.cache.is_used]
-        return bool(writers) and node not in writers and not node.machine.disk.commits
+        return bool(writers) and node.programs[0] not in writers and not node.machine.disk.commits
 
     def _expire(self, planned: Planned, fault: Fault, due: int) -> None:
         """Remove a fault whose time is over, or extend it if it has had no effect yet."""
@@ -392,8 +445,12 @@ class Nemesis:
         world = self._world
         values = planned.parameters  # the node's name, followed by the arguments of its method
         match planned.kind:
-            case "crash" | "wipe" | "kill":
-                if planned.kind == "kill":
+            case "sigterm" if isinstance(node, Host):
+                if node.programs[0] not in self._stopping:  # many programs take a second signal for an order to abort
+                    self._terminate(node, planned.length)
+                return None
+            case "crash" | "wipe" | "kill" | "sigterm":
+                if planned.kind in ("kill", "sigterm"):  # a spawned node handles no signals
                     node.kill()
                 else:
                     node.crash("wiped" if planned.kind == "wipe" else "drawn")
@@ -436,11 +493,12 @@ _NODE_FAULTS = frozenset(CLASSES) - {
 
 
 _PROCESS_FAULTS = frozenset({"point", "pause", "stutter"})  # they end with the process that they affect
+_ENDING_FAULTS = frozenset({"crash", "wipe", "kill", "death", "sigterm"})
 
 
 def _can_begin(kind: str, node: SimNode) -> bool:
     """Whether the node is ready for this fault. To end or pause a process, one must be running."""
-    if kind in ("crash", "wipe", "kill", "death"):
+    if kind in _ENDING_FAULTS:
         return node.alive
     if kind == "point":
         return node.is_member and hasattr(node.node, "_runtime")

@@ -20,7 +20,7 @@ from sim.chaos.draws import CLASSES, FOR_GOOD, OF_CONNECTIONS
 Parameters = Callable[[list[str]], st.SearchStrategy[tuple[Any, ...]]]
 
 MILLISECOND = 1_000_000
-KINDS = tuple(kind for kind in CLASSES if kind not in (*FOR_GOOD, "point", *OF_CONNECTIONS))
+KINDS = tuple(kind for kind in CLASSES if kind not in (*FOR_GOOD, "point", "sigterm", *OF_CONNECTIONS))
 LENGTHS_MS = (100, 500, 2_000, 5_000)  # how long a fault lasts; the first is the simplest
 
 
@@ -30,7 +30,7 @@ def schedules(
     """A Hypothesis strategy for lists of up to ``faults_max`` faults among ``nodes``, starting within ``seconds``.
 
     ``kinds`` may also include "wipe" (a lost disk), "death" (a permanent crash), "point" (a crash at a named crash
-    point), and "reset" and "stall" (of connections).
+    point), "sigterm" (a deploy), and "reset" and "stall" (of connections).
     """
     names = list(nodes)
     unknown = [kind for kind in kinds if kind not in CLASSES]
