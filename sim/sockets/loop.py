@@ -155,6 +155,10 @@ class KernelLoop(SocketLoop, SimLoop):
     def kernels(self) -> Kernels:
         return Kernels(self.network, self.caller)
 
+    def unreached(self) -> list[str]:
+        """Return a warning for each address that sockets have dialled but never reached."""
+        return [*self.kernels.resolver.dials.warnings()] if "kernels" in vars(self) else []
+
     def close(self) -> None:
         if "kernels" in vars(self):
             self.kernels.close()

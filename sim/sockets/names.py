@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from sim.machine.machine import Machine
 from sim.machine.network import Network
+from sim.sockets.dial_log import DialLog
 
 ANY: Final = "0.0.0.0"
 LOOPBACK: Final = "127.0.0.1"
@@ -46,6 +47,7 @@ class Resolver:
         self._machines = network.machines
         self._outsider = outsider
         self.last_name = ""  # the last one that a program has looked up or connected to
+        self.dials = DialLog()
 
     def machine_at(self, address: str) -> Machine | None:
         return self._outsider if address == self._outsider.address else self._machines.get(address)
@@ -64,6 +66,11 @@ class Resolver:
         except ValueError:
             remedy = f"add it to the simulated world with world.host({name!r}, main)"
             raise socket.gaierror(socket.EAI_NONAME, f"Name or service not known: {remedy}") from None
+
+    def on_unknown_host(self, port: int) -> None:
+        """The last look-up has failed. If it had a port, a program has wanted to connect there."""
+        if port:
+            self.dials.on_dial(f"{self.last_name}:{port}", None, port, is_local=False)
 
     def gethostbyname_ex(self, host: str) -> tuple[str, list[str], list[str]]:
         return host, [], [self.gethostbyname(host)]
@@ -89,7 +96,12 @@ class Resolver:
         if not service.isdigit() and service not in SERVICES:
             raise socket.gaierror(socket.EAI_SERVICE, f"Servname not supported: give {service!r} as a number")
         family = socket.AF_INET6 if family == socket.AF_INET6 or ":" in _text(host) else socket.AF_INET
-        address = in_family(family, (self.gethostbyname(host), SERVICES.get(service) or int(service)))
+        number = SERVICES.get(service) or int(service)
+        try:
+            address = in_family(family, (self.gethostbyname(host), number))
+        except socket.gaierror:
+            self.on_unknown_host(number)
+            raise
         return [
             (family, kind, protocol, "", address)
             for kind, protocol in PROTOCOLS.items()

@@ -99,8 +99,18 @@ class TcpSocket(SimSocket):
             raise os_error(errno.EISCONN)
         if self._dial is not None:
             raise os_error(errno.EALREADY)
-        host, port = self._resolve(address)
+        resolver = self.kernel.kernels.resolver
+        try:
+            host, port = self._resolve(address)
+        except socket.gaierror:
+            resolver.on_unknown_host(address[1])
+            raise
         target, own_host = self.kernel.route(host)
+        if own_host == LOOPBACK:
+            dialled = f"localhost:{port} on {self.kernel.machine.name}"
+        else:
+            dialled = f"{host if target is None else target.name}:{port}"
+        resolver.dials.on_dial(dialled, target, port, is_local=own_host == LOOPBACK)
         self._ensure_port()
         self.local = Address(own_host, self.local.port)
         peer = Address(LOOPBACK if host == ANY else host, port)
@@ -108,7 +118,7 @@ class TcpSocket(SimSocket):
             self.kernel.network,
             self.kernel.process,
             f"{peer.host}:{peer.port}",
-            partial(self._on_dialed, peer),
+            partial(self._on_dialed, peer, dialled),
             CONNECT_NS,
             origin=f"{own_host}:{self.local.port}",
             target=target,
@@ -119,12 +129,13 @@ class TcpSocket(SimSocket):
         if self._connection is None:
             raise os_error(self._take_error())
 
-    def _on_dialed(self, peer: Address, outcome: Conduit | DialFailed) -> None:
+    def _on_dialed(self, peer: Address, dialled: str, outcome: Conduit | DialFailed) -> None:
         self._dial = None
         if isinstance(outcome, DialFailed):
             self._error = connect_error(outcome)
         else:
             assert isinstance(outcome, SimConduit)
+            self.kernel.kernels.resolver.dials.on_connected(dialled)
             self._attach(Connection(outcome), peer)
         self._on_change()
 
