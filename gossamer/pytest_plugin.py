@@ -1,4 +1,4 @@
-"""The pytest options ``--sim-seeds N`` and ``--sim-seed S``: with which seeds simulated tests run.
+"""The pytest options ``--sim-seeds N``, ``--sim-seed S`` and ``--sim-fork``: how simulated tests run.
 
 A ``@scenario`` whose name begins with ``test`` is such a test, and so is any test that takes the ``world`` fixture. A
 failure prints the command that replays it, in the report of the test and again in the summary.
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import shlex
 import sys
+from collections import Counter
 from collections.abc import Generator, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
@@ -21,7 +22,8 @@ import pytest
 if TYPE_CHECKING:
     from gossamer.sim import World
 
-REPLAY = pytest.StashKey[dict[str, list[str]]]()  # by test
+REPLAY = "replay"  # the title of a section
+FAULTS = "faults that took effect"  # another, with a line for each isolated world
 REMARKS = "beside the verdict of the simulator"  # the title of a section
 REMARKS_MAX = 20  # lines in the summary, unless pytest is verbose
 REMARKS_PER_TEST = 5
@@ -33,6 +35,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("sim", "simulated worlds (gossamer)")
     group.addoption("--sim-seeds", type=_count, default=None, metavar="N", help="run each simulated test for N seeds")
     group.addoption("--sim-seed", type=_seed, default=None, metavar="S", help="the (first) seed")
+    group.addoption("--sim-fork", action="store_true", help="run each seed in a forked process, to free its memory")
 
 
 def _count(text: str) -> int:
@@ -50,7 +53,10 @@ def _seed(text: str) -> int:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.stash[REPLAY] = {}
+    if config.getoption("--sim-fork"):
+        from sim.tools import pytest_fork
+
+        pytest_fork.enable(config)
 
 
 def _selected_seeds(config: pytest.Config) -> range | None:
@@ -120,12 +126,29 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if remarks is not None and remarks.RECENT:
         report.sections.append((REMARKS, "\n".join(remarks.RECENT)))
         remarks.RECENT.clear()
+    if remarks is not None and remarks.RECENT_FAULTS:
+        report.sections.append((FAULTS, "\n".join(" ".join(kinds) for kinds in remarks.RECENT_FAULTS)))
+        remarks.RECENT_FAULTS.clear()
     line = _replay(item) if report.failed else None
     if line is not None:
-        report.sections.append(("replay", line))
-        same = item.config.stash[REPLAY].setdefault(item.nodeid.partition("[")[0], [])
-        if line not in same:
-            same.append(line)
+        report.sections.append((REPLAY, line))
+
+
+def _sections(reports: Iterable[Any], title: str) -> dict[str, list[str]]:
+    """Return the lines of one section for each test, over all its seeds. Reports also come from other processes."""
+    by_test: dict[str, list[str]] = {}
+    for report in reports:
+        text = dict(getattr(report, "sections", ())).get(title)
+        if text is not None:
+            by_test.setdefault(report.nodeid.partition("[")[0], []).extend(text.split("\n"))
+    return by_test
+
+
+def _effects(reports: Iterable[Any]) -> Iterator[str]:
+    for test, worlds in _sections(reports, FAULTS).items():
+        from sim.remarks import describe_effects
+
+        yield f"{test}: {describe_effects(Counter(' '.join(worlds).split()))}"
 
 
 def _remarks(reports: Iterable[Any]) -> list[str]:
@@ -139,14 +162,15 @@ def _remarks(reports: Iterable[Any]) -> list[str]:
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    if remarks := _remarks(chain.from_iterable(terminalreporter.stats.values())):
+    reports = [*chain.from_iterable(terminalreporter.stats.values())]
+    if remarks := [*_remarks(reports), *_effects(reports)]:
         terminalreporter.section(REMARKS, yellow=True)
         shown = remarks if config.getoption("verbose") > 0 else remarks[:REMARKS_MAX]
         for line in shown:
             terminalreporter.write_line(line)
         if len(shown) < len(remarks):
             terminalreporter.write_line(f"and {len(remarks) - len(shown)} more, which -v shows")
-    if lines := config.stash[REPLAY]:
+    if lines := _sections(reports, REPLAY):
         terminalreporter.section("to see it again")
-        for first, *more in lines.values():
+        for first, *more in map(dict.fromkeys, lines.values()):
             terminalreporter.write_line(f"replay: {first}" + (f"  # and {len(more)} seeds more" if more else ""))

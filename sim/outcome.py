@@ -9,7 +9,7 @@ from mesh.core.diagnosis import counted
 from sim.base.assertions import describe_failure
 from sim.base.place import line_of
 from sim.base.plan import Broke, Plan
-from sim.remarks import logged_lines
+from sim.remarks import kinds_in_effect, logged_lines
 from sim.world import World
 
 
@@ -74,6 +74,11 @@ class Outcome:
     def warnings(self) -> tuple[str, ...]:
         """What the run did not test."""
         return () if self.world is None else tuple(self.world.warnings)
+
+    @property
+    def fault_kinds(self) -> tuple[str, ...]:
+        """The kinds of faults that took effect."""
+        return () if self.world is None else kinds_in_effect(self.world.faults)
 
     def plan(self) -> Plan:
         """Return a plan that lists all parts of this run, as the starting point for shrinking."""

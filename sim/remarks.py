@@ -2,15 +2,30 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from sim.base.faults import Fault
 from sim.machine.ambient import Logged
 from sim.node import SimNode
 from sim.program import app_of
 
 RECENT: deque[str] = deque(maxlen=100)  # the remarks of the last worlds, which the pytest plugin shows
+RECENT_FAULTS: deque[tuple[str, ...]] = deque(maxlen=100)  # the same for the faults of isolated worlds
+
+
+def kinds_in_effect(faults: Iterable[Fault]) -> tuple[str, ...]:
+    """Return the kinds of those faults that took effect, sorted."""
+    return tuple(sorted({fault.kind for fault in faults if fault.fired and not fault.muted}))
+
+
+def describe_effects(seeds_by_kind: Counter[str]) -> str:
+    """Return one line on the faults that took effect in many runs."""
+    if not seeds_by_kind:
+        return "no fault took effect"
+    counts = ", ".join(f"{kind} {seeds}" for kind, seeds in seeds_by_kind.most_common())
+    return f"faults that took effect, with the number of seeds: {counts}"
 
 
 def logged_lines(logged: Iterable[Logged]) -> list[str]:

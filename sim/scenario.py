@@ -14,16 +14,18 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType, ModuleType
-from typing import Any, overload
+from typing import Any, TypeVar, overload
 
 from sim.base.assertions import AssertionLoader, describe_failure
 from sim.base.errors import SimError
+from sim.base.forks import CAN_FORK, run_forked
 from sim.base.place import where
 from sim.base.plan import Broke, Plan
 from sim.extensions import modules_named
 from sim.outcome import Outcome
 from sim.world import World
 
+T = TypeVar("T")
 ScenarioFunction = Callable[..., object]
 
 SCRIPT_MARK = "::app,"  # a scenario with this in its name is made from a script by `gossamer sim app`
@@ -128,6 +130,15 @@ class Scenario:
         return Outcome(
             self.name, seed, error, world.trace_hash, world.now, world.stats, list(world.trace.lines()), world, broke
         )
+
+    @property
+    def is_forked(self) -> bool:
+        """Whether the commands give each of its runs a process of its own."""
+        return self.isolated and CAN_FORK
+
+    def apart(self, work: Callable[[], T]) -> T:
+        """Call ``work``, which runs this scenario once, in a forked child if ``is_forked``. Raises ``ChildDied``."""
+        return run_forked(work) if self.is_forked else work()
 
     def world(self, seed: int, plan: Plan | None = None, *, keep_trace: bool = False) -> World[Any]:
         """Create an empty world with this scenario's settings."""

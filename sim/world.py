@@ -48,7 +48,7 @@ from sim.process.prometheus import forget_hosted_metrics
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import ISOLATED_STAND_INS, STAND_INS
 from sim.program import Factory, P, Program, Q, detach_agents, keep_open
-from sim.remarks import RECENT, LostApps, logged_lines
+from sim.remarks import RECENT, RECENT_FAULTS, LostApps, kinds_in_effect, logged_lines
 from sim.running import NodeFailed, NotReached, TimeControl
 from sim.trouble import NeverFired, Trouble
 
@@ -524,6 +524,8 @@ class World(TimeControl, Trouble, Generic[P]):
                 node.machine.files.wipe()
         REPLACEMENTS.release(self._ambient)
         RECENT.extend(map(escape, [*logged_lines(self.logged), *self.warnings]))
+        if self.scheduler.is_isolated and (self.planned or self.faults):
+            RECENT_FAULTS.append(kinds_in_effect(self.faults))
         for line in (*self._ambient.suppressed_lines(), *self.warnings):
             log.warning("%s", line)
         if self._gc_was_enabled:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from mesh.transport.system.cpu_timer import start_cpu_timer
 from sim.base.errors import NotSimulated
+from sim.base.forks import repeat_in_parent
 
 STEP_CPU_S = 5.0  # processor seconds between two checks; a usual step takes a millisecond
 REPLAY_SPEEDUP = 10  # shrinking repeats a stuck run hundreds of times, so those runs are checked this much more often
@@ -14,9 +15,10 @@ REPLAY_SPEEDUP = 10  # shrinking repeats a stuck run hundreds of times, so those
 class StepTimeout:
     """Raises ``NotSimulated`` if no step begins between two checks. ``steps`` returns None while no world runs."""
 
+    _has_fired = False
+
     def __init__(self, steps: Callable[[], int | None]) -> None:
         self._steps = steps
-        self._has_fired = False
         self._before: int | None = None  # the result of ``steps`` at the last check
         self.end: Callable[[], None] = lambda: None  # stops the timer; set by ``begin``
 
@@ -28,12 +30,17 @@ class StepTimeout:
         every = STEP_CPU_S / REPLAY_SPEEDUP if self._has_fired and repeats_failure else STEP_CPU_S
         self.end = start_cpu_timer(every, self._check)
 
+    @classmethod
+    def _note_firing(cls) -> None:
+        cls._has_fired = True
+
     def _check(self) -> None:
         steps = self._steps()
         before = self._before
         self._before = steps
         if steps is not None and steps == before:
-            self._has_fired = True
+            self._note_firing()
+            repeat_in_parent(self._note_firing)
             raise NotSimulated(
                 "a step goes on and on, and the world's time stands still until it awaits something: a loop that waits "
                 "for a time, or tries again at once, needs `await asyncio.sleep`"

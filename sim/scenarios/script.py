@@ -34,11 +34,14 @@ class ScriptRun:
     faults: tuple[str, ...] = ()  # empty for the default kinds
     args: tuple[str, ...] = ()
     disks: bool = True
+    isolated: bool = False
 
     def __str__(self) -> str:
         values = {"nodes": self.nodes, "seconds": f"{self.seconds:g}", "fault": self.faults, "arg": self.args}
         if not self.disks:
             values["files"] = "shared"
+        if self.isolated:
+            values["isolated"] = "yes"
         return self.script + SCRIPT_MARK + urlencode(values, doseq=True).replace("&", ",")
 
     @classmethod
@@ -51,8 +54,9 @@ class ScriptRun:
         faults = tuple(values.get("fault", ()))
         if not CLASSES.keys() >= set(faults):
             raise ValueError(f"not all of {faults} are faults")
+        args = tuple(values.get("arg", ()))
         return cls(
-            script, int(nodes), float(seconds), faults, tuple(values.get("arg", ())), disks="files" not in values
+            script, int(nodes), float(seconds), faults, args, disks="files" not in values, isolated="isolated" in values
         )
 
     def populate(self, world: World) -> None:
@@ -81,7 +85,7 @@ class ScriptScenario(Scenario):
     """Runs a script as a scenario. The script reads no input, and its output appears only in the report."""
 
     def __init__(self, run: ScriptRun) -> None:
-        super().__init__(run.run, run.nodes, (), None, {}, disks=run.disks)
+        super().__init__(run.run, run.nodes, (), None, {}, disks=run.disks, isolated=run.isolated)
         self._run = run
         self.name = Path(run.script).stem
         self.file = run.script

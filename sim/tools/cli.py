@@ -25,6 +25,7 @@ import click
 from mesh.cli.input.options import PathName
 from mesh.cli.output.printer import say
 from sim.base.errors import SimError
+from sim.base.forks import ChildDied
 from sim.base.plan import BadReplay, Plan, load
 from sim.base.trace import json_of
 from sim.chaos.draws import CLASSES, ON_REQUEST
@@ -36,11 +37,12 @@ from sim.tools.progress import Bar
 from sim.tools.record import Recorder
 from sim.tools.report import data_of, page
 from sim.tools.shrink import RUNS_MAX, Holds, Shrinker, Shrunk, Size
+from sim.tools.silence import silent_hosts
 from sim.tools.summary import Summary
 from sim.tools.swarm import CHECKED
 from sim.tools.swarm import swarm as run_swarm
 
-APP_RUNS_MAX = 100  # runs that `sim app` spends on reducing a failure; `sim shrink FILE` goes further
+APP_RUNS_MAX = 100  # runs that `app` and `swarm` spend on reducing a failure; `shrink` goes further
 DASK_WITHIN_S = 10  # timeout for connecting to the scheduler
 INTERRUPTED = 130  # the exit code that shells use for Ctrl-C
 SEED = click.IntRange(0, (1 << 64) - 1)
@@ -141,6 +143,9 @@ def group() -> None:
     metavar="KIND",
     help=f"Draw only this kind; may be repeated. Default: all but {', '.join(ON_REQUEST)}.",
 )
+@click.option(
+    "--isolated", is_flag=True, help="Make each start a whole process, and also try SIGTERM and thread races."
+)
 @click.option("--shared-files", is_flag=True, help="Let all machines and runs read and write the real files.")
 @click.option("--jobs", type=click.IntRange(1), default=None, help="The number of processes; default: one per core.")
 @click.option("--report", type=_NewFile(), default=None, help="Write the report to this file, also if all runs pass.")
@@ -152,6 +157,7 @@ def app(
     seeds: int,
     seconds: int,
     faults: tuple[str, ...],
+    isolated: bool,
     shared_files: bool,
     jobs: int | None,
     report: Path | None,
@@ -164,7 +170,9 @@ def app(
     and a report. Put the script's options after --."""
     if not script.endswith(".py"):
         raise click.BadParameter(f"{script} is not a Python script: its name has to end in .py")
-    scenario = find(str(ScriptRun(script, nodes, seconds, faults, args, disks=not shared_files)))
+    if isolated and shared_files:
+        raise click.UsageError("--isolated gives each machine its own files, so it cannot be used with --shared-files")
+    scenario = find(str(ScriptRun(script, nodes, seconds, faults, args, disks=not shared_files, isolated=isolated)))
     summary = Summary(script)
     began = time.perf_counter()
     with Bar(seeds, script, quiet=as_json) as bar:
@@ -183,19 +191,8 @@ def app(
         failure = summary.broken[0]
         if not as_json:
             say(failure.broke, err=True)
-        try:
-            shrunk = _reduce(scenario, Plan(seed=failure.seed), APP_RUNS_MAX, quiet=as_json)
-        except Holds:
-            check_it = f"gossamer sim check-determinism {quote(scenario.spelled)} --seed {failure.seed}"
-            raise click.ClickException(f"the same seed passes now, so something else decides: {check_it}") from None
-        plan = shrunk.plan
-        file = Path(f"{scenario.name}-{failure.seed}.replay.json")
-        _write(file, plan.encode())
-        replay_command = f"gossamer sim replay {quote(str(file))}"
+        plan, replay_command = _save_reduced(scenario, failure.seed, lines, quiet=as_json)
         report = report or Path(f"{scenario.name}-{failure.seed}.html")
-        lines += [f"reduced from {shrunk.before}", f"to {shrunk.after}"]
-        lines += [f"  {fault.name}: {fault}" for fault in plan.faults or ()]
-        lines.append(f"replay: {replay_command}")
     elif not summary.as_json(took, False)["sometimes"][MET_FAULTS]:
         lines.append(f"no fault was tested, because {script} exits at once: give a script that keeps running")
     if report is not None:
@@ -327,10 +324,21 @@ def shrink(what: str, seed: int | None, out: Path | None, runs: int, as_json: bo
     "--check", "share", type=click.FloatRange(0.0, 1.0), default=CHECKED, show_default=True,
     help="The share of seeds that run twice, to check determinism.",
 )  # fmt: skip
+@click.option(
+    "--report", type=_NewFile(), default=None, help="Shrink the first failure, and write its report to this file."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def swarm(
-    name: str, seeds: int, first: int, jobs: int | None, dask: str | None, keep_going: bool, share: float, as_json: bool
-) -> None:  # fmt: skip
+    name: str,
+    seeds: int,
+    first: int,
+    jobs: int | None,
+    dask: str | None,
+    keep_going: bool,
+    share: float,
+    report: Path | None,
+    as_json: bool,
+) -> None:
     """Run a scenario with many seeds.
 
     Uses all cores, or a Dask cluster. Stops at the first failure, unless --keep-going."""
@@ -352,10 +360,22 @@ def swarm(
             stopped = True
         results.close()  # type: ignore[attr-defined]  # a generator: its processes end with it
     took = time.perf_counter() - began
+    fields = summary.as_json(took, stopped)
+    lines = summary.lines(took)
+    if report is not None and not stopped:
+        scenario = find(name)
+        plan = Plan(seed=first)  # if all have passed, so that no report of an earlier failure remains
+        replay_command = scenario.replay(first)
+        if summary.broken:
+            plan, replay_command = _save_reduced(scenario, summary.broken[0].seed, lines, quiet=as_json)
+        with silent_hosts():
+            _run_plan(scenario, plan, None, report, replay_command)
+        lines.append(f"report: {report}")
+        fields.update(replay=replay_command, report=str(report))
     if as_json:
-        say(json.dumps(summary.as_json(took, stopped)))
+        say(json.dumps(fields))
     else:
-        say("\n".join(summary.lines(took)))
+        say("\n".join(lines))
         if stopped:
             say(f"interrupted: to continue, run gossamer sim swarm {name} --first {first + summary.seeds}", err=True)
     if summary.broken or stopped:
@@ -406,7 +426,26 @@ def _workers(dask: str | None) -> Iterator[tuple[Executor | None, int]]:
 
 def _reduce(scenario: Scenario, plan: Plan, runs: int, *, quiet: bool) -> Shrunk:
     with Bar(runs, "shrinking", quiet=quiet) as bar:
-        return Shrinker(scenario, plan, runs_max=runs, on_try=lambda done, size: bar.advance(str(size))).run()
+        try:
+            return Shrinker(scenario, plan, runs_max=runs, on_try=lambda done, size: bar.advance(str(size))).run()
+        except ChildDied as error:
+            raise click.ClickException(f"{error}; to see why, run {scenario.replay(plan.seed)}") from None
+
+
+def _save_reduced(scenario: Scenario, seed: int, lines: list[str], *, quiet: bool) -> tuple[Plan, str]:
+    """Shrink a failed seed, save it, and describe it in ``lines``. Return its plan and the command that replays it."""
+    try:
+        shrunk = _reduce(scenario, Plan(seed=seed), APP_RUNS_MAX, quiet=quiet)
+    except Holds:
+        check_it = f"gossamer sim check-determinism {quote(scenario.spelled)} --seed {seed}"
+        raise click.ClickException(f"the same seed passes now, so something else decides: {check_it}") from None
+    file = Path(f"{scenario.name}-{seed}.replay.json")
+    _write(file, shrunk.plan.encode())
+    replay_command = f"gossamer sim replay {quote(str(file))}"
+    lines += [f"reduced from {shrunk.before}", f"to {shrunk.after}"]
+    lines += [f"  {fault.name}: {fault}" for fault in shrunk.plan.faults or ()]
+    lines.append(f"replay: {replay_command}")
+    return shrunk.plan, replay_command
 
 
 def _run_plan(

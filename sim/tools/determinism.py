@@ -47,7 +47,7 @@ def main(name: str, seed: str, file: str, earlier: str, what: str) -> None:
     ``what`` is "trace" for the whole trace, or "hash" for its hash only.
     """
     scenario = find(name)
-    if earlier:
+    if earlier and not (what == "hash" and scenario.is_forked):  # no seed of such a swarm follows another
         scenario.run(int(earlier))
     if what == "hash":
         Path(file).write_text(json.dumps({"hash": scenario.run(int(seed)).trace_hash}))

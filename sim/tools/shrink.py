@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TypeVar
 
 from mesh.core.diagnosis import counted
 from sim.base.plan import Broke, Plan, Planned
-from sim.outcome import Outcome
 from sim.scenario import Scenario
 from sim.tools.silence import silent_hosts
 
@@ -51,6 +51,31 @@ class Shrunk:
     runs: int
 
 
+@dataclass(frozen=True, slots=True)
+class _Run:
+    """What shrinking needs to know of a run, which may have happened in another process."""
+
+    plan: Plan  # with all its parts, and its failure
+    size: Size
+    faults: dict[str, bool]  # by key: whether it was muted
+    operations: list[str]
+    waits: list[int]
+
+    @property
+    def broke(self) -> Broke | None:
+        return self.plan.broke
+
+
+def _run(scenario: Scenario, plan: Plan) -> _Run:
+    with silent_hosts():
+        outcome = scenario.run(plan.seed, plan=plan)
+    world = outcome.world
+    assert world is not None
+    faults = {fault.key: fault.muted for fault in world.faults}
+    size = Size(sum(not muted for muted in faults.values()), len(world.nodes), len(world.operations), outcome.seconds)
+    return _Run(outcome.plan(), size, faults, world.operations, world.waits)
+
+
 class Holds(Exception):
     """The run passes, so there is nothing to shrink."""
 
@@ -72,7 +97,7 @@ class Shrinker:
         self._on_try = on_try
         self.runs = 0
         self._plan: Plan  # the smallest failing plan so far
-        self._best: Outcome  # the outcome of that plan
+        self._best: _Run  # the outcome of that plan
         self._failure: Broke  # what each smaller run must reproduce
         self._faults: frozenset[str]  # the keys of all faults of the original run
         self._sound: Plan | None = None  # the latest plan that passed without faults; None if the original did not
@@ -84,10 +109,9 @@ class Shrinker:
             raise Holds(f"{self._scenario.name} holds with seed {self._original.seed}: there is nothing to shrink")
         self._failure = outcome.broke
         self._best = outcome
-        self._plan = replace(outcome.plan(), broke=outcome.broke)
-        before = self._size()
-        assert outcome.world is not None
-        self._faults = frozenset(fault.key for fault in outcome.world.faults)
+        self._plan = outcome.plan
+        before = outcome.size
+        self._faults = frozenset(outcome.faults)
         bare = self._without_faults(self._plan)
         if self._faults and self._run_plan(bare).broke is None:
             self._sound = bare
@@ -100,14 +124,13 @@ class Shrinker:
             self._shrink_nodes()
             self._shrink_lengths()
             if self._plan == previous or self.runs >= self._runs_max:
-                return Shrunk(replace(self._plan, is_shrunk=True), before, self._size(), self.runs)
+                return Shrunk(replace(self._plan, is_shrunk=True), before, self._best.size, self.runs)
 
     # -- one try ---------------------------------------------------------------------------------------------------
 
-    def _run_plan(self, plan: Plan) -> Outcome:
+    def _run_plan(self, plan: Plan) -> _Run:
         self.runs += 1
-        with silent_hosts():
-            return self._scenario.run(plan.seed, plan=plan)
+        return self._scenario.apart(partial(_run, self._scenario, plan))
 
     def _try(self, plan: Plan) -> bool:
         """Run ``plan``, and keep it if it fails in the same way. Return whether it was kept."""
@@ -119,7 +142,7 @@ class Shrinker:
             self._plan = replace(plan, broke=outcome.broke)
             self._best = outcome
         if self._on_try is not None:
-            self._on_try(self.runs, self._size())
+            self._on_try(self.runs, self._best.size)
         return fails_alike
 
     def _without_faults(self, plan: Plan) -> Plan:
@@ -137,12 +160,6 @@ class Shrinker:
             return False
         self._sound = bare
         return True
-
-    def _size(self) -> Size:
-        world = self._best.world
-        assert world is not None
-        faults = {fault.key for fault in world.faults if not fault.muted}
-        return Size(len(faults), len(world.nodes), len(world.operations), self._best.seconds)
 
     def _ddmin(self, items: Sequence[T], attempt: Callable[[Sequence[T]], bool]) -> None:
         """Remove ever smaller chunks of ``items``. ``attempt`` returns whether the run still fails with the rest."""
@@ -180,10 +197,8 @@ class Shrinker:
     def _shrink_faults(self) -> None:
         if self._plan.faults:
             self._ddmin(self._plan.faults, lambda fewer: self._try(replace(self._plan, faults=tuple(fewer))))
-        world = self._best.world
-        assert world is not None
         planned = {fault.name for fault in self._plan.faults or ()}
-        own = [fault.key for fault in world.faults if not fault.muted and fault.key not in planned]
+        own = [key for key, muted in self._best.faults.items() if not muted and key not in planned]
         left_out = self._plan.left_out
 
         def without(fewer: Sequence[str]) -> bool:
@@ -192,10 +207,8 @@ class Shrinker:
         self._ddmin(own, without)
 
     def _shrink_operations(self) -> None:
-        world = self._best.world
-        assert world is not None
-        if world.operations:
-            self._ddmin(world.operations, lambda fewer: self._try(replace(self._plan, operations=frozenset(fewer))))
+        if operations := self._best.operations:
+            self._ddmin(operations, lambda fewer: self._try(replace(self._plan, operations=frozenset(fewer))))
 
     def _shrink_nodes(self) -> None:
         if not self._scenario.nodes:
@@ -211,9 +224,7 @@ class Shrinker:
             self._try(replace(self._plan, nodes=rest, faults=faults))
 
     def _shrink_waits(self) -> None:
-        world = self._best.world
-        assert world is not None
-        for number, asked in enumerate(world.waits):
+        for number, asked in enumerate(self._best.waits):
             duration = self._plan.waits.get(number, asked)
             while duration > SHORTEST_NS:
                 duration = max(SHORTEST_NS, duration // 2)

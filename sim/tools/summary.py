@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 from mesh.core.diagnosis import counted
+from sim.remarks import describe_effects
+from sim.sockets.dial_log import NEVER_REACHED
 from sim.tools.swarm import Result
 
 
@@ -17,6 +20,8 @@ class Summary:
         self._logged: list[Result] = []  # the runs in which a node logged an error
         self._marks: dict[str, int] = {}  # for each ``world.sometimes``, the number of seeds with which it happened
         self._warnings: dict[str, str] = {}  # the first of each subject, which is the text before its comma
+        self._warned: Counter[str] = Counter()  # the number of seeds, by subject
+        self._faults: Counter[str] = Counter()  # the number of seeds with which each kind took effect
         self.seeds = 0
         self._checked = 0  # seeds that ran twice
         self._simulated_s = 0.0
@@ -34,7 +39,10 @@ class Summary:
         if result.logged:
             self._logged.append(result)
         for line in result.warnings:
-            self._warnings.setdefault(line.partition(",")[0], line)
+            subject, _, _ = line.partition(",")
+            self._warnings.setdefault(subject, line)
+            self._warned[subject] += 1
+        self._faults.update(result.fault_kinds)
         for mark, happened in result.marks:
             self._marks[mark] = self._marks.get(mark, 0) + happened
         if not result.broke:
@@ -56,12 +64,17 @@ class Summary:
         lines.append(f"{seeds} in {took_s:.1f} s ({rate}), {broken} broke")
         if self._checked:
             lines.append(f"{self._checked} of them ran twice, to check determinism")
+        lines.append(describe_effects(self._faults))
         lines += [f"{mark}: {f'with {count} of {seeds}' if count else 'never'}" for mark, count in self._marks.items()]
         if self._logged:
             first = self._logged[0]
             lines.append(f"nodes logged errors with {len(self._logged)} of them, for example with seed {first.seed}:")
             lines.append(f"  {first.logged}")
-        return [*lines, *self._warnings.values()]
+        for subject, line in self._warnings.items():
+            # Faults may keep a few seeds from reaching an address. A mistake in the test affects all of them.
+            share = f" (with {self._warned[subject]} of {seeds})" if line.startswith(NEVER_REACHED) else ""
+            lines.append(line + share)
+        return lines
 
     def as_json(self, took_s: float, interrupted: bool) -> dict[str, Any]:
         """Return the summary for ``--json``."""
@@ -73,6 +86,7 @@ class Summary:
             "checked": self._checked,
             "interrupted": interrupted,
             "sometimes": self._marks,
+            "faults": dict(self._faults.most_common()),
             "logged": [{"seed": result.seed, "error": result.logged} for result in self._logged],
             "warnings": list(self._warnings.values()),
             "broken": [

@@ -17,10 +17,12 @@ import tempfile
 from collections import deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from sim.base.errors import SimError
+from sim.base.forks import ChildDied
 from sim.base.seed import Seed
 from sim.scenario import Scenario, UnknownScenario, find
 from sim.tools.determinism import difference_to
@@ -29,11 +31,12 @@ from sim.tools.silence import silent_hosts
 BATCH = 20  # seeds per process of the pool, so that state which a run leaves in globals reaches few others
 STEP = 5  # seeds that such a process runs before it reports results
 CHECKED = 0.05  # the share of seeds that is also checked for determinism
+PROCESS_ENDED = "process ended"
+
+_forked_scenarios: dict[str, Scenario] = {}  # a worker loads such a file only once, since no run changes its globals
 
 
-class Result(NamedTuple):
-    """The outcome of a scenario for one seed. ``broke`` describes the failure, and is empty if the run passed."""
-
+class _ResultFields(NamedTuple):
     seed: int
     broke: str  # one paragraph
     replay: str
@@ -46,46 +49,73 @@ class Result(NamedTuple):
     warnings: tuple[str, ...] = ()  # what the run did not test
 
 
+class Result(_ResultFields):
+    """The outcome of a scenario for one seed. ``broke`` describes the failure, and is empty if the run passed.
+
+    Internal: ``fault_kinds``.
+    """
+
+    fault_kinds: tuple[str, ...] = ()  # those that took effect; no item of the tuple, since programs may unpack that
+
+
 def is_checked(seed: int, share: float = CHECKED) -> bool:
     """Whether a swarm also checks this seed's determinism; decided by the seed, so that it is the same everywhere."""
     return int.from_bytes(Seed(seed).digest("checked", 4), "big") < share * (1 << 32)
 
 
 def run_batch(name: str, seeds: Sequence[int], share: float = 0.0) -> Iterator[Result]:
-    """Run these seeds in this process, and check the determinism of a share of them."""
-    scenario = find(name)
+    """Run these seeds in this process or in forks of it, and check the determinism of a share of them."""
+    return _run_seeds(find(name), name, seeds, share)
+
+
+def _run_seeds(scenario: Scenario, name: str, seeds: Sequence[int], share: float) -> Iterator[Result]:
     for seed in seeds:
-        with silent_hosts():
-            outcome = scenario.run(seed)
-        broke = ""
-        where = ""
-        if outcome.broke is not None:
-            broke = outcome.explain()
-            where = outcome.broke.where
-        replay = scenario.replay(seed)
-        checked = is_checked(seed, share)
-        if checked and not broke:
-            try:
-                difference = difference_to(name, seed, outcome.trace_hash)
-            except SimError as error:
-                difference = str(error)
-            if difference:
-                broke = f"seed {seed} is not one trace: {difference}"
-                where = "not deterministic"
-                replay = f"gossamer sim check-determinism {scenario.spelled} --seed {seed}"
-        logged = next((line.strip() for line in outcome.logged()), "")
-        yield Result(
-            seed,
-            broke,
-            replay,
-            outcome.trace_hash,
-            outcome.seconds,
-            where,
-            checked,
-            logged,
-            outcome.marks,
-            outcome.warnings,
-        )
+        try:
+            result = scenario.apart(partial(_run_seed, scenario, seed))
+        except ChildDied as error:
+            result = Result(seed, f"seed {seed}: {error}", scenario.replay(seed), "", 0.0, PROCESS_ENDED)
+        yield _checked(scenario, name, result) if is_checked(seed, share) else result
+
+
+def _run_seed(scenario: Scenario, seed: int) -> Result:
+    with silent_hosts():
+        outcome = scenario.run(seed)
+    result = Result(
+        seed,
+        broke="" if outcome.broke is None else outcome.explain(),
+        replay=scenario.replay(seed),
+        trace_hash=outcome.trace_hash,
+        seconds=outcome.seconds,
+        where="" if outcome.broke is None else outcome.broke.where,
+        logged=next((line.strip() for line in outcome.logged()), ""),
+        marks=outcome.marks,
+        warnings=outcome.warnings,
+    )
+    result.fault_kinds = outcome.fault_kinds
+    return result
+
+
+def _checked(scenario: Scenario, name: str, result: Result) -> Result:
+    """Repeat a seed that has passed in another process, and fail it if the traces differ."""
+    try:
+        difference = "" if result.broke else difference_to(name, result.seed, result.trace_hash)
+    except SimError as error:
+        difference = str(error)
+    if not difference:
+        return _changed(result, checked=True)
+    return _changed(
+        result,
+        checked=True,
+        broke=f"seed {result.seed} is not one trace: {difference}",
+        where="not deterministic",
+        replay=f"gossamer sim check-determinism {scenario.spelled} --seed {result.seed}",
+    )
+
+
+def _changed(result: Result, **fields: Any) -> Result:
+    changed = result._replace(**fields)
+    changed.fault_kinds = result.fault_kinds
+    return changed
 
 
 def _ignore_interrupts() -> None:
@@ -93,9 +123,24 @@ def _ignore_interrupts() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
+def _prepare_worker(forks: bool) -> None:
+    _ignore_interrupts()
+    if forks:
+        signal.signal(signal.SIGTERM, _exit_worker)
+
+
+def _exit_worker(*_: object) -> None:
+    """Unwind, so that the seed in progress removes its disks and servers before the command ends."""
+    raise SystemExit(1)
+
+
 def _run_in_pool(work: tuple[str, Sequence[int], float]) -> list[Result]:
     logging.getLogger("gossamer").addHandler(logging.NullHandler())  # hides the logs of simulated nodes
-    return list(run_batch(*work))
+    name, seeds, share = work
+    scenario = _forked_scenarios.get(name) or find(name)
+    if scenario.is_forked:
+        _forked_scenarios[name] = scenario
+    return list(_run_seeds(scenario, name, seeds, share))
 
 
 def swarm(
@@ -112,6 +157,8 @@ def swarm(
     With one job, everything runs in this process, unless ``fresh`` is set. ``executor`` is any object with the
     ``submit`` method of ``concurrent.futures``, with ``jobs`` workers on this or other machines. They need gossamer,
     and the scenario's file under the same path. The results do not depend on where they run.
+
+    On Linux, each seed of a scenario with ``isolated=True`` runs in a forked child.
     """
     scenario = find(name)  # an unknown name fails here, not in every process
     if executor is not None:
@@ -124,11 +171,12 @@ def swarm(
         yield from run_batch(name, seeds, share)
         return
     size = max(1, min(STEP, len(seeds) // (4 * jobs)))  # small swarms still use every core
+    if scenario.is_forked:
+        size = 1  # such a seed may take seconds, and the first failure should not wait for four more
     batches = [(name, seeds[at : at + size], share) for at in range(0, len(seeds), size)]
     context = multiprocessing.get_context("spawn")
-    with context.Pool(
-        min(jobs, len(batches) or 1), initializer=_ignore_interrupts, maxtasksperchild=max(1, BATCH // size)
-    ) as pool:
+    batches_per_process = None if scenario.is_forked else max(1, BATCH // size)
+    with context.Pool(min(jobs, len(batches) or 1), _prepare_worker, [scenario.is_forked], batches_per_process) as pool:
         for results in pool.imap(_run_in_pool, batches):
             yield from results
 
@@ -169,7 +217,7 @@ def main(file: str, name: str, share: str, *seeds: str) -> None:
             print(json.dumps({"unknown": str(error)}), file=out)
             return
         for result in run_batch(name, [int(seed) for seed in seeds], float(share)):
-            print(json.dumps(result), file=out, flush=True)
+            print(json.dumps([*result, result.fault_kinds]), file=out, flush=True)
 
 
 def run_in_subprocess(batch: SeedBatch) -> BatchOutcome:
@@ -188,11 +236,18 @@ def run_in_subprocess(batch: SeedBatch) -> BatchOutcome:
     spelled, *lines = [json.loads(line) for line in text.splitlines(keepends=True) if line.endswith("\n")] or [""]
     if isinstance(spelled, dict):
         raise UnknownScenario(spelled["unknown"])
-    results = [Result._make([*plain, tuple(map(tuple, marks)), tuple(warned)]) for *plain, marks, warned in lines]
+    results = [_decode_result(line) for line in lines]
     lost = ""
     if len(results) != len(batch.seeds):
         lost = done.stderr.strip()[-500:] or f"exit code {done.returncode}"
     return BatchOutcome(spelled, results, lost)
+
+
+def _decode_result(values: list[Any]) -> Result:
+    *plain, marks, warnings, fault_kinds = values
+    result = Result._make([*plain, tuple(map(tuple, marks)), tuple(warnings)])
+    result.fault_kinds = tuple(fault_kinds)
+    return result
 
 
 class BatchRunner:
@@ -251,10 +306,10 @@ class BatchRunner:
             left = left[len(answer.results) :]
             if left and not answer.results:  # the previous process ended at the same seed
                 text = f"seed {left[0]} ended its process twice: {answer.lost or lost}"
-                yield Result(left[0], text, self._scenario.replay(left[0]), "", 0.0, "process ended")
+                yield Result(left[0], text, self._scenario.replay(left[0]), "", 0.0, PROCESS_ENDED)
                 left = left[1:]
 
     def _translated(self, answer: BatchOutcome) -> Iterator[Result]:
         """Rewrite the replay commands for this directory. A worker may have another path to the scenario's file."""
         for result in answer.results:
-            yield result._replace(replay=result.replay.replace(answer.spelled, self._scenario.spelled))
+            yield _changed(result, replay=result.replay.replace(answer.spelled, self._scenario.spelled))
