@@ -294,7 +294,7 @@ class Host(SimNode["Node"]):
 
     def _supervise(self) -> None:
         """Plan the next start of a supervised program, whose process has just ended."""
-        if self._supervisor is None or not self._is_wanted or self._is_terminating:
+        if self._supervisor is None or not self._is_wanted or self._is_terminating or self._world.loop.failures:
             return
         world = self._world
         has_failed = self.exit_code is not None and self.exit_code > 0

@@ -13,7 +13,7 @@ Attribute = tuple[object, str]  # an object, and the name
 class OwnAttributes:
     """The values of one process, which are in place from ``enter`` to ``leave``.
 
-    A ``watched`` attribute becomes its own when it assigns to it, and follows the test's value until then.
+    A ``watched`` attribute becomes its own when it assigns to it, and is shared again once it assigns the test's value.
     """
 
     def __init__(self, watched: Sequence[Attribute]) -> None:
@@ -42,8 +42,11 @@ class OwnAttributes:
 
     def leave(self) -> None:
         for attribute, before in zip(self._watched, self._before, strict=True):
-            if getattr(*attribute) is not before:
-                self._hidden.setdefault(attribute, before)
+            value = getattr(*attribute)
+            if value is not before:
+                of_test = self._hidden.setdefault(attribute, before)
+                if value is of_test:
+                    self.release(*attribute)
         self._swap()
 
     def _swap(self) -> None:
