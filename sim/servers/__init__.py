@@ -1,0 +1,1 @@
+"""Real servers as the programs of simulated hosts."""

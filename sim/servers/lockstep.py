@@ -1,0 +1,301 @@
+"""Runs a real server in steps, during which virtual time stands still. It knows no protocol.
+
+A step begins with one stimulus: some bytes, a new connection, or a signal. It ends when ``/proc`` shows that all
+processes of the server sleep. Whatever they have written by then is the answer, however slow the real machine is.
+``preload.c`` keeps them from waking by themselves, and from running at the same time.
+
+Call everything here inside ``SimLoop.outside``.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import select
+import shlex
+import signal
+import socket
+import struct
+import subprocess
+import time
+from collections.abc import Callable, Sequence, Set
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from sim.base.errors import SimError
+from sim.servers.scratch import Scratch, cached
+
+STEP_WITHIN_S = 120  # real seconds
+KILL_WITHIN_S = 30
+CHECK_AFTER_S = 0.00002  # the kernel has no event for "this process sleeps", so it is asked again
+BUFFER_BYTES_MAX = 16 << 20  # in each direction of a session; beyond it, the sender waits
+CHUNK_BYTES = 1 << 16
+LOG_BYTES_SHOWN = 1000
+
+_WALL, _MONOTONIC, _TURN, _RANDOM = range(4)  # the fields of ``struct shared``
+_SHARED_BYTES = 5 << 20
+_NOTICE = struct.Struct("qqq")
+_ANY_PROCESS = 0
+
+
+def preload_library() -> Path:
+    """Compile ``preload.c`` at first use. Raises ``SimError`` if that fails."""
+    return cached("preload", _compile) / "preload.so"
+
+
+def _compile(scratch: Scratch, folder: Path) -> None:
+    compiler = shlex.split(os.environ.get("CC") or "cc")
+    source = Path(__file__).with_name("preload.c")
+    variables = {**os.environ, "TMPDIR": str(folder)}
+    scratch.run(*compiler, "-shared", "-fPIC", "-o", folder / "preload.so", source, "-ldl", env=variables)
+    (folder / "preload.so").chmod(0o755)
+
+
+@dataclass(eq=False)
+class Session:
+    """A connection to the server's Unix socket."""
+
+    socket: socket.socket
+    unsent: bytearray = field(default_factory=bytearray)
+    received: bytearray = field(default_factory=bytearray)
+    has_ended: bool = False  # whether the server has closed it
+
+    def take(self) -> bytes:
+        data = bytes(self.received)
+        self.received.clear()
+        return data
+
+    def write(self) -> bool:
+        """Pass on some unsent bytes. Returns whether the server took any."""
+        try:
+            del self.unsent[: self.socket.send(self.unsent, socket.MSG_NOSIGNAL)]
+        except BlockingIOError:
+            return False
+        except ConnectionError:
+            self.unsent.clear()
+        return True
+
+    def read(self) -> int:
+        """Collect what the server has written, and return its size."""
+        before = len(self.received)
+        while not self.has_ended and (room := BUFFER_BYTES_MAX - len(self.received)):
+            try:
+                data = self.socket.recv(min(room, CHUNK_BYTES))
+            except BlockingIOError:
+                break
+            except ConnectionError:
+                data = b""
+            self.received += data
+            self.has_ended = not data
+        return len(self.received) - before
+
+
+class Lockstep:
+    """One run of a server, from its start to its exit."""
+
+    def __init__(self, name: str, scratch: Scratch, kill_with: signal.Signals, seed: int) -> None:
+        self._name = name
+        self._scratch = scratch
+        self._kill_with = kill_with
+        self._process: subprocess.Popen[bytes] | None = None
+        self._sessions: list[Session] = []
+        self._threads: list[int] = []  # of the first process
+        self._status_files: dict[int, int] = {}  # descriptors by pid, the oldest process first
+        self._timers: dict[tuple[int, int], int] = {}  # when each is due, by pid and signal
+        self._background: set[int] = set()  # the processes that run without any session
+        self.is_preloaded = False
+
+        self._resources = ExitStack()
+        self._memory = self._own(os.memfd_create("gossamer-server"))
+        os.ftruncate(self._memory, _SHARED_BYTES)
+        page = self._resources.enter_context(mmap.mmap(self._memory, mmap.PAGESIZE))
+        self._shared = self._resources.enter_context(memoryview(page).cast("q"))
+        self._shared[_RANDOM] = seed
+        self._notices, self._notices_of_server = map(self._own, os.pipe())
+        os.set_blocking(self._notices, False)
+        self._next_notice = select.poll()
+        self._next_notice.register(self._notices, select.POLLIN)
+
+    def _own(self, descriptor: int) -> int:
+        self._resources.callback(os.close, descriptor)
+        return descriptor
+
+    # -- start and end -----------------------------------------------------------------------------------------------
+
+    def start(self, command: Sequence[str], library: Path | None, is_ready: Callable[[], bool]) -> None:
+        variables = ["TZ=UTC", f"SIM_SHARED={self._memory}", f"SIM_NOTICES={self._notices_of_server}"]
+        if library is not None:
+            variables.append(f"LD_PRELOAD={library}")
+        inherited = [self._memory, self._notices_of_server]
+        self._process = self._scratch.launch([*variables, *command], self._kill_with.name, inherited)
+        self._pid = self._shared[_TURN] = self._process.pid
+        self._threads = [self._pid]
+        self._children_file = self._own(os.open(f"/proc/{self._pid}/task/{self._pid}/children", os.O_RDONLY))
+        deadline = time.monotonic() + STEP_WITHIN_S
+        while not is_ready():
+            if self.exit_code is not None or time.monotonic() > deadline:
+                raise SimError(f"{self._name} did not start: {self.log()}")
+            time.sleep(0.001)
+            self.settle()
+        self.settle()
+        self._threads = [int(task.name) for task in Path(f"/proc/{self._pid}/task").iterdir()]
+        self._background = set(self._status_files)
+
+    @property
+    def exit_code(self) -> int | None:
+        return None if self._process is None else self._process.poll()
+
+    def log(self) -> str:
+        """The end of the server's output."""
+        return (self._scratch.path / "log").read_bytes()[-LOG_BYTES_SHOWN:].decode(errors="replace").strip()
+
+    def kill(self) -> None:
+        """End the server without letting it save anything."""
+        if self._process is not None and self.exit_code is None:
+            self._process.send_signal(signal.SIGSTOP)
+            for child in self._children():  # while their parent is stopped, it starts no others
+                with suppress(ProcessLookupError):
+                    os.kill(child, signal.SIGKILL)
+            self._process.send_signal(self._kill_with)
+            self._process.send_signal(signal.SIGCONT)
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(KILL_WITHIN_S)
+            self._process.kill()
+            self._process.wait()
+        self._scratch.forget_server()
+        for session in self._sessions:
+            session.socket.close()
+        for descriptor in self._status_files.values():
+            os.close(descriptor)
+        self._resources.close()
+
+    # -- stimuli -----------------------------------------------------------------------------------------------------
+
+    def set_clock(self, wall_ns: int, monotonic_ns: int) -> None:
+        self._shared[_WALL] = wall_ns
+        self._shared[_MONOTONIC] = monotonic_ns
+
+    def next_timer(self, *, in_background: bool) -> int | None:
+        """The monotonic time of the next timer of a background process, or of a session's own process."""
+        times = (due for (pid, _), due in self._timers.items() if (pid in self._background) == in_background)
+        return min(times, default=None)
+
+    def fire_timers(self) -> None:
+        now = self._shared[_MONOTONIC]
+        while due := [timer for timer, at in self._timers.items() if at <= now]:
+            by_age = list(self._status_files)
+            pid, number = min(due, key=lambda timer: (self._timers[timer], by_age.index(timer[0]), timer[1]))
+            del self._timers[pid, number]
+            self.signal(number, pid)
+
+    def signal(self, number: int, pid: int | None = None) -> None:
+        if self.exit_code is None:
+            self._shared[_TURN] = pid or self._pid
+            os.kill(pid or self._pid, number)
+            self.settle()
+
+    def connect(self, name: str) -> Session:
+        session = Session(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
+        self._sessions.append(session)
+        self._shared[_TURN] = self._pid
+        session.has_ended = session.socket.connect_ex(str(self._scratch.path / name)) != 0
+        self.settle()
+        return session
+
+    def send(self, session: Session, data: bytes) -> None:
+        if not session.has_ended:
+            self._shared[_TURN] = _ANY_PROCESS
+            session.unsent += data
+            session.write()
+            self.settle()
+
+    def disconnect(self, session: Session) -> None:
+        self._shared[_TURN] = _ANY_PROCESS
+        self._sessions.remove(session)
+        session.socket.close()
+        self.settle()
+
+    # -- a step ------------------------------------------------------------------------------------------------------
+
+    def settle(self) -> None:
+        """Let the server work until it can do no more."""
+        deadline = time.monotonic() + STEP_WITHIN_S
+        while True:
+            stopped = self._wait_for_sleep(deadline)
+            if self._move_bytes():
+                continue
+            if not stopped:
+                return
+            self._shared[_TURN] = stopped[0]
+            os.kill(stopped[0], signal.SIGCONT)
+
+    def _move_bytes(self) -> bool:
+        """Read and write on all sessions. Returns true as soon as that may have woken the server."""
+        return any(session.read() or (session.unsent and session.write()) for session in self._sessions)
+
+    def _wait_for_sleep(self, deadline: float) -> list[int]:
+        """Wait until no process runs. Returns those that wait for their turn, the oldest first.
+
+        One pass over the processes proves nothing, since a later one may wake an earlier one. Two passes do, if no
+        process has been scheduled in between.
+        """
+        before = None
+        while self.exit_code is None:
+            if time.monotonic() > deadline:
+                raise SimError(
+                    f"{self._name} has worked on one request for {STEP_WITHIN_S} real seconds. Virtual time stands "
+                    "still meanwhile, so no timeout can end it: look for an endless query or script"
+                )
+            has_news = self._read_notices()
+            states = self._states()
+            if states is None and (has_news or not self.is_preloaded):
+                time.sleep(CHECK_AFTER_S)
+            elif states is None:
+                self._next_notice.poll(1)  # a process sends one just before it sleeps
+            elif states == before and not has_news:
+                self._forget_all_but(states.keys())
+                return [pid for pid, state in states.items() if state.startswith(b"T")]
+            before = states
+        self._timers.clear()
+        return []
+
+    def _children(self) -> list[int]:
+        listed = b""
+        while page := os.pread(self._children_file, mmap.PAGESIZE, len(listed)):
+            listed += page
+        return [*map(int, listed.split())]
+
+    def _states(self) -> dict[int, bytes] | None:
+        """The state and the counts of context switches of each process, or ``None`` if one of them runs."""
+        states = {}
+        for pid in (*self._threads, *self._children()):
+            try:
+                if pid not in self._status_files:
+                    self._status_files[pid] = os.open(f"/proc/{pid}/status", os.O_RDONLY)
+                status = os.pread(self._status_files[pid], 8192, 0)
+            except (FileNotFoundError, ProcessLookupError):
+                return None
+            state = status.partition(b"State:\t")[2][:1]
+            if state not in b"STZ":  # Redis collects an ended child only at its next timer
+                return None
+            states[pid] = state + status[status.rfind(b"\nvoluntary_ctxt_switches") :]
+        return states
+
+    def _forget_all_but(self, living: Set[int]) -> None:
+        for pid in self._status_files.keys() - living:
+            os.close(self._status_files.pop(pid))
+        self._timers = {timer: due for timer, due in self._timers.items() if timer[0] in living}
+
+    def _read_notices(self) -> bool:
+        try:
+            notices = os.read(self._notices, 4096 * _NOTICE.size)
+        except BlockingIOError:
+            return False
+        self.is_preloaded = True
+        for pid, number, due in _NOTICE.iter_unpack(notices):
+            if due < 0:
+                self._timers.pop((pid, number), None)
+            else:
+                self._timers[pid, number] = due
+        return True

@@ -1,0 +1,182 @@
+/* Preloaded into a real server, so that its clocks, timers, pids, random bytes and the order of its processes follow
+ * the simulation. lockstep.py is the other side of `struct shared` and `struct notice`. */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <signal.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
+#include <sys/time.h>
+#include <sys/wait.h>
+#include <time.h>
+#include <unistd.h>
+
+#define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+#define SECOND 1000000000LL
+#define NEVER (-1)
+#define WAKE SIGRTMAX
+#define FIRST_PID 5000000 /* above every real pid */
+#define PIDS_MAX (1 << 20)
+
+struct shared {
+    int64_t wall, monotonic; /* in ns */
+    int64_t turn;            /* the real pid of the process that may run, or 0 for the first one that wakes */
+    uint64_t random;
+    int64_t forks;
+    int32_t real_pids[];
+};
+
+struct notice {
+    int64_t pid, signal, due; /* asks the simulator to send this signal at that monotonic time */
+};
+
+static struct shared before_start; /* an allocator reads the clock before `start` runs */
+static volatile struct shared *shared = &before_start;
+static int notices;
+static pid_t own_pid = FIRST_PID;
+
+static void on_wake(int number) {}
+
+__attribute__((constructor)) static void start(void) {
+    size_t size = sizeof *shared + PIDS_MAX * sizeof(int32_t);
+    shared = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED, atoi(getenv("SIM_SHARED")), 0);
+    shared->real_pids[0] = syscall(SYS_getpid);
+    notices = atoi(getenv("SIM_NOTICES"));
+    signal(WAKE, on_wake);
+    unsetenv("LD_PRELOAD");
+}
+
+/* Clocks */
+
+int clock_gettime(clockid_t clock, struct timespec *out) {
+    int64_t ns = clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE ? shared->wall : shared->monotonic;
+    *out = (struct timespec){ns / SECOND, ns % SECOND};
+    return 0;
+}
+
+int gettimeofday(struct timeval *out, void *zone) {
+    *out = (struct timeval){shared->wall / SECOND, shared->wall % SECOND / 1000};
+    return 0;
+}
+
+time_t time(time_t *out) {
+    time_t seconds = shared->wall / SECOND;
+    if (out) *out = seconds;
+    return seconds;
+}
+
+/* Timers and waits. None of them ends by real time. */
+
+static void ask_for(int number, int64_t after_ns) {
+    struct notice notice = {syscall(SYS_getpid), number, after_ns < 0 ? NEVER : shared->monotonic + after_ns};
+    while (write(notices, &notice, sizeof notice) < 0 && errno == EINTR) {}
+}
+
+/* A commit may wake several sessions, which would race for the next lock. So each stops until it gets its turn.
+ * The first process never stops, since it has to clean up even if the simulator was killed. */
+static void wait_for_turn(void) {
+    int64_t pid = syscall(SYS_getpid);
+    __sync_bool_compare_and_swap(&shared->turn, 0, pid);
+    if (shared->turn != pid && own_pid != FIRST_PID) raise(SIGSTOP);
+}
+
+static sigset_t mask_for_sleep(void) {
+    sigset_t mask;
+    sigprocmask(SIG_BLOCK, NULL, &mask);
+    sigdelset(&mask, WAKE);
+    return mask;
+}
+
+static int sleep_for(int64_t ns) {
+    sigset_t mask = mask_for_sleep();
+    ask_for(WAKE, ns);
+    sigsuspend(&mask);
+    wait_for_turn();
+    return 0;
+}
+
+int epoll_wait(int poller, struct epoll_event *events, int size, int timeout_ms) {
+    int count = epoll_pwait(poller, events, size, 0, NULL);
+    if (count || !timeout_ms) return count;
+    sigset_t mask = mask_for_sleep();
+    ask_for(WAKE, timeout_ms * (SECOND / 1000));
+    epoll_pwait(poller, events, size, -1, &mask);
+    wait_for_turn();
+    count = epoll_pwait(poller, events, size, 0, NULL);
+    errno = EINTR; /* the caller then checks its deadline by the clock */
+    return count ? count : -1;
+}
+
+int select(int count, fd_set *readers, fd_set *writers, fd_set *others, struct timeval *timeout) {
+    if (count || !timeout) return REAL(select)(count, readers, writers, others, timeout);
+    return sleep_for(timeout->tv_sec * SECOND + timeout->tv_usec * 1000);
+}
+
+int nanosleep(const struct timespec *length, struct timespec *left) {
+    return sleep_for(length->tv_sec * SECOND + length->tv_nsec);
+}
+
+#ifndef __GLIBC__
+typedef int __itimer_which_t;
+#endif
+
+int setitimer(__itimer_which_t which, const struct itimerval *timer, struct itimerval *old) {
+    int64_t ns = timer->it_value.tv_sec * SECOND + timer->it_value.tv_usec * 1000;
+    ask_for(SIGALRM, ns ? ns : NEVER);
+    return 0;
+}
+
+/* Pids, which appear in replies and seed the generators of Redis */
+
+pid_t getpid(void) { return own_pid; }
+
+pid_t fork(void) {
+    int index = 1 + __sync_fetch_and_add(&shared->forks, 1) % (PIDS_MAX - 1);
+    pid_t child = REAL(fork)();
+    if (child < 0) return child;
+    shared->real_pids[index] = child ? child : syscall(SYS_getpid);
+    if (child) return FIRST_PID + index;
+    own_pid = FIRST_PID + index;
+    return 0;
+}
+
+static pid_t real_pid(pid_t pid) {
+    int index = abs(pid) - FIRST_PID;
+    if (index < 0 || index >= PIDS_MAX || !shared->real_pids[index]) return pid;
+    return pid < 0 ? -shared->real_pids[index] : shared->real_pids[index];
+}
+
+int kill(pid_t pid, int number) { return syscall(SYS_kill, real_pid(pid), number); }
+
+pid_t waitpid(pid_t pid, int *status, int options) {
+    pid_t child = wait4(real_pid(pid), status, options, NULL);
+    for (int64_t number = shared->forks - 1; child > 0 && number >= 0; number--) {
+        int index = 1 + number % (PIDS_MAX - 1);
+        if (__sync_bool_compare_and_swap(&shared->real_pids[index], child, 0)) return FIRST_PID + index;
+    }
+    return child;
+}
+
+/* Random bytes, by SplitMix64. PostgreSQL asks OpenSSL for them, and Redis reads /dev/urandom. */
+
+int RAND_bytes(unsigned char *out, int count) {
+    while (count--) {
+        uint64_t bits = __sync_add_and_fetch(&shared->random, 0x9e3779b97f4a7c15);
+        bits = (bits ^ bits >> 30) * 0xbf58476d1ce4e5b9;
+        bits = (bits ^ bits >> 27) * 0x94d049bb133111eb;
+        *out++ = bits >> 56;
+    }
+    return 1;
+}
+
+FILE *fopen64(const char *path, const char *mode) {
+    static unsigned char bytes[256];
+    if (strcmp(path, "/dev/urandom")) return REAL(fopen64)(path, mode);
+    RAND_bytes(bytes, sizeof bytes);
+    return fmemopen(bytes, sizeof bytes, "r");
+}

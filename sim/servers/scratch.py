@@ -1,0 +1,140 @@
+"""Temporary folders for real servers, which disappear with their server however the test ends.
+
+No code of the test runs after SIGKILL or ``os._exit``. So each folder has a watchdog: a shell that reads a pipe, and
+cleans up when the test and all its forks have closed the other end.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import shutil
+import stat
+import subprocess
+import tempfile
+from collections.abc import Callable, Hashable, Sequence
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from sim.base.errors import SimError
+from sim.base.forks import repeat_in_parent
+
+BASE_BYTES_MAX = 60  # the path of a Unix socket has at most 107
+COMMAND_WITHIN_S = 300
+
+# A line is the pid of the running server and the signal that ends it, or is empty, or is "end".
+_WATCHDOG = """
+trap '' HUP INT TERM
+while read -r first second && [ "$first" != end ]; do pid=$first signal=$second; done
+for attempt in $(seq 100); do
+    [ "$pid" ] && grep -q '^State:.[^Z]' "/proc/$pid/status" || break
+    kill -s "$signal" "$pid"
+    kill -s KILL $(cat "/proc/$pid/task/$pid/children")
+    sleep 0.05
+done
+rm -rf "$1"
+"""
+# The new process reports itself, so there is no moment at which the watchdog would miss it.
+_LAUNCHER = 'echo $$ "$0" >&0; exec env "$@" </dev/null'
+
+
+def unprivileged() -> dict[str, Any]:
+    """The arguments of ``Popen`` for a program that refuses to run as root."""
+    import pwd
+
+    if os.geteuid():
+        return {}
+    for name in ("postgres", "nobody"):
+        with suppress(KeyError):
+            account = pwd.getpwnam(name)
+            return {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": []}
+    raise SimError("PostgreSQL does not run as root: add the user 'postgres', or run the test as an ordinary user")
+
+
+def _base() -> str:
+    """The usual folder for temporary files, unless a server could not use it."""
+    base = Path(tempfile.gettempdir()).resolve()
+    is_open = os.geteuid() or all(folder.stat().st_mode & stat.S_IXOTH for folder in (base, *base.parents))
+    has_separator = any(character in str(base) for character in " :,")  # of LD_PRELOAD, and of lists in settings
+    return str(base) if is_open and not has_separator and len(bytes(base)) <= BASE_BYTES_MAX else "/tmp"
+
+
+class Scratch:
+    """A private folder, in which programs run as ``account``."""
+
+    def __init__(self, account: dict[str, Any]) -> None:
+        self.path = Path(tempfile.mkdtemp(prefix="gossamer-server-", dir=_base()))
+        self._creator = os.getpid()
+        # In sessions of their own, the programs do not get the terminal's Ctrl-C.
+        common: dict[str, Any] = {"env": {"PATH": os.defpath}, "start_new_session": True}
+        lines, self._pipe = os.pipe()
+        self._watchdog = subprocess.Popen(
+            ["/bin/sh", "-c", _WATCHDOG, "watchdog", self.path],
+            stdin=lines,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            cwd="/",
+            **common,
+        )
+        os.close(lines)
+        if "LD_LIBRARY_PATH" in os.environ:
+            common["env"]["LD_LIBRARY_PATH"] = os.environ["LD_LIBRARY_PATH"]
+        self._options = {"stdin": self._pipe, "stderr": subprocess.STDOUT, "cwd": self.path, **common, **account}
+        if account:
+            os.chown(self.path, account["user"], account["group"])
+
+    def run(self, *command: str | Path, **options: Any) -> None:
+        """Run a program to its end. It holds the watchdog's pipe, so the folder outlives it."""
+        try:
+            options = self._options | options
+            done = subprocess.run(command, stdout=subprocess.PIPE, timeout=COMMAND_WITHIN_S, check=False, **options)
+        except (OSError, subprocess.TimeoutExpired) as error:
+            user = f" as user {options['user']}" if "user" in options else ""
+            raise SimError(f"cannot run {command[0]}{user}: {error}") from None
+        if done.returncode:
+            raise SimError(f"{command[0]} failed: {done.stdout.decode(errors='replace').strip()}")
+
+    def launch(self, command: Sequence[str], kill_with: str, descriptors: Sequence[int]) -> subprocess.Popen[bytes]:
+        """Start the folder's server. ``command`` may begin with variables. Its output goes to the file "log"."""
+        with (self.path / "log").open("wb") as log:
+            launcher = ["/bin/sh", "-c", _LAUNCHER, kill_with.removeprefix("SIG"), *command]
+            return subprocess.Popen(launcher, stdout=log, pass_fds=descriptors, **self._options)
+
+    def forget_server(self) -> None:
+        """The server has ended, so its pid may soon be that of another process."""
+        os.write(self._pipe, b"\n")
+
+    def remove(self) -> None:
+        if os.getpid() == self._creator:
+            os.write(self._pipe, b"end\n")
+            os.close(self._pipe)
+            self._watchdog.wait()
+
+
+@cache
+def _cache() -> Scratch:
+    scratch = Scratch({})
+    scratch.path.chmod(0o711)
+    atexit.register(scratch.remove)
+    return scratch
+
+
+def cached(name: str, build: Callable[..., None], *args: Hashable) -> Path:
+    """Return a folder that ``build(scratch, folder, *args)`` fills once for this process and all its forks."""
+    import fcntl
+
+    scratch = _cache()
+    folder = scratch.path / name
+    with (scratch.path / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not folder.exists():
+            unfinished = scratch.path / "unfinished"
+            shutil.rmtree(unfinished, ignore_errors=True)
+            unfinished.mkdir()
+            unfinished.chmod(0o755)
+            build(scratch, unfinished, *args)
+            unfinished.rename(folder)
+    repeat_in_parent(cached, name, build, *args)
+    return folder
