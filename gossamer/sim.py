@@ -34,6 +34,8 @@ _NAMES = {
     "sim.machine.ambient": "Logged",
     "sim.machine.machine": "Process",
     "sim.machine.network": "Network",
+    "sim.servers.postgres": "Postgres",
+    "sim.servers.redis": "Redis",
     "sim.tools.swarm": "SwarmResult=Result swarm",
 }
 _TABLE = NameTable(globals(), _NAMES)

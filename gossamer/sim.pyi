@@ -24,12 +24,14 @@ from sim.loop.loop import (SimLoop)
 from sim.machine.ambient import (Logged)
 from sim.machine.machine import (Process)
 from sim.machine.network import (Network)
+from sim.servers.postgres import (Postgres)
+from sim.servers.redis import (Redis)
 from sim.tools.swarm import (Result as SwarmResult, swarm)
 
 __all__ = [
     "Answer", "Broke", "Deadlock", "Fault", "Gone", "Host", "LinkMessage", "Livelock", "Logged", "Nemesis", "Network",
-    "NeverFired", "NodeFailed", "NotReached", "NotSimulated", "Operation", "Plan", "Planned", "Process", "Rule", "Seed",
-    "Shape", "SimError", "SimLoop", "SimNode", "Source", "Survived", "SwarmResult", "World", "arm", "bridge",
-    "check_clocks", "converged", "corrupt", "draw_plan", "everybody_sees_everybody", "linearizable", "newer", "older",
-    "ring", "scenario", "schedules", "survives", "swarm",
+    "NeverFired", "NodeFailed", "NotReached", "NotSimulated", "Operation", "Plan", "Planned", "Postgres", "Process",
+    "Redis", "Rule", "Seed", "Shape", "SimError", "SimLoop", "SimNode", "Source", "Survived", "SwarmResult", "World",
+    "arm", "bridge", "check_clocks", "converged", "corrupt", "draw_plan", "everybody_sees_everybody", "linearizable",
+    "newer", "older", "ring", "scenario", "schedules", "survives", "swarm",
 ]

@@ -27,6 +27,7 @@ from sim.process.signals import SIGKILL, Signals, name_of, run_finalizers
 from sim.process.supervisor import FAILURES_MAX, Supervisor, is_verdict
 from sim.process.threads import join_all
 from sim.running import NotReached
+from sim.servers.server import Server, installed
 
 if TYPE_CHECKING:
     from mesh import Node
@@ -137,7 +138,7 @@ class Host(SimNode["Node"]):
 
     def spawn(
         self,
-        main: Main,
+        main: Main | Server,
         *,
         args: Sequence[str] = (),
         environ: Mapping[str, str] | None = None,
@@ -151,7 +152,7 @@ class Host(SimNode["Node"]):
         ``signal`` and ``stop`` affect only the program on whose handle they are called. A ``crash`` ends all, and the
         next ``restart`` starts all that were running.
         """
-        entry = entry_point(main, args, reload, share, is_isolated=self._world.scheduler.is_isolated)
+        entry = entry_point(installed(main, self._world, self.name), args, reload, share, is_isolated=self._world.scheduler.is_isolated)
         if not self.machine.powered:
             raise ValueError(f"{self.name} has crashed: restart it before you spawn a program")
         first = self._programs[0]

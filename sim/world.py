@@ -12,7 +12,7 @@ import asyncio
 import gc
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import nullcontext, redirect_stderr, redirect_stdout, suppress
+from contextlib import ExitStack, nullcontext, redirect_stderr, redirect_stdout, suppress
 from functools import cached_property, partial
 from io import StringIO
 from pathlib import Path
@@ -50,6 +50,7 @@ from sim.process.stand_ins import ISOLATED_STAND_INS, STAND_INS
 from sim.program import Factory, P, Program, Q, detach_agents, keep_open
 from sim.remarks import RECENT, RECENT_FAULTS, LostApps, kinds_in_effect, logged_lines
 from sim.running import NodeFailed, NotReached, TimeControl
+from sim.servers.server import Server, installed
 from sim.trouble import NeverFired, Trouble
 
 if TYPE_CHECKING:
@@ -169,6 +170,7 @@ class World(TimeControl, Trouble, Generic[P]):
         self.on_operation: list[Callable[[str], None]] = []
         self.on_end: list[Callable[[], None]] = []
 
+        self._cleanup = ExitStack()  # runs after the last code of the programs
         self._closed = False
         self._gc_was_enabled = False  # before the ``with`` block
         forget_hosted_metrics()
@@ -222,7 +224,7 @@ class World(TimeControl, Trouble, Generic[P]):
     def host(
         self,
         name: str,
-        main: Main = _wait_forever,
+        main: Main | Server = _wait_forever,
         *,
         args: Sequence[str] = (),
         environ: Mapping[str, str] | None = None,
@@ -234,6 +236,7 @@ class World(TimeControl, Trouble, Generic[P]):
 
         ``main`` is a plain or async function without arguments, ``"module:function"``, ``"module"`` or ``"script.py"``.
         The process exits when it returns. Without ``main``, the machine only runs what ``run_in`` gives it.
+        ``Postgres()`` and ``Redis()`` run those real servers.
 
         ``args`` become ``sys.argv[1:]``, and ``environ`` is added to ``os.environ``.
 
@@ -243,7 +246,7 @@ class World(TimeControl, Trouble, Generic[P]):
         With ``restart``, a supervisor starts the program again whenever it exits or is killed. An error that ends it is
         then reported beside the result, and fails the run only if it is a failed ``assert`` or ``NotSimulated``.
         """
-        entry = entry_point(main, args, reload, share, is_isolated=self.scheduler.is_isolated)
+        entry = entry_point(installed(main, self, name), args, reload, share, is_isolated=self.scheduler.is_isolated)
         self._ambient.generators.seed_all()
         machine = self._new_machine(name)
         if self._options.project is not None:
@@ -522,6 +525,7 @@ class World(TimeControl, Trouble, Generic[P]):
         for node in self.nodes:
             if node.machine.files is not None:
                 node.machine.files.wipe()
+        self._cleanup.close()
         REPLACEMENTS.release(self._ambient)
         RECENT.extend(map(escape, [*logged_lines(self.logged), *self.warnings]))
         if self.scheduler.is_isolated and (self.planned or self.faults):
