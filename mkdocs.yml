@@ -92,6 +92,8 @@ nav:
           - Extensions: extensions.md
           - From Celery and Temporal: from-celery-and-temporal.md
       - Operate:
+          - Pairing machines: pairing.md
+          - Running as a service: service.md
           - Configuration: configuration.md
           - Deploying a change: deploying.md
           - Upgrading gossamer: upgrading.md

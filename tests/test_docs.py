@@ -266,7 +266,7 @@ def test_the_tutorial_on_tasks_runs_as_typed_and_in_order(tmp_path: Path) -> Non
 
 @pytest.mark.slow
 @pytest.mark.posix
-def test_the_tutorial_on_a_lan_runs_on_two_machines(tmp_path: Path) -> None:
+def test_the_guide_to_pairing_runs_on_two_machines(tmp_path: Path) -> None:
     """Each is a folder with its own state. A comment says on which of them a command is typed."""
     with contextlib.ExitStack() as cleanup:
         first, other = machines = [Reader(tmp_path / name, cleanup) for name in ("kitchen", "laptop")]
@@ -274,7 +274,7 @@ def test_the_tutorial_on_a_lan_runs_on_two_machines(tmp_path: Path) -> None:
             machine.folder.mkdir()
             machine.variables["GOSSAMER_NAME"] = machine.folder.name
         code = ""
-        for entry in re.split(r"^\$ ", "".join(text for _, text in blocks("docs/lan-cluster.md")), flags=re.M)[1:]:
+        for entry in re.split(r"^\$ ", "".join(text for _, text in blocks("docs/pairing.md")), flags=re.M)[1:]:
             command, *expected = entry.strip().split("\n")
             if command.startswith("gossamer pair"):
                 code = first.type(f"{command} and keeps running", re.sub(r"\d{8}", "…", *expected)).split()[-1]
