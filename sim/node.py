@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Generic, Literal, Protocol
 
-from mesh.base.simulated_process import SIMULATED
+from mesh.base.simulated_process import SIMULATED, WORLD_SECRET
 from mesh.transport.identity import Suite
 from sim.base.faults import Fault, Overrides
 from sim.base.occurrence import OWNER
@@ -27,7 +27,7 @@ DiskFate = Literal["wiped", "replaced", "lying", "rotted", "dead"]
 
 POWER_CUT = (Fate.LOST, Fate.LOST, Fate.KEPT, Fate.KEPT, Fate.TORN)  # one is drawn for each unfinished write
 KILLED = (Fate.LOST, Fate.KEPT)  # the kernel survives a kill, so no write is torn
-SECRET = "the secret of a world"  # the default for a node that is spawned without a secret, ``open`` or ``invite``
+SECRET = WORLD_SECRET  # the default for a node that is spawned without a secret, ``open`` or ``invite``
 
 
 class DiskDamage:

@@ -106,7 +106,8 @@ def used_directories(mesh: str | None = None) -> list[Path]:
     """Return the data directories in the state folder that a node has used; with ``mesh``, only those of that mesh."""
     from mesh.transport.keyfile import KEY_FILE
 
-    return sorted(key.parent for key in _find(f"{folder_name(mesh) if mesh else '*'}/*/{KEY_FILE}"))
+    found = (key.parent for key in _find(f"{folder_name(mesh) if mesh else '*'}/*/{KEY_FILE}"))
+    return sorted(data for data in found if data.parent.name != _RUNNING)
 
 
 def stopped_directory(node: Path, mesh: str | None, absent: NoNode) -> Path:

@@ -49,12 +49,19 @@ def warn_of_dropped_options(options: UpOptions, data: Path) -> None:
             "give it again if members or a firewall rely on that address",
         )
     if options.recalls and not (options.is_mesh_given or options.data or last.secret_file):
-        for other in used_directories():
-            if other.name == data.name and other != data and not is_running(other):
-                complain(
-                    f"this node is in the mesh {options.mesh}, but an earlier start had --mesh {mesh_of(other)}",
-                    f"to continue that node: {_start_command(other)}",
-                )
+        _warn_of_dropped_mesh(options, data, is_first_start=last.start is None)
+
+
+def _warn_of_dropped_mesh(options: UpOptions, data: Path, *, is_first_start: bool) -> None:
+    for other in used_directories():
+        is_meant = options.name is None or other.name == data.name
+        is_worth_naming = recall_secret_file(other) is not None or (is_first_start and other.name == data.name)
+        if other.parent != data.parent and is_meant and is_worth_naming and not is_running(other):
+            complain(
+                f"this node is in the mesh {options.mesh}, but an earlier start had --mesh {mesh_of(other)}",
+                f"to continue that node: {_start_command(other)}",
+            )
+            return
 
 
 def warn_of_other_pairing(data: Path) -> None:
