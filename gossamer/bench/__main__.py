@@ -24,6 +24,7 @@ BENCHES = {
     "messages": "a million messages, latency, questions; Zenoh, ZeroMQ, NATS",
     "agents": "a call by capability, beside node.request and Ray",
     "tasks": "tasks through three processes, beside Ray, DBOS and Temporal",
+    "cluster": "a put over a long link beside an earlier release, and call_each beside a process pool",
     "task_release": "short and three-step tasks, beside another installation of gossamer",
     "start_release": "time to a first write, and idle memory, beside another installation of gossamer",
     "consensus": "linearizable puts, and a killed leader, beside etcd",
@@ -44,7 +45,7 @@ BENCHES = {
     "sim": "the simulator's speed, beside a heap and the stock loop",
 }
 OPTIONS = ("--json", "--large")
-IN_CHECKOUT = ("task_release", "start_release", "bridges")  # in its folder ``bench``
+IN_CHECKOUT = ("task_release", "start_release", "cluster", "bridges")  # in its folder ``bench``
 
 REFERENCES = {  # module: distribution
     "uvloop": "uvloop", "zenoh": "eclipse-zenoh", "zmq": "pyzmq", "nats": "nats-py", "pycrdt": "pycrdt", "loro": "loro",
