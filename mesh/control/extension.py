@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
+from mesh.control.member_health import Lags
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY, Fill, Unit
 from mesh.transport.base import Link
@@ -38,11 +39,13 @@ class ClientsExtension(Extension):
         self._server: ClientServer | None = None
         self._is_leaving = False
         self.agents: AgentListing | None = None
+        self.lags: Lags
         self.log_positions: LogPositions  # only in a mesh with invitations
 
     def open(self, context: Context) -> None:
         super().open(context)
         self._is_leaving = False
+        self.lags = Lags(context)
         context.accept_clients(self._accept)
         if context.rights.trust is not None:
             from mesh.control.log_positions import LogPositions

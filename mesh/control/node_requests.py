@@ -12,6 +12,8 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from mesh.base.dangers import Danger
+from mesh.control.extension import ClientsExtension
+from mesh.control.member_health import health
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest, Name, NotSo, member
 from mesh.core.diagnosis import Finding, diagnose
 from mesh.core.extension import Extension
@@ -97,11 +99,24 @@ class Status(ControlQuery, frozen=True, tag="status"):
 
 
 class Members(ControlQuery, frozen=True, tag="members"):
-    """All members that the node knows, itself included."""
+    """All members that the node knows, itself included. ``with_lag`` asks them how far "behind" they are."""
+
+    with_lag: bool = False
 
     async def answer(self, node: CoreNode) -> Any:
-        trust = Process.of(node).context.rights.trust
-        return [member.as_dict() | (trust.describe(member.id) if trust else {}) for member in node.members()]
+        lags = await ClientsExtension.of(node).lags.measure() if self.with_lag else {}
+        context = Process.of(node).context
+        trust = context.rights.trust
+        known = health(context)
+        return [
+            {
+                **listed.as_dict(),
+                **known[listed.id],
+                "behind": lags.get(listed.id),
+                **(trust.describe(listed.id) if trust else {}),
+            }
+            for listed in node.members()
+        ]
 
 
 class Explain(ControlQuery, frozen=True, tag="explain"):

@@ -193,6 +193,10 @@ class ContextMembers:
         """Return the members with a disk that have left, and are not retired."""
         return self._quorum.stopped_disks()
 
+    def state_age_s(self, member: NodeId) -> float | None:
+        """See ``Quorum.state_age_s``."""
+        return self._quorum.state_age_s(member)
+
     def absences(self) -> dict[NodeId, float]:
         """Return the seconds of absence of each member with a disk that is down, or stopped together with this node."""
         return self._quorum.absences()

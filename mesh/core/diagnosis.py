@@ -136,6 +136,8 @@ def diagnose(
     etcd: Row | None = None,
 ) -> list[Finding]:
     """Return the findings, the most important first. The node is healthy if none is "bad"."""
+    # Like a member that has left, a retired one is not expected to answer.
+    members = [{**member, "state": "left"} if member.get("retired") else member for member in members]
     others = [member for member in members if member["id"] != status["id"]]
     alive = [member for member in others if member["state"] == "alive"]
     away = [member for member in others if member["state"] in ("down", "suspect")]

@@ -1,6 +1,6 @@
 """Lets a node check that it has caught up with another one: one reports how far it has some logs, the other compares.
 
-A node does so after a restore from a backup, and in ``space.ready(disks=...)``.
+A node does so after a restore from a backup, in ``space.ready(disks=...)``, and to show the lag of members.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from mesh.transport.identity import NodeId, Origin
 
 
 class LogPositions:
-    """Two pairs of a report and its check: ``of_node`` and ``covers``, ``heads_for`` and ``has_heads``."""
+    """Each report is followed by its check: ``of_node`` by ``covers``, and so on."""
 
     def __init__(
         self, replicas: Mapping[str, Replica], logs: HeldLogs, holders: Holders, generations: Generations
@@ -48,7 +48,9 @@ class LogPositions:
     def heads_for(self, asker: NodeId, name: str) -> list[tuple[str, bytes, int]]:
         """Return the stream, origin and last saved sequence number of each log of the space ``name``."""
         # The two internal spaces are included, since they record whether the space is partial or dropped.
-        streams = (self._generations.stream_of(name), DIRECTORY, DECISIONS)
+        return self._heads(asker, (self._generations.stream_of(name), DIRECTORY, DECISIONS))
+
+    def _heads(self, asker: NodeId, streams: Iterable[str]) -> list[tuple[str, bytes, int]]:
         held = [stream for stream in streams if stream in self._replicas and self._holders.may_report(asker, stream)]
         logs = [log for stream in held for log in self._replicas[stream].logs.values() if log.saved.seq]
         return [(log.slot.stream, bytes(log.slot.origin), log.saved.seq) for log in logs]
@@ -62,3 +64,20 @@ class LogPositions:
             if own_seq < seq and not self._generations.is_over(stream):
                 return False
         return True
+
+    def all_heads_for(self, asker: NodeId) -> list[tuple[str, bytes, int]]:
+        """Like ``heads_for``, for all spaces that ``asker`` may hold."""
+        return self._heads(asker, self._replicas)
+
+    def count_missing(self, sender: NodeId, heads: Iterable[tuple[str, bytes, int]]) -> int:
+        """Return how many operations up to the ``heads`` of ``sender`` this node should have on disk, and lacks."""
+        missing = 0
+        for stream, origin, seq in heads:
+            is_elsewhere = stream not in self._replicas and self._holders.audience.is_limited(stream)
+            if is_elsewhere or self._generations.is_over(stream) or not self._holders.may_report(sender, stream):
+                continue
+            slot = Slot(stream, Origin(origin))
+            log = self._logs.log_of(slot)
+            own_seq = self._logs.pruned_end(slot) if log is None else log.saved.seq
+            missing += max(0, seq - own_seq)
+        return missing

@@ -15,7 +15,7 @@ from mesh.trust.trust import Standing, Trust
 # The mesh's own requests that a reader may send. All others need the role writer, or admin.
 OPEN_TO_READERS = frozenset({
     # They change nothing.
-    "mesh/trust/positions", "mesh/heads",
+    "mesh/trust/positions", "mesh/heads", "mesh/lag",
     # They concern only the sender.
     "mesh/search", "mesh/boot", "mesh/boot/ask", "mesh/restore/positions", "mesh/restore/time",
     *(name for manifest in MANIFESTS for name in manifest.reader_requests),

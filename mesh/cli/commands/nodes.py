@@ -24,6 +24,7 @@ from mesh.cli.input.options import (
     log_format_option,
     node_options,
 )
+from mesh.cli.output.member_health import health_cells
 from mesh.cli.output.printer import Output, complain
 from mesh.cli.process.plugin import installed_plugins, options_of
 from mesh.control.errors import UnknownRequest
@@ -215,10 +216,18 @@ def retire(member: str, data: Path | None, mesh: str | None, as_json: bool) -> N
 
     Tasks no longer wait for its vote. If it still runs, or if it alone knew that a step had begun, a `once` can run
     again. Retire only a member that is stopped and lost for good.
+
+    Retiring does not lock a machine out. For a stolen one, also change the secret, or revoke its invitation.
     """
     with client_of(data, mesh) as client:
         ask_dangerous(client, "retire", member=member)
     Output(json=as_json).value(True, "retired")
+    if not as_json:
+        click.echo(
+            "If that machine returns, it joins again and can read all new data. To lock it out, change the secret of "
+            "the mesh, or use `gossamer revoke` in a mesh with invitations.",
+            err=True,
+        )
 
 
 @command(name="id")
@@ -250,17 +259,23 @@ def secret(as_json: bool) -> None:
 def members(data: Path | None, mesh: str | None, as_json: bool) -> None:
     """List who is in the mesh, this node included.
 
-    Each JSON object has the keys id, name, state, addresses, incarnation and rtt_ms.
+    The notes show a full disk, when an absent member was last seen, and how many of this node's changes to spaces a
+    member has not stored yet. A keeper stores tasks and blobs for the others.
+
+    Each JSON object has the keys id, name, state, addresses, incarnation, rtt_ms, release, keeper, retired,
+    last_seen_s, behind, and disk (ok, full or none). An unknown value is null.
     """
     with client_of(data, mesh) as client:
-        rows = client.ask("members")
+        rows = client.ask("members", with_lag=True)
     shown = [
         {**row, "id": row["id"][:8], "address": next(iter(row["addresses"]), None), "rtt_ms": _brief(row["rtt_ms"])}
         for row in rows
     ]
     roles = ("role", "ends") if "role" in rows[0] else ()
     shown = [row | role_cells(row) for row in shown] if roles else shown
-    Output(json=as_json).table(shown, ("name", "state", "id", "address", "rtt_ms", *roles), full=rows)
+    health = ("release", "keeper", "notes") if "release" in rows[0] else ()  # a node of 0.5 does not report them
+    shown = [cells | health_cells(row) for cells, row in zip(shown, rows, strict=True)] if health else shown
+    Output(json=as_json).table(shown, ("name", "state", "id", "address", "rtt_ms", *roles, *health), full=rows)
 
 
 def _brief(rtt_ms: float | None) -> str | None:

@@ -425,6 +425,11 @@ class Quorum:
         down = [member for member in self._members.values() if member.state in ("down", PARTED) and member.durable]
         return {member.node: self._away_ns(member) / SECOND for member in down if not self._is_retired(member.node)}
 
+    def state_age_s(self, node: NodeId) -> float | None:
+        """Return for how many seconds another member has had its state. For "down", that includes earlier runs."""
+        standing = self._members.get(node)
+        return None if standing is None else (self._services.env.mono() - standing.since_ns) / SECOND
+
     def remembered_name(self, node: NodeId) -> str:
         """Return the last known name of a member with a disk, or else its short id."""
         stored = self._stored.get(node)

@@ -1,4 +1,4 @@
-"""Asks the members for their links, while a page is open."""
+"""Asks the members for their links and their lag, while a page is open."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from typing import Any
 import msgspec
 
 from mesh.base.errors import MeshError
+from mesh.control.extension import ClientsExtension
+from mesh.control.member_health import health
 from mesh.core.extension import Context
 from mesh.extensions.observe.web.topology import REPORTED_MAX, Report, picture
 from mesh.transport.identity import NodeId
@@ -22,6 +24,7 @@ PATIENCE_S = 0.5  # only then does an answer wait for new ones; otherwise they a
 ASKED_AT_ONCE = 32
 REQUESTS_PER_S = 20  # on average, however many pages are open: a large mesh is asked less often
 PAUSE_MIN_S = 0.5  # between two rounds
+LAG_PAUSES = 4  # lag is measured that many times less often, since its requests list all logs
 
 
 class Survey:
@@ -31,6 +34,8 @@ class Survey:
         self._context = context
         self._name = name
         self._reports: dict[NodeId, Report] = {}  # bounded by the member table
+        self._lags: dict[NodeId, int] = {}
+        self._lags_next_at = -inf  # infinite during a round
         self._next_at = -inf
         self._is_over = asyncio.Event()
         self._is_over.set()
@@ -46,6 +51,11 @@ class Survey:
     async def picture(self) -> dict[str, Any]:
         """The members as this node sees them now, with the latest reports. See ``topology.picture``."""
         context = self._context
+        if context.clock() >= self._lags_next_at:
+            if context.clock() > self._lags_next_at + STALE_S:
+                self._lags = {}
+            self._lags_next_at = inf
+            context.spawn(self._measure_lags(), "lag of the members")
         if self._is_over.is_set() and context.clock() >= self._next_at:
             self._is_over.clear()
             if is_stale := context.clock() > self._next_at + STALE_S:
@@ -57,9 +67,12 @@ class Survey:
                         await self._is_over.wait()
         peers = context.peers
         now = context.clock()
+        known = health(context)
         members = [
             {
                 **each.as_dict(),
+                **known[each.id],
+                "behind": self._lags.get(each.id) if each.state == "alive" else None,
                 "has_disk": each.has_disk,
                 "status": peers[each.id].status if each.id in peers else "",
                 "for_s": now - peers[each.id].since
@@ -72,6 +85,15 @@ class Survey:
         ]
         reports = {**self._reports, context.id: self.own_report()}
         return picture(members, {str(id): each for id, each in reports.items()})
+
+    async def _measure_lags(self) -> None:
+        """This has rounds of its own, since a member that is far behind answers slowly."""
+        context = self._context
+        try:
+            self._lags = await ClientsExtension.of(context.node).lags.measure()
+        finally:
+            pause_s = max(PAUSE_MIN_S, len(self._lags) / REQUESTS_PER_S)
+            self._lags_next_at = context.clock() + LAG_PAUSES * pause_s
 
     async def _ask_all(self) -> None:
         context = self._context

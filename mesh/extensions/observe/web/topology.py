@@ -32,6 +32,7 @@ def picture(members: Sequence[Mapping[str, Any]], reports: Mapping[str, Report])
     host close the link and refuse a new one; or else "unreachable", since it may still run behind a cut. The
     round-trip time of a link is the mean of what its ends report.
 
+    One that has left may be retired too.
     A member without a disk counts as retired if a present one has its name, as after the restart of a bridge.
     """
     present = {each["id"] for each in members if each["state"] in ("alive", "suspect")}
@@ -44,6 +45,8 @@ def picture(members: Sequence[Mapping[str, Any]], reports: Mapping[str, Report])
                 times.setdefault((min(one, other), max(one, other)), []).append(rtt_ms)
 
     def condition(member: Mapping[str, Any]) -> str:
+        if member["state"] == "left" and member["is_retired"]:
+            return "retired"
         if member["state"] != "down":
             return str(member["state"])
         is_replaced = member.get("has_disk") is False and any(

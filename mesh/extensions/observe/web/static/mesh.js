@@ -3,7 +3,7 @@
 import { Session, useLive } from "./api.js";
 import { Charts } from "./charts.js";
 import { Faults } from "./demo.js";
-import { bytes, count, duration, names, percent, roughly, sum } from "./format.js";
+import { bytes, count, counted, duration, names, percent, roughly, sum } from "./format.js";
 import { Graph } from "./graph.js";
 import { Badge, Card, Facts, Heading, Live, LongTable, Missing, Notice, Search, Table, Tiles, toneOf } from "./parts.js";
 import { html, useContext, useMemo, useState } from "./preact.js";
@@ -24,6 +24,24 @@ function ends({ role, revoked, ends_ms }) {
   const text = new Date(ends_ms).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
   return ends_ms < Date.now() ? html`<span class="badge bad">ended ${text}</span>` : text;
 }
+
+function behind(member) {
+  if (member.behind == null) return member.condition === "alive" && member.rtt_ms !== 0 ? "unknown" : "–";
+  return member.behind ? html`<span class="badge warn">${counted(member.behind, "change")}</span>` : "0";
+}
+
+function lastSeen({ condition, last_seen_s }) {
+  if (condition === "alive") return "now";
+  return last_seen_s == null ? "–" : `${roughly(1000 * last_seen_s)} ago`;
+}
+
+function standing({ condition, status }) {
+  if (condition === "alive" && status === "full") return html`<span class="badge bad">disk full</span>`;
+  return html`<${Badge} state=${(condition === "alive" && status) || condition} />`;
+}
+
+const release = (member) => member.release ?? "–";
+const keeper = (member) => (member.keeper == null ? "–" : member.keeper ? "yes" : "no");
 
 function Summary({ topology, history }) {
   const members = topology.members.filter((each) => !["left", "retired"].includes(each.condition));
@@ -107,6 +125,10 @@ function Member({ topology, member }) {
         ["Certificate ends", ends(member)],
         ["Grants", member.grants.length ? member.grants.map((each) => html`<div><code>${each}</code></div>`) : "none"],
       ] : []),
+      ["Last seen", lastSeen(member)],
+      ["Behind", behind(member)],
+      ["Release", release(member)],
+      ["Keeper", keeper(member)],
       ["Disk", member.status === "full" ? "full" : member.has_disk ? "yes" : "none: its state ends with it"],
       ["Addresses", html`<code>${member.addresses.join(" ")}</code>`],
       ["Id", html`<code>${member.id}</code>`],
@@ -130,12 +152,15 @@ function Members({ topology, history }) {
     aside=${html`<${Search} label="Filter members" value=${search} onSearch=${setSearch} />`}>
     <${LongTable} rows=${rows} keyOf=${(each) => each.id} columns=${[
       ["Name", (each) => html`<a href=${link("mesh", { node: each.id })} onClick=${() => scrollTo(0, 0)}>${each.name}</a>`],
-      ["State", (each) => html`<${Badge} state=${(each.condition === "alive" && each.status) || each.condition} />`],
+      ["State", standing],
       ...(topology.members[0].grants ? [["Role", role], ["Certificate ends", ends, "wide tight"]] : []),
-      ["For", (each) => roughly(1000 * each.for_s), "wide tight"],
+      ["Behind", behind, "number"],
+      ["Last seen", lastSeen, "wide tight"],
+      ["Release", release, "wide"],
+      ["Keeper", keeper, "wide"],
       ["Address", (each) => html`<code>${each.addresses[0]}</code>`, "wide"],
       ["Links", links, "wide number"],
-      ["Round trip", (each) => (each.id === topology.id ? "this node" : duration(each.rtt_ms)), "number"],
+      ["Round trip", (each) => (each.id === topology.id ? "this node" : duration(each.rtt_ms)), "wide number"],
       ["Processor", (each) => percent(latest(history, each.id, "cpu")), "wide number"],
       ["Memory", (each) => bytes(latest(history, each.id, "memory_bytes")), "wide number"],
     ]} />
