@@ -195,20 +195,35 @@ def agents(
     capability: str | None, kind: str | None, tag: str | None, namespace: str | None, data: Path | None,
     mesh: str | None, as_json: bool,
 ) -> None:  # fmt: skip
-    """List the agents of all nodes, their capabilities and their tasks."""
+    """List the agents of all nodes, their capabilities and their tasks.
+
+    The version is that of the capabilities, followed by that of the folder if the node runs one.
+    """
     with client_of(data, mesh) as client:
         rows = client.ask("agents", capability=capability, type=kind, tag=tag, namespace=namespace)
     shown = [
         {**row, "node": row["node"]["name"], "capabilities": ", ".join(row["capabilities"]),
-         "tasks": ", ".join(row["tasks"]),
+         "tasks": ", ".join(row["tasks"]), "version": _version_of(row),
          "callers": "all" if row["callers"] is None else ", ".join(row["callers"]),
          "state": row["state"] if row["ready"] or row["state"] != "active" else "not ready"}
         for row in rows
     ]  # fmt: skip
     problem = ("problem",) if any(row.get("problem") for row in rows) else ()
     Output(json=as_json).table(
-        shown, ("name", "node", "state", "callers", "capabilities", "tasks", *problem), full=rows
+        shown, ("name", "node", "state", "callers", "capabilities", "tasks", "version", *problem), full=rows
     )
+
+
+def _version_of(agent: dict[str, Any]) -> str:
+    """One version if all functions of an agent agree, else that of each. Tasks count only if it has no capability."""
+    from mesh.extensions.agents.records import version_label
+
+    versions = {name: offer["version"] for name, offer in (agent["capabilities"] or agent["tasks"]).items()}
+    if len(set(versions.values())) > 1:
+        text = ", ".join(f"{name} {version}" for name, version in versions.items())
+    else:
+        text = next(iter(versions.values()), "")
+    return version_label(text, agent.get("folder_version", "")).strip()
 
 
 @command()
@@ -216,10 +231,18 @@ def agents(
 @click.option("--namespace", "-n", default="default", show_default=True, help="Namespace of the agents.")
 @node_options
 def pool(action: str, namespace: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """List the capabilities of all agents: how many offer each, their running calls and free places."""
+    """List the capabilities of all agents: how many offer each, their load and their versions."""
     with client_of(data, mesh) as client:
         rows = client.ask("pools", namespace=namespace)
-    Output(json=as_json).table(rows, ("capability", "size", "ready", "running", "free"), full=rows)
+    shown = [{**row, "versions": _versions_in_pool(row.get("versions", {}))} for row in rows]
+    Output(json=as_json).table(shown, ("capability", "size", "ready", "running", "free", "versions"), full=rows)
+
+
+def _versions_in_pool(nodes: dict[str, list[str]]) -> str:
+    """The nodes are named only if their versions differ."""
+    if len(nodes) == 1:
+        return next(iter(nodes))
+    return "; ".join(f"{version} on {', '.join(sorted(names))}" for version, names in sorted(nodes.items()))
 
 
 @command()
