@@ -43,7 +43,7 @@ CORES = (
     "transport/handshake.py", "transport/mesh_keys.py", "transport/lanes.py", "transport/packing.py",
     "transport/candidates.py", "transport/halfopen.py", "transport/repeated_refusals.py", "transport/dial_attempts.py",
     "transport/address.py", "transport/pairing.py", "transport/discovery/lan_multicast_core.py",
-    "transport/discovery/mdns_core.py",
+    "transport/discovery/mdns_core.py", "transport/timeouts.py",
     "transport/link.py", "transport/opening.py", "transport/dialer.py", "transport/reconnect.py",
     "transport/compat.py", "transport/config.py", "transport/spool.py", "transport/backoff.py", "transport/upkeep.py",
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
