@@ -37,8 +37,12 @@ class Body(BytesIO):
     def integer(self, size: int) -> int:
         return int.from_bytes(self.read(size), signed=True)
 
+    def items(self) -> range:
+        """Read the length of a list. The report also decodes messages that are cut off, or malformed."""
+        return range(min(self.integer(2), len(self.getvalue())))
+
     def integers(self, size: int) -> list[int]:
-        return [self.integer(size) for _ in range(self.integer(2))]
+        return [self.integer(size) for _ in self.items()]
 
     def text(self) -> str:
         text, _, _ = self.getvalue()[self.tell() :].partition(b"\0")
@@ -47,13 +51,13 @@ class Body(BytesIO):
 
     def values(self) -> list[bytes | None]:
         """The values of a DataRow, or the parameters of a Bind."""
-        sizes = (self.integer(4) for _ in range(self.integer(2)))
+        sizes = (self.integer(4) for _ in self.items())
         return [None if size < 0 else self.read(size) for size in sizes]
 
     def column_types(self) -> list[int]:
         """The OIDs in a RowDescription."""
         types = []
-        for _ in range(self.integer(2)):
+        for _ in self.items():
             self.text()
             self.read(6)
             types.append(self.integer(4))

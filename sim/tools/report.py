@@ -33,7 +33,7 @@ from sim.trouble import NEVER_FIRED
 
 TEMPLATE = Path(__file__).with_name("report.html")
 MESSAGES_MAX = 400_000  # the page shows how many were left out
-MESSAGES = ("write", "message", "upkeep", "datagram", "http")  # kinds, as the page numbers them
+MESSAGES = ("write", "message", "upkeep", "datagram", "http", "sql", "redis")  # kinds, as the page numbers them
 UPKEEP = frozenset({"upkeep", "datagram", "fact", "commit", "open"})
 _LIFE_KINDS = ("crash", "kill", "life")
 _LIVES = frozenset({"start", "crash", "kill", "exit", "pause", "resume"})
@@ -220,7 +220,7 @@ def _name_faults(
         row = rows.get((at, node, fault.kind))
         if fault.kind in OF_A_PROCESS and row is not None:
             row.text = texts.number(text)
-        elif fault.kind in OF_CONNECTIONS and fault.fired:
+        elif fault.kind in (*OF_CONNECTIONS, "sigterm") and fault.fired:
             events.append(_EventRow(at, "fault", node, texts.number(text)))
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 def tap_storage(timeline: Timeline, world: World[Any]) -> None:
     def on_call(kind: str, text: str) -> None:
-        timeline.add(kind, text + _caller())
+        timeline.add(kind, text + calling_line())
 
     def on_power_cut(losses: list[str], files: FileSystem, *_: object) -> None:
         for machine in (node.machine for node in world.nodes if node.machine.files is files):
@@ -28,7 +28,7 @@ def tap_storage(timeline: Timeline, world: World[Any]) -> None:
     timeline.after(FileSystem, "cut_power", on_power_cut)
 
 
-def _caller() -> str:
+def calling_line() -> str:
     """Return the app's innermost running line, as a suffix for the text of an event."""
     for frame, line in traceback.walk_stack(sys._getframe()):
         file = frame.f_code.co_filename

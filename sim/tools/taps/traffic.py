@@ -1,4 +1,7 @@
-"""Records what apps send over TCP, and recognises HTTP. Data sent over TLS is captured before it is encrypted."""
+"""Records what apps send over TCP, and recognises HTTP and the statements for real servers.
+
+Data sent over TLS is captured before it is encrypted.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +15,16 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from mesh.transport.base import DialFailed
+from sim.machine.dial import split
 from sim.machine.stream import Flow, SimConduit
+from sim.servers.postgres import Postgres
+from sim.servers.server import Installation, Server
 from sim.sockets.connection import Connection, os_error
 from sim.sockets.names import Address
 from sim.sockets.segments import TLS_HEADER
 from sim.sockets.tcp import TcpSocket, connect_error
+from sim.tools.taps.statements import PostgresDialogue, RedisDialogue
+from sim.tools.taps.storage import calling_line
 from sim.tools.taps.timeline import EVENTS_MAX, VALUE_CHARS_MAX, Timeline, shorten
 
 REQUEST: Final = re.compile(rb"([A-Z]+ \S+) HTTP/1\.[01]\r\n")
@@ -68,6 +76,8 @@ class _Direction:
     last: SocketMessage | None = None
     under_way: deque[SocketMessage] = field(default_factory=deque)
     unanswered: deque[str] = field(default_factory=lambda: deque(maxlen=PIPELINED_MAX))
+    dialogue: PostgresDialogue | RedisDialogue | None = None  # of a connection to a real server
+    is_to_server: bool = False
 
 
 class SocketTraffic:
@@ -81,6 +91,8 @@ class SocketTraffic:
         self._directions: dict[Flow, _Direction] = {}
         self._outgoing: WeakKeyDictionary[ssl.SSLObject, ssl.MemoryBIO] = WeakKeyDictionary()
         self._plaintexts: OrderedDict[bytes, tuple[bytes, int]] = OrderedDict()  # start and size, by the last tag
+        self._servers: dict[tuple[str, int], Server] = {}  # by host and port
+        timeline.before(Installation, "__init__", self._on_installed)
         timeline.after(ssl.SSLContext, "wrap_bio", self._on_wrapped)
         timeline.after(ssl.SSLObject, "write", self._on_encrypted)
         timeline.before(Connection, "__init__", self._on_connected)
@@ -88,6 +100,9 @@ class SocketTraffic:
         timeline.before(Connection, "_on_packet", self._on_packet)
         timeline.before(Connection, "_break", self._on_broken)
         timeline.before(TcpSocket, "_on_dialed", self._on_dialed)
+
+    def _on_installed(self, installation: Installation, server: Server, world: object, host: str) -> None:
+        self._servers[host, server._port] = server
 
     def _on_wrapped(
         self, tls: ssl.SSLObject, context: object, incoming: object, outgoing: Any, *_: Any, **__: Any
@@ -116,6 +131,13 @@ class SocketTraffic:
         self.labels.add(conduit.flow.label)
         for flow in (conduit.flow, conduit.flow.far.flow):
             self._directions.setdefault(flow, _Direction())
+        _, port = split(conduit.remote)
+        if server := self._servers.get((conduit.flow.path.receiver.name, port)):
+            requests = self._directions[conduit.flow]
+            replies = self._directions[conduit.flow.far.flow]
+            requests.dialogue = PostgresDialogue() if isinstance(server, Postgres) else RedisDialogue()
+            requests.is_to_server = True
+            replies.dialogue = requests.dialogue
 
     def _on_sent(self, size: int, connection: Connection, data: bytes) -> None:
         flow = connection.conduit.flow
@@ -124,18 +146,35 @@ class SocketTraffic:
         if connection.segmenter.is_encrypted:
             for start, plain_size in self._decrypt(data[:size]):
                 self._on_write(flow, start, plain_size)
+        elif size and direction.dialogue is not None:
+            self._on_statement(flow, direction.dialogue, data[:size])
         elif size:
             self._on_write(flow, data[: min(size, START_BYTES_MAX)], size)
+
+    def _on_statement(self, flow: Flow, dialogue: PostgresDialogue | RedisDialogue, data: bytes) -> None:
+        direction = self._directions[flow]
+        text = dialogue.request(data) if direction.is_to_server else dialogue.reply(data)
+        if text and direction.is_to_server:
+            text += calling_line()
+        message = self._new_message(flow)
+        message.kind = dialogue.kind if text else "upkeep"
+        message.title = text or "login, preparation or bulk data"
+        message.size = len(data)
+        message.end = direction.sent
+        direction.under_way.append(message)
+
+    def _new_message(self, flow: Flow) -> SocketMessage:
+        message = SocketMessage(self._timeline.loop.now, flow.path.sender.name, flow.path.receiver.name)
+        self.messages.append(message)
+        self.count += 1
+        return message
 
     def _on_write(self, flow: Flow, start: bytes, size: int) -> None:
         direction = self._directions[flow]
         message = direction.last
         title = self._title(flow, start)
         if title or message is None or message.missing <= 0:
-            message = SocketMessage(self._timeline.loop.now, flow.path.sender.name, flow.path.receiver.name)
-            direction.last = message
-            self.messages.append(message)
-            self.count += 1
+            message = direction.last = self._new_message(flow)
         if title:
             head, blank, start = start.partition(b"\r\n\r\n")
             length = CONTENT_LENGTH.search(head)
@@ -175,7 +214,7 @@ class SocketTraffic:
                 "socket", f"connection with {path.receiver.name}: {os_error(error).strerror}", path.sender.name
             )
 
-    def _on_dialed(self, sock: TcpSocket, peer: Address, outcome: object) -> None:
+    def _on_dialed(self, sock: TcpSocket, peer: Address, dialled: str, outcome: object) -> None:
         if isinstance(outcome, DialFailed):
             name, port = sock.kernel.kernels.resolver.getnameinfo(peer, 0)
             self._timeline.add("socket", f"connect to {name}:{port}: {os_error(connect_error(outcome)).strerror}")
