@@ -32,7 +32,9 @@ Call = tuple[Callable[..., object], tuple[Hashable, ...]]
 CAN_FORK = sys.platform == "linux"  # the system libraries of macOS do not survive a fork
 CLEAN_UP_S = 10  # an interrupted child is killed after this time
 PR_SET_PDEATHSIG = 1  # see prctl(2)
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
+_children: list[int] = []  # the pid of the running child, if there is one
 _requested: dict[Call, None] = {}  # by this process, of its parent
 _repeated: set[Call] = set()  # by this process, for its children
 
@@ -50,12 +52,7 @@ def run_forked(work: Callable[[], T]) -> T:
     """Call ``work`` in a child process, and return its result, which must be picklable. Raises ``ChildDied``."""
     _flush_output()
     with tempfile.TemporaryFile() as answer:
-        # Python warns of any other thread, such as those of pytest-xdist and numpy. The child uses none of them.
-        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-            pid = os.fork()
-        if pid == 0:
-            _serve(work, answer)
-        exit_code = _wait_for(pid)
+        exit_code = _run_child(work, answer)
         if exit_code != 0 or not answer.tell():
             cause = signal.strsignal(-exit_code) if exit_code < 0 else f"exit code {exit_code}"
             raise ChildDied(f"the process of the run ended without a result: {cause}")
@@ -70,15 +67,41 @@ def run_forked(work: Callable[[], T]) -> T:
     return result
 
 
-def _wait_for(pid: int) -> int:
+def exit_with_child(*_: object) -> NoReturn:
+    """A signal handler: let the child remove its disks and servers, and exit. An exception could be swallowed."""
     try:
+        _stop_child()
+        atexit._run_exitfuncs()
+    finally:
+        os._exit(1)
+
+
+def _run_child(work: Callable[[], object], answer: IO[bytes]) -> int:
+    """Fork, and return the child's exit code."""
+    # Python ignores an exception in its hooks around a fork, so a signal there would be lost.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+    try:
+        # Python warns of any other thread, such as those of pytest-xdist and numpy. The child uses none of them.
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            pid = os.fork()
+        if pid == 0:
+            _serve(work, answer)
+        _children.append(pid)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         _, status = os.waitpid(pid, 0)
-    except BaseException:
+        _children.clear()
+    finally:
+        _stop_child()
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    return os.waitstatus_to_exitcode(status)
+
+
+def _stop_child() -> None:
+    for pid in _children:
         with suppress(ProcessLookupError, ChildProcessError):
             os.kill(pid, signal.SIGTERM)
             os.waitpid(pid, 0)
-        raise
-    return os.waitstatus_to_exitcode(status)
+    _children.clear()
 
 
 def _serve(work: Callable[[], object], answer: IO[bytes]) -> NoReturn:
@@ -90,6 +113,7 @@ def _serve(work: Callable[[], object], answer: IO[bytes]) -> NoReturn:
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent passes Ctrl-C on, as SIGTERM
         signal.signal(signal.SIGTERM, _interrupt)
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
         _requested.clear()
         inherited = set(sys.modules)
         result = work()
@@ -102,6 +126,7 @@ def _serve(work: Callable[[], object], answer: IO[bytes]) -> NoReturn:
         traceback.print_exc()
     finally:
         try:
+            signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
             atexit._run_exitfuncs()
             _flush_output()
         finally:

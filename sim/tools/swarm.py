@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from sim.base.errors import SimError
-from sim.base.forks import ChildDied
+from sim.base.forks import ChildDied, exit_with_child
 from sim.base.seed import Seed
 from sim.scenario import Scenario, UnknownScenario, find
 from sim.tools.determinism import difference_to
@@ -126,12 +126,7 @@ def _ignore_interrupts() -> None:
 def _prepare_worker(forks: bool) -> None:
     _ignore_interrupts()
     if forks:
-        signal.signal(signal.SIGTERM, _exit_worker)
-
-
-def _exit_worker(*_: object) -> None:
-    """Unwind, so that the seed in progress removes its disks and servers before the command ends."""
-    raise SystemExit(1)
+        signal.signal(signal.SIGTERM, exit_with_child)
 
 
 def _run_in_pool(work: tuple[str, Sequence[int], float]) -> list[Result]:

@@ -118,6 +118,20 @@ def test_an_interrupted_swarm_leaves_no_process_and_no_file():
     assert not [*Path("../tmp").iterdir()]
 
 
+@pytest.mark.parametrize("moment", ["before", "after_in_parent"])
+def test_a_worker_that_is_stopped_during_a_fork_exits(moment):
+    program = f"""
+import os, signal, time
+from sim.base.forks import exit_with_child, run_forked
+signal.signal(signal.SIGTERM, exit_with_child)
+os.register_at_fork({moment}=lambda: signal.raise_signal(signal.SIGTERM))
+print("forking")
+run_forked(lambda: time.sleep(1000))
+print("survived")
+"""
+    assert output_of(sys.executable, "-c", program) == "forking\n"
+
+
 def test_pytest_reports_forked_seeds_and_keeps_the_fixtures_of_other_tests():
     printed = output_of(sys.executable, "-m", "pytest", "--sim-fork")
     assert "2 failed, 6 passed" in printed
