@@ -1,9 +1,11 @@
-"""Adapts psycopg 2 and 3 while a world has a ``Postgres``. In any other world they reach real servers."""
+"""Adapts the drivers while a world has a ``Postgres``. In any other world, psycopg 2 and 3 reach real servers."""
 
 from __future__ import annotations
 
 import importlib
+import itertools
 import math
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -51,6 +53,11 @@ def simulate_drivers(world: World[Any]) -> None:
         if extensions := _installed("psycopg2.extensions"):
             _adapt_psycopg2(extensions)
         libpq.redirect_calls(_undo)
+        # These count the statements and cursors of all earlier worlds, and their names cross the network.
+        _replace(sys.modules.get("asyncpg.connection"), "_uid", 0)
+        for dialect in ("_psycopg_common", "pg8000"):
+            module = sys.modules.get(f"sqlalchemy.dialects.postgresql.{dialect}")
+            _replace(module, "_server_side_id", itertools.count(1).__next__)
 
 
 @cache
@@ -61,21 +68,22 @@ def _installed(name: str) -> Any:
         return None
 
 
-def _adapt_psycopg(waiting: Any) -> None:
-    def replace(name: str, value: object) -> None:
-        if hasattr(waiting, name):
-            _undo.callback(setattr, waiting, name, getattr(waiting, name))
-            setattr(waiting, name, value)
+def _replace(module: object, name: str, value: object) -> None:
+    if hasattr(module, name):
+        _undo.callback(setattr, module, name, getattr(module, name))
+        setattr(module, name, value)
 
+
+def _adapt_psycopg(waiting: Any) -> None:
     def check_open(scheduler: Scheduler, original: Function, descriptor: int) -> None:
         if descriptor not in scheduler.loop.kernels.sockets:
             original(descriptor)
 
     for name, in_python in _WAITS_IN_PYTHON.items():
-        replace(name, getattr(waiting, in_python, None))
+        _replace(waiting, name, getattr(waiting, in_python, None))
     if hasattr(waiting, "_check_fd_closed"):
-        replace("_check_fd_closed", dispatching(check_open, waiting._check_fd_closed))
-    replace("MAX_BUSY_TIME", math.inf)  # it is measured from a global, which all hosts and worlds share
+        _replace(waiting, "_check_fd_closed", dispatching(check_open, waiting._check_fd_closed))
+    _replace(waiting, "MAX_BUSY_TIME", math.inf)  # it is measured from a global, which all hosts and worlds share
 
 
 def _adapt_psycopg2(extensions: Any) -> None:

@@ -22,9 +22,11 @@ from typing import Any, NoReturn
 
 from sim.process.scheduler import Scheduler
 from sim.servers.linker import import_slots, libc, loaded_libraries
-from sim.sockets.connection import os_error
+from sim.sockets.connection import Connection, os_error
 from sim.sockets.kernel import FIRST_DESCRIPTOR, Kernel
+from sim.sockets.names import Address
 from sim.sockets.polling import Poll
+from sim.sockets.segments import Placeholder, Segmenter
 from sim.sockets.tcp import SEND_BYTES_MAX, TcpSocket
 
 Hook = Callable[..., int | None]  # returns None to leave the call to the real function
@@ -52,7 +54,22 @@ def simulating() -> Scheduler | None:
     return scheduler if scheduler in schedulers else None
 
 
+class _SizesOnly(Segmenter):
+    """Keeps the text of requests out of the trace. Django and SQLAlchemy name savepoints and cursors after memory
+    addresses, which differ in each run."""
+
+    def cut(self, data: bytes, start: int) -> tuple[bytes, int]:
+        record, end = super().cut(data, start)
+        packet = Placeholder(len(record))
+        packet.record = data[start:end]
+        return packet, end
+
+
 class _Socket(TcpSocket):
+    def _attach(self, connection: Connection, peer: Address) -> None:
+        connection.segmenter = _SizesOnly(connection._source)
+        super()._attach(connection, peer)
+
     def _set_up(self, kernel: Kernel) -> None:
         super()._set_up(kernel)
         del kernel.kernels.sockets[self._descriptor]

@@ -79,7 +79,7 @@ class Postgres(Server):
     def _prepare(self, world: World[Any]) -> Scratch:
         from sim.servers.drivers import simulate_drivers  # late: it needs Linux
 
-        self._programs = _find_programs()
+        self._programs = find_programs()
         self._template = cached(f"postgres-{zlib.crc32(bytes(self._programs))}", _create_template, self._programs)
         simulate_drivers(world)
         return Scratch(unprivileged())
@@ -126,7 +126,7 @@ class Postgres(Server):
         return int(parts[1]) * _UNITS_MS[parts[2] or unit] // _UNITS_MS[unit]
 
 
-def _find_programs() -> Path:
+def find_programs() -> Path:
     """The folder of ``postgres`` and ``initdb``: on the PATH, or else the newest of Debian."""
     if program := shutil.which("postgres"):
         return Path(program).resolve().parent
