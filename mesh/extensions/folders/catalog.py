@@ -1,4 +1,4 @@
-"""The heads of all folders, of which every member has a copy.
+"""The heads of all folders, of which every member with a disk has a copy.
 
 They decide which code runs, so they are not in a space, which pages and gateways can write. For the same reason no
 request carries a head: a member only reports the digest of its catalog, and the receiver then fetches that catalog.
@@ -21,6 +21,7 @@ from mesh.transport.identity import NodeId, fingerprint
 FOLDERS_MAX = 1000  # a push of a further one is refused
 DELETED_MAX = 1000  # the oldest tombstones beyond it are forgotten
 ANSWER_S = 5.0  # guess: a member that takes longer is synchronised in the background
+INFORM_S = ANSWER_S + 2.0  # the receiver fetches the catalog before it answers
 RETRY_S = 1.0  # doubles after each failure
 RETRY_S_MAX = 30.0
 FIRST_PROTOCOL = 5  # earlier members have no folders
@@ -51,9 +52,9 @@ class Catalog:
         return [head for _, head in sorted(self.heads.items()) if not head.is_deleted]
 
     def members(self) -> list[NodeId]:
-        """The online members that support folders, including this node."""
+        """The online members that keep a catalog. Scripts without a disk are spared."""
         peers = self._context.peers.values()
-        return [peer.id for peer in peers if peer.is_present and peer.version >= FIRST_PROTOCOL]
+        return [peer.id for peer in peers if peer.is_present and peer.has_disk and peer.version >= FIRST_PROTOCOL]
 
     async def wait_for_push(self, name: str, other_than: Head | None) -> Head:
         while (head := self.get(name)) is None or head == other_than:
@@ -155,7 +156,7 @@ class Catalog:
     async def _inform(self, member: NodeId, incarnation: int, digest: bytes) -> bool:
         try:
             with suppress(NoHandler):  # it lacks this extension
-                if not await self._context.query(member, CHANGED, digest, timeout=ANSWER_S):
+                if not await self._context.request(member, CHANGED, digest, timeout=INFORM_S):
                     return False
         except MeshError:
             return False

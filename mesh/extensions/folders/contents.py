@@ -28,6 +28,7 @@ from mesh.extensions.folders.catalog import FIRST_PROTOCOL
 from mesh.extensions.folders.errors import FolderError
 from mesh.extensions.folders.head import Head
 from mesh.extensions.folders.names import OLD_BLOBS
+from mesh.extensions.folders.renewal import renew
 from mesh.extensions.folders.tree import TREE_BYTES_MAX, Tree, blob_prefix, fingerprint
 from mesh.extensions.storage.errors import BlobDamaged
 
@@ -50,6 +51,10 @@ class Contents:
         source = Bytes(self._prefix + data)
         upload = Upload(self._shard, source, blob, copies, FOREVER_MS, epoch=stamp, labels={LABEL: self.name})
         return str(blob), await upload.run()
+
+    async def renew(self, blobs: list[str], stamp: int, copies: int) -> dict[str, int]:
+        """Put those of ``blobs`` that are stored already. Returns their numbers of copies."""
+        return await renew(self._shard, blobs, stamp, copies)
 
     async def get(self, blob: str, bytes_max: int) -> bytes:
         received = bytearray()

@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 
 from mesh.core.extension import Context, Extension
 from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.extensions.folders.names import CHANGED, HEADS, OLD_BLOBS, OUTCOME, RUNS, STORE
+from mesh.extensions.folders.names import CHANGED, HEADS, OLD_BLOBS, OUTCOME, RENEW, RUNS, STORE
 from mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
@@ -33,6 +33,7 @@ class FoldersExtension(Extension):
         context.serve(HEADS, self._on_heads)
         context.serve(CHANGED, self._on_changed)
         context.serve(OLD_BLOBS, self._on_old_blobs)
+        context.serve(RENEW, self._on_renew)
         context.serve(RUNS, self._on_runs)
         context.serve(OUTCOME, self._on_outcome)
 
@@ -79,6 +80,11 @@ class FoldersExtension(Extension):
         name, _, stamp = request.body.partition("/")
         async for page in pages(self.contents(name).local_older_than(int(stamp))):
             yield page
+
+    async def _on_renew(self, request: Request[bytes]) -> bytes:
+        from mesh.extensions.folders.renewal import answer
+
+        return await answer(BlobsExtension.of(self.context.node).shard, request.sender, request.body)
 
     async def _on_runs(self, request: Request[str]) -> bool:
         return self.runner is not None and self.runner.folder == request.body

@@ -3,6 +3,7 @@
 HEADS = "mesh/folders/heads"
 CHANGED = "mesh/folders/changed"
 OLD_BLOBS = "mesh/folders/old-blobs"
+RENEW = "mesh/folders/renew"
 RUNS = "mesh/folders/runs"
 OUTCOME = "mesh/folders/outcome"
 STORE = "mesh.folders"

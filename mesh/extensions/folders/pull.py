@@ -60,7 +60,7 @@ class Pull:
             for file in missing
             for index in range(len(file.pieces))
         ]
-        async with aclosing(run_all(transfers)) as progress:
+        async with aclosing(run_all("pulling", transfers)) as progress:
             async for event in progress:
                 yield event
         for file in missing:

@@ -16,9 +16,9 @@ from mesh.extensions.folders.errors import FolderError
 from mesh.extensions.folders.extension import FoldersExtension
 from mesh.extensions.folders.head import STAMP_STEP, Head, check_name, next_stamp
 from mesh.extensions.folders.runners import find_runners
-from mesh.extensions.folders.source import Entry, read_piece
+from mesh.extensions.folders.source import Entry, changed_during_push, read_piece
 from mesh.extensions.folders.transfers import Transfer, run_all
-from mesh.extensions.folders.tree import File, Tree, check_path, check_size, count_pieces
+from mesh.extensions.folders.tree import File, Tree, check_path, check_size, count_pieces, fingerprint
 from mesh.extensions.storage.errors import BlobsFull
 from mesh.trust.policy import Need
 
@@ -45,6 +45,7 @@ class Push:
         self._copies = copies
         self._fewest_copies = copies
         self._stamp = 0
+        self._uploads: dict[str, Transfer] = {}  # by blob, so equal pieces are sent once
 
     async def run(self) -> AsyncGenerator[dict[str, Any], None]:
         """Yield the progress, and then the event "pushed". Raises ``MeshError`` and ``OSError``."""
@@ -54,9 +55,15 @@ class Push:
             if self._catalog.get(self._name) is None and len(self._catalog.existing()) >= FOLDERS_MAX:
                 raise FolderError(f"a mesh can have at most {FOLDERS_MAX:,} folders. Delete one first")
             self._stamp = next_stamp(self._catalog.heads.get(self._name), self._context.now_ms())
-            tree, transfers = self._plan()
+            tree, readings = self._plan()
+            async with aclosing(run_all("reading", readings)) as progress:
+                async for event in progress:
+                    yield event
+            stored = await self._contents.renew([*self._uploads], self._stamp, self._copies)
+            self._fewest_copies = min([self._copies, *stored.values()])
+            uploads = [upload for blob, upload in self._uploads.items() if blob not in stored]
             try:
-                async with aclosing(run_all(transfers)) as progress:
+                async with aclosing(run_all("pushing", uploads)) as progress:
                     async for event in progress:
                         yield event
                 blob = await self._put(tree.encode())
@@ -67,7 +74,7 @@ class Push:
             yield await self._publish(tree, blob)
 
     def _plan(self) -> tuple[Tree, list[Transfer]]:
-        """The transfers enter the names of the pieces into the tree."""
+        """The transfers read the pieces, and enter their names into the tree."""
         tree = Tree([], [])
         transfers = []
         for entry in self._entries:
@@ -77,12 +84,18 @@ class Push:
             file = File(entry.path, entry.size, entry.is_executable, [""] * count_pieces(entry.size))
             tree.files.append(file)
             for index in range(len(file.pieces)):
-                transfers.append(Transfer(file.piece_size(index), partial(self._put_piece, entry, file, index)))
+                transfers.append(Transfer(file.piece_size(index), partial(self._hash_piece, entry, file, index)))
         return tree, transfers
 
-    async def _put_piece(self, entry: Entry, file: File, index: int) -> None:
+    async def _hash_piece(self, entry: Entry, file: File, index: int) -> None:
+        blob = await self._context.offload(lambda: str(fingerprint(self._name, read_piece(self._root, entry, index))))
+        file.pieces[index] = blob
+        self._uploads[blob] = Transfer(file.piece_size(index), partial(self._put_piece, entry, index, blob))
+
+    async def _put_piece(self, entry: Entry, index: int, blob: str) -> None:
         data = await self._context.offload(partial(read_piece, self._root, entry, index))
-        file.pieces[index] = await self._put(data)
+        if await self._put(data) != blob:
+            raise changed_during_push(entry)
 
     async def _put(self, data: bytes) -> str:
         blob, copies = await self._contents.put(data, self._stamp, self._copies)

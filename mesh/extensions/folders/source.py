@@ -116,5 +116,9 @@ def read_piece(root: Path, entry: Entry, index: int) -> bytes:
         data = file.read(size)
         status = os.fstat(file.fileno())
     if (len(data), status.st_size, status.st_mtime_ns) != (size, entry.size, entry.changed_ns):
-        raise FolderError(f"{entry.path!r} changed during the push, so the folder keeps its version. Push again")
+        raise changed_during_push(entry)
     return data
+
+
+def changed_during_push(entry: Entry) -> FolderError:
+    return FolderError(f"{entry.path!r} changed during the push, so the folder keeps its version. Push again")

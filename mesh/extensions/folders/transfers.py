@@ -17,7 +17,7 @@ class Transfer(NamedTuple):
     run: Callable[[], Coroutine[Any, Any, None]]
 
 
-async def run_all(transfers: Sequence[Transfer]) -> AsyncGenerator[dict[str, Any], None]:
+async def run_all(stage: str, transfers: Sequence[Transfer]) -> AsyncGenerator[dict[str, Any], None]:
     """Yield the progress in bytes. The first error cancels the other transfers, and is raised."""
     waiting = [*reversed(transfers)]
     running: dict[asyncio.Task[None], int] = {}
@@ -32,7 +32,7 @@ async def run_all(transfers: Sequence[Transfer]) -> AsyncGenerator[dict[str, Any
             for task in [task for task in running if task.done()]:
                 done += running.pop(task)
                 task.result()
-            yield {"event": "progress", "done": done, "total": total}
+            yield {"event": "progress", "stage": stage, "done": done, "total": total}
     finally:
         for task in running:
             if not task.cancel() and not task.cancelled():

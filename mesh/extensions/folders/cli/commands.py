@@ -63,7 +63,7 @@ def push(
         _print_skipped(found.skipped, out)
         path = str(directory.absolute())
         events = client.exchange("folder-push", map(astuple, found.entries), name=name, path=path, copies=copies)
-        pushed = next(_show_progress(events, f"pushing {name}"))
+        pushed = next(_show_progress(events, name))
         out.note(f"pushed {_summary(pushed)}")
         if pushed["copies"] < copies:
             complain(f"stored on {pushed['copies']} of {copies} members: no more with a disk and free space are online")
@@ -146,14 +146,14 @@ def pull(name: str, directory: Path, follow: bool, data: Path | None, mesh: str 
                 _follow(client, name, target.root, out)
             return 0
         events = client.stream("folder-pull", name=name, path=str(target.root))
-        pulled = next(_show_progress(events, f"pulling {name}"))
+        pulled = next(_show_progress(events, name))
     _print_pulled(pulled, out)
     return 1 if pulled["kept"] else 0
 
 
 def _follow(client: Client, name: str, root: Path, out: Output) -> None:
     last_reason = None
-    for event in _show_progress(_events_across_restarts(client, name, root), f"pulling {name}"):
+    for event in _show_progress(_events_across_restarts(client, name, root), name):
         if event["event"] == "pulled":
             _print_pulled(event, out)
         elif event["reason"] != last_reason:
@@ -231,12 +231,12 @@ def _reported_as(kind: type[ControlError]) -> Iterator[None]:
         raise kind(str(failed)) from None
 
 
-def _show_progress(events: Iterable[dict[str, Any]], stage: str) -> Iterator[dict[str, Any]]:
+def _show_progress(events: Iterable[dict[str, Any]], name: str) -> Iterator[dict[str, Any]]:
     """Yield the events that are not about progress."""
     with closing(ProgressLine()) as progress:
         for event in events:
             if event["event"] == "progress":
-                progress(stage, event["done"], event["total"])
+                progress(f"{event['stage']} {name}", event["done"], event["total"])
             else:
                 progress.close()
                 yield event

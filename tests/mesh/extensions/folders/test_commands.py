@@ -24,7 +24,7 @@ from concurrent.futures import ProcessPoolExecutor
 from gossamer import Agent
 import helper
 
-agent = Agent("worker", version="7")
+agent = Agent("worker")
 pool = ProcessPoolExecutor(1, multiprocessing.get_context({method!r}))
 
 def compute():

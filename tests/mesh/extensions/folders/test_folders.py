@@ -108,7 +108,7 @@ def test_interrupted_transfers_of_one_large_file_resume(mesh, source, target, mo
     async def interrupt(events):
         async with aclosing(events):
             async for event in events:
-                if event["done"] >= 3 * PIECE_BYTES:
+                if event["stage"] != "reading" and event["done"] >= 3 * PIECE_BYTES:
                     return
 
     mesh.run_in(anna, interrupt(push_events(anna, source)))

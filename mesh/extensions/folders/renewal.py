@@ -1,0 +1,80 @@
+"""Puts stored blobs again in bulk. An ordinary put exchanges a dozen headers for each, and this only its name."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta, Struct
+
+from mesh.base.errors import MeshError
+from mesh.extensions.blobs.log import BLOB, FOREVER_MS, is_complete
+from mesh.extensions.blobs.repair import renewal
+from mesh.extensions.blobs.shard import Shard
+from mesh.extensions.blobs.wire import COPIES, DONE, Answer, Header, Number, Read, Word
+from mesh.extensions.folders.catalog import ANSWER_S, FIRST_PROTOCOL
+from mesh.extensions.folders.names import RENEW
+from mesh.transport.identity import NodeId
+
+BLOBS_MAX = 250  # in one request
+
+# An answer has one of these bytes for each blob.
+ABSENT = 0
+RENEWED = 1
+NEEDS_PUT = 2  # the member has a tombstone, a damaged copy or a part
+
+
+class Renew(Struct, array_like=True, frozen=True):
+    stamp: Number
+    copies: Annotated[int, Meta(ge=1, le=16)]
+    blobs: Annotated[list[Word], Meta(max_length=BLOBS_MAX)]
+
+
+async def renew(shard: Shard, blobs: Sequence[str], stamp: int, copies: int) -> dict[str, int]:
+    """Give ``blobs`` the epoch ``stamp``. Returns the number of copies of each one that needs no ordinary put."""
+    placement = shard.placement
+    asked: dict[NodeId, list[str]] = defaultdict(list)
+    for blob in blobs:
+        for member in placement.holders(blob, max(copies, COPIES)):
+            asked[member].append(blob)
+    codes: dict[str, list[int]] = defaultdict(list)
+
+    async def ask(member: NodeId) -> None:
+        with suppress(MeshError):  # its remaining copies do not count
+            for first in range(0, len(asked[member]), BLOBS_MAX):
+                batch = asked[member][first : first + BLOBS_MAX]
+                body = msgspec.msgpack.encode(Renew(stamp, copies, batch))
+                answers = await shard.context.request(member, RENEW, body, timeout=ANSWER_S)
+                for blob, code in zip(batch, answers, strict=True):
+                    codes[blob].append(code)
+
+    keepers = [peer.id for peer in placement.pool.values() if peer.version >= FIRST_PROTOCOL]
+    await asyncio.gather(*map(ask, keepers))
+    enough = max(1, min(copies, len(placement.pool)))
+    counts = {blob: found.count(RENEWED) for blob, found in codes.items() if NEEDS_PUT not in found}
+    return {blob: count for blob, count in counts.items() if count >= enough}
+
+
+async def answer(shard: Shard, sender: NodeId, body: bytes) -> bytes:
+    """Ask this node's keeper what a put of ``sender`` would ask it."""
+    request = msgspec.msgpack.decode(body, type=Renew)
+    me = shard.context.id
+    now = max(1, shard.context.now_ms())
+
+    async def renew_copy(blob: str) -> int:
+        found = await shard.questions.ask(me, Read(blob, -1))
+        if not isinstance(found, Answer) or found.is_damaged:
+            return NEEDS_PUT
+        if found.header is None:
+            return ABSENT
+        if not is_complete(found.header):
+            return NEEDS_PUT
+        wanted = Header(BLOB, blob, request.copies, (request.stamp, str(sender)), closed_ms=now, until_ms=FOREVER_MS)
+        done = await shard.questions.ask(me, renewal(found.header, wanted, now))
+        return RENEWED if isinstance(done, Answer) and done.code == DONE and is_complete(done.header) else NEEDS_PUT
+
+    return bytes(await asyncio.gather(*map(renew_copy, request.blobs)))
