@@ -81,6 +81,8 @@ class Runner:
         self._started = asyncio.Event()  # the plain `on_start` functions and the first plain checks have run
         if all(hook.is_async for hook in (*agent.starts, *agent.checks)):
             self._started.set()
+        self._start_ended = asyncio.Event()  # it is complete, or a hook has failed
+        self._start_error: str | None = None
         self._rng = context.rng("backoff")
         self._hooks = Hooks(agent)
 
@@ -335,6 +337,12 @@ class Runner:
             if not self._started.is_set():
                 self._started.set()
                 self.offer_slots()
+            self._start_ended.set()
+
+    async def wait_for_start(self) -> str | None:
+        """Wait until the agent has warmed up and started. Returns the error of a hook that has failed by then."""
+        await self._start_ended.wait()
+        return self._start_error
 
     async def drain(self) -> None:
         """Refuse new calls, and return when the running ones have ended."""
@@ -356,8 +364,11 @@ class Runner:
         """Run ``work``, and return whether it succeeded. An exception is logged."""
         try:
             await self._hooks.call(work)
-        except Exception:
+        except Exception as error:
             log.exception("%s of the agent %r failed", work.name, self.agent.name)
+            if work in (*self.agent.warmups, *self.agent.starts):
+                self._start_error = f"{type(error).__name__}: {error} (in {work.name})"
+                self._start_ended.set()
             return False
         return True
 

@@ -27,7 +27,13 @@ class Runner:
         self._version = version
         self._stamp = 0  # of the latest push with an outcome
         self._error: str | None = None
+        self._has_started = version is None
         self._changed = asyncio.Event()
+
+    def confirm_start(self) -> None:
+        """The agents take calls. No outcome is given before that, since a job may follow the push at once."""
+        self._has_started = True
+        self._changed.set()
 
     def report(self, head: Head, error: str | None) -> None:
         self._stamp = head.stamp
@@ -38,7 +44,7 @@ class Runner:
         """The outcome of that push or a later one, or None if there is none within ``POLL_S``."""
         with suppress(TimeoutError):
             async with asyncio.timeout(POLL_S):
-                while self._stamp < stamp:
+                while self._stamp < stamp or not self._has_started:
                     self._changed.clear()
                     await self._changed.wait()
                 return {"version": self._version, "error": self._error}

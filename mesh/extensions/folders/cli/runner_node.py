@@ -48,8 +48,12 @@ def run_node(file: Path, folder: str, given: Mapping[str, Any], assignment: Assi
         plugin = RunnerPlugin(file, folder, assignment, supervisor)
         main(replace(options, agents=agents, plugins=(*options.plugins, plugin)))
     except (Exception, SystemExit) as failed:
-        supervisor.send(msgspec.json.encode(Report(error=_describe(failed, directory))))
+        _send(supervisor, Report(error=_describe(failed, directory)))
         raise
+
+
+def _send(supervisor: ParentProcess, report: Report) -> None:
+    supervisor.send(msgspec.json.encode(report))
 
 
 def _as_member(options: UpOptions, member: Member) -> UpOptions:
@@ -67,12 +71,17 @@ def _agents_in(file: Path, directory: Path) -> tuple[Agent, ...]:
 def _describe(failed: BaseException, directory: Path | None) -> str:
     """One line for the user who has pushed, with the innermost place in the pushed code."""
     text = failed.text if isinstance(failed, ControlError) else f"{type(failed).__name__}: {failed}"
-    text = text[:ERROR_CHARS_MAX]
+    if isinstance(failed, SyntaxError):
+        return _shorten(text)  # it has its place
     for frame in reversed(traceback.extract_tb(failed.__traceback__)):
         if directory is not None and Path(frame.filename).is_relative_to(directory):
             text += f" ({Path(frame.filename).relative_to(directory)}, line {frame.lineno})"
             break
-    return text.encode(errors="replace").decode()
+    return _shorten(text)
+
+
+def _shorten(text: str) -> str:
+    return text[:ERROR_CHARS_MAX].encode(errors="replace").decode()
 
 
 class RunnerPlugin(Plugin):
@@ -87,7 +96,7 @@ class RunnerPlugin(Plugin):
         self._files = RunnerFiles(Path(assignment.member.data), folder)
         self._runner = Runner(folder, None if self._head is None else self._head.version)
         self._last_complaint = ""
-        self._following: Timer | None = None
+        self._tasks: list[Timer] = []
 
     def prepare_node(self, node: Node) -> None:
         self._folders = FoldersExtension.of(node)
@@ -96,18 +105,39 @@ class RunnerPlugin(Plugin):
             AgentsExtension.of(node).set_folder_version(self._head.label)
 
     def on_ready(self, node: Node, data: Path) -> None:
+        spawn = self._folders.context.spawn
+        _send(self._supervisor, Report(is_ready=True))
         if self._head is not None:
-            self._files.mark_good(self._head)
-            complain(f"running {self._file} from {self._head.label}")
+            self._tasks.append(spawn(self._confirm_start(node, self._head), "start of a folder's agents"))
         elif self._failure is None:
             complain(f"waiting for the folder {self._folder!r}", f"to send it: gossamer folder push {self._folder} DIR")
-        self._supervisor.send(msgspec.json.encode(Report(is_ready=True)))
-        self._following = self._folders.context.spawn(self._follow(), "runner of a folder")
+        self._tasks.append(spawn(self._follow(), "runner of a folder"))
 
     def on_stopping(self) -> None:
-        # A version that arrives now must not undo a `gossamer leave`.
-        if self._following is not None:
-            self._following.cancel()
+        # A report at this point would undo a `gossamer leave`.
+        for task in self._tasks:
+            task.cancel()
+
+    async def _confirm_start(self, node: Node, head: Head) -> None:
+        """A warm-up may take any time, since the node takes further pushes meanwhile."""
+        for agent in [*AgentsExtension.of(node).host.runners.values()]:
+            error = await agent.wait_for_start()
+            # A good version repeats its warm-up as usual: after a reboot, its database may start later than it does.
+            if error is not None and head != self._files.last_good():
+                _send(self._supervisor, Report(error=_shorten(error)))
+                return
+        try:
+            self._files.mark_good(head)
+        except OSError as failed:
+            _send(self._supervisor, Report(error=_shorten(explain(head, failed))))
+            return
+        complain(f"running {self._file} from {head.label}")
+        self._runner.confirm_start()
+        await self._prune()
+
+    async def _prune(self) -> None:
+        wanted = (self._head, self._folders.catalog.get(self._folder))
+        await self._folders.context.offload(partial(self._files.prune, wanted))
 
     async def _follow(self) -> None:
         catalog = self._folders.catalog
@@ -137,7 +167,7 @@ class RunnerPlugin(Plugin):
             pause_s = RETRY_S
 
     async def _handle(self, head: Head) -> None:
-        await self._folders.context.offload(partial(self._files.prune, (self._head, head)))
+        await self._prune()
         if self._head is not None and head.tree == self._head.tree:
             self._runner.report(head, None)
         elif self._failure is not None and head == self._failure.head:
@@ -147,7 +177,7 @@ class RunnerPlugin(Plugin):
             # This node may be the one that pushes, and has to finish that first.
             async with self._folders.pushing(self._folder):
                 if self._folders.catalog.get(self._folder) == head:
-                    self._supervisor.send(msgspec.json.encode(Report(fetched=head)))
+                    _send(self._supervisor, Report(fetched=head))
                     await asyncio.Future()  # until the stop: the next process deals with further pushes
 
     async def _fetch(self, head: Head) -> None:
@@ -158,7 +188,7 @@ class RunnerPlugin(Plugin):
                 raise FolderError(f"{min(event['kept'])} was changed in {directory}. Remove it, and push again")
 
     def _refuse(self, head: Head, error: str) -> None:
-        self._runner.report(head, error)
+        self._runner.report(head, _shorten(error))
         self._complain(f"{head.label} is not loaded: {error}")
 
     def _complain(self, text: str) -> None:

@@ -40,7 +40,7 @@ from mesh.transport.system.files import folder_lock
 from mesh.transport.system.private_files import make_private_folder
 from mesh.transport.system.tied_processes import TiedProcess
 
-LOAD_S = 120.0  # guess: for imports and start hooks. The node is offline meanwhile, so a hanging one must not last
+LOAD_S = 120.0  # guess: for imports. The node is offline meanwhile, so a hanging one must not last
 PAUSES_S = (0.0, 5.0, 15.0, 60.0, 300.0)  # before the good version is started again, by the failures in a row
 STABLE_S = 60.0  # a process that lasts this long ends such a row
 
@@ -101,8 +101,8 @@ class FolderSupervisor(Supervisor):
     def __init__(self, arguments: Sequence[str], grace_s: float, folder: str, member: Member) -> None:
         super().__init__(arguments, grace_s)
         self._member = member
-        self._good = RunnerFiles(Path(member.data), folder).last_good()
-        self._head = self._good  # what the current or next process runs
+        self._files = RunnerFiles(Path(member.data), folder)
+        self._head = self._files.last_good()  # what the current or next process runs
         self._failure: Failure | None = None
         self._failures = 0  # of the good version, in a row
         self._pause_s: float | None = None  # how long a process without agents runs
@@ -119,22 +119,20 @@ class FolderSupervisor(Supervisor):
         if (error := await self._wait_until_ready(process)) is not None:
             return self._recover(error)
         self.report_ready()
-        if self._head not in (None, self._good):
-            self._good = self._head
-            self._failures = 0
         loop = asyncio.get_running_loop()
         began = loop.time()
         try:
             report = await self._next_report(self._pause_s if self._head is None else None)
         except TimeoutError:
-            self._head = self._good
+            self._head = self._files.last_good()
             return True
         if report.fetched is not None:
             complain(f"{report.fetched.author_name} has pushed {report.fetched.label}; restarting")
             self._head = report.fetched
             self._failure = None
+            self._failures = 0
             return True
-        if await process.wait() == 0:
+        if report.error is None and await process.wait() == 0:
             return False  # `gossamer leave`
         if loop.time() - began > STABLE_S:
             self._failures = 0
@@ -162,17 +160,18 @@ class FolderSupervisor(Supervisor):
     def _recover(self, error: str) -> bool:
         """Choose what runs after a failure. Returns False if the node fails even without pushed code."""
         failed = self._head
+        good = self._files.last_good()
         if failed is None:
             return False
-        if self._failure is None or failed != self._good:
+        if self._failure is None or failed != good:
             self._failure = Failure(failed, error)
-        if failed != self._good:
-            self._head = self._good
-            remedy = "waiting for the next push" if self._good is None else f"returning to {self._good.label}"
+        if failed != good:
+            self._head = good
+            remedy = "waiting for the next push" if good is None else f"returning to {good.label}"
         else:
             self._pause_s = PAUSES_S[min(self._failures, len(PAUSES_S) - 1)]
             self._failures += 1
-            self._head = None if self._pause_s else self._good
+            self._head = None if self._pause_s else good
             remedy = f"starting it again in {self._pause_s:g} s" if self._pause_s else "starting it again"
         complain(f"{failed.label} failed: {error}", remedy)
         return True

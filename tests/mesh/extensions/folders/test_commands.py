@@ -42,10 +42,10 @@ def machines(tmp_path):
         yield Machine(tmp_path / "desk", cleanup), Machine(tmp_path / "attic", cleanup)
 
 
-def push(machine, helper, code=0, method="fork", more=""):
+def push(machine, helper, code=0, method="fork", more="", options=""):
     worker = WORKER.format(method=method) + more
     write_files(machine.home / "code", {"worker.py": worker.encode(), "helper.py": helper.encode()})
-    return machine.run("folder push code code", code)
+    return machine.run(f"folder push code code {options}", code)
 
 
 def answer(machine):
@@ -121,6 +121,11 @@ def test_a_runner_keeps_its_last_good_version(machines):
     assert answer(desk) == before, "an unchanged push restarts nothing"
     hook = "@agent.on_start\nasync def start():\n    raise ValueError('no database')"
     assert "no database" in push(desk, "ANSWER = 2", 1, more=hook)
+    assert "no database" in push(desk, "ANSWER = 2", 1, more=hook.replace("on_start", "warmup"))
+    endless = "import asyncio\n@agent.warmup\nasync def warm():\n    await asyncio.Future()"
+    starts = attic.log.count("ready: ")
+    assert "in time" in push(desk, "ANSWER = 2", 1, more=endless, options="--timeout 1")
+    eventually(lambda: attic.log.count("ready: ") > starts and "not ready" in desk.run("agents"), within_s=30)
     assert "exit code 0" in push(desk, "import os; os._exit(0)", 1)
     printed = push(desk, "ANSWER = open('installed').read()", 1)
     assert "keeps code@" in printed and "(helper.py, line 1)" in printed
