@@ -84,6 +84,7 @@ nav:
           - Schedules: schedules.md
           - Locks, leaders and keys: consensus.md
           - Blobs: blobs.md
+          - Folders: folders.md
           - Spaces on some members: partial-spaces.md
           - Clients: clients.md
           - Web apps: web-apps.md
