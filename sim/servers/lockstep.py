@@ -134,8 +134,10 @@ class Lockstep:
         self._children_file = self._own(os.open(f"/proc/{self._pid}/task/{self._pid}/children", os.O_RDONLY))
         deadline = time.monotonic() + STEP_WITHIN_S
         while not is_ready():
-            if self.exit_code is not None or time.monotonic() > deadline:
-                raise SimError(f"{self._name} did not start: {self.log()}")
+            if self.exit_code is not None:
+                raise SimError(f"{self._name} exited at its start with status {self.exit_code}: {self.log()}")
+            if time.monotonic() > deadline:
+                raise SimError(f"{self._name} did not start within {STEP_WITHIN_S} real seconds: {self.log()}")
             time.sleep(0.001)
             self.settle()
         self.settle()

@@ -142,6 +142,7 @@ pid_t fork(void) {
     shared->real_pids[index] = child ? child : syscall(SYS_getpid);
     if (child) return FIRST_PID + index;
     own_pid = FIRST_PID + index;
+    wait_for_turn(); /* siblings that started together could meet at a spinlock, and sleep there */
     return 0;
 }
 
