@@ -4,7 +4,6 @@ All seeds run in this process, so that state which leaks from one to the next sh
 """
 
 import io
-import json
 import os
 import shutil
 import sys
@@ -56,5 +55,6 @@ with tempfile.TemporaryDirectory() as project, chdir(project):
     fill_project(certificates)
     sys.path.insert(0, project)
     files = set(Path().iterdir())
-    print(json.dumps({seed: run(int(seed)) for seed in seeds}, indent=0))
+    for seed in seeds:
+        print(seed, run(int(seed)), flush=True)
     assert set(Path().iterdir()) == files

@@ -1,7 +1,6 @@
 """Well-known libraries run unchanged under drawn faults. Those that ``requirements.txt`` names are optional."""
 
 import asyncio
-import json
 import os
 import re
 import shutil
@@ -41,8 +40,9 @@ def test_no_false_alarm_and_equal_traces_in_any_order_of_seeds(name, count, tmp_
         variables = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)}
         done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
         assert (done.returncode, done.stderr) == (0, "")
-        traces.append(json.loads(done.stdout))
-    assert [trace for trace in traces[0].values() if not re.fullmatch("[0-9a-f]{32}", trace)] == []
+        traces.append(sorted(done.stdout.splitlines()))
+    assert [trace for trace in traces[0] if not re.fullmatch("[0-9]+ [0-9a-f]{32}", trace)] == []
+    assert len(traces[0]) == count
     assert traces[0] == traces[1]
 
 

@@ -1,15 +1,22 @@
-"""APScheduler, which stores its job with SQLAlchemy."""
+"""APScheduler, which stores its jobs with SQLAlchemy.
+
+They run once. With an interval of a second, the library would list each missed run after a clock has jumped by a year.
+"""
+
+import time
+from datetime import UTC, datetime, timedelta
 
 from apscheduler.jobstores.sqlalchemy import SQLAlchemyJobStore
-from apscheduler.schedulers.blocking import BlockingScheduler
-
-scheduler = BlockingScheduler(jobstores={"default": SQLAlchemyJobStore("sqlite:///jobs.db")}, timezone="UTC")
+from apscheduler.schedulers.background import BackgroundScheduler
 
 
-def tick():
-    assert len(scheduler.get_jobs()) == 1
+def remind(drink):
+    assert drink == "tea"
     print("answered")
 
 
-scheduler.add_job(tick, "interval", seconds=1, id="tick", replace_existing=True)
+scheduler = BackgroundScheduler(jobstores={"default": SQLAlchemyJobStore("sqlite:///jobs.db")}, timezone="UTC")
 scheduler.start()
+while True:
+    scheduler.add_job(remind, "date", args=["tea"], run_date=datetime.now(UTC) + timedelta(seconds=2))
+    time.sleep(1)
