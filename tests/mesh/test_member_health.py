@@ -80,3 +80,21 @@ def test_an_absence_survives_a_restart_and_retiring_ends_the_advice(world: World
     cellar.restart()
     world.run_for(20)
     assert health_cells(listed(world, anna)["cellar"]) == {"state": "alive", "keeper": "yes", "notes": ""}
+
+
+def test_doctor_does_not_ask_for_a_retired_member_after_all_others_have_restarted(world: World) -> None:
+    anna, bob, cellar = world.spawn(names=["anna", "bob", "cellar"])
+    world.run_for(15)
+    cellar.crash()
+    world.run_for(10)
+    anna.node.retire("cellar")
+    world.run_for(5)
+    for host in (anna, bob):
+        host.crash()
+    for host in (anna, bob):
+        host.restart()
+    world.run_for(30)
+    findings = str(world.run_in(anna, diagnosis(anna.node)))
+    assert "1 other member is alive: bob" in findings
+    assert "cellar" not in findings
+    assert cellar.machine.address not in findings

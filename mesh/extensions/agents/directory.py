@@ -179,13 +179,13 @@ class Directory:
         self._unknown_since: dict[NodeId, float] = {}  # of nodes with a record that are in no member table
         self.watchers = Callbacks[Callable[[], object]]()  # an agent was added, removed or changed
         self._sections: dict[tuple[Context, str], Section] = {}
-        self._is_closed = False
+        self.is_closed = False
         self._on_rights()
         self._unwatch = context.rights.on_change.add(self._on_rights)
 
     def close(self) -> None:
         """Stop following changes."""
-        self._is_closed = True
+        self.is_closed = True
         self._unwatch()
         for each in self._sections.values():
             each.close()
@@ -196,7 +196,7 @@ class Directory:
         changed = asyncio.Event()
         end = self.watchers.add(changed.set)
         try:
-            while not self._is_closed:
+            while not self.is_closed:
                 changed.clear()
                 yield
                 await changed.wait()

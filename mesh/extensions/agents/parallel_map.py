@@ -24,6 +24,7 @@ from mesh.extensions.agents.records import version_label
 from mesh.transport.identity import NodeId
 
 CALLS_MAX = 4096  # in flight for one job, however many providers there are
+STOPS_MAX = 16  # orderly stops that may interrupt an idempotent call; further ones use up its retries
 NAMED_MAX = 5  # nodes that a warning names for each version
 
 log = escaping_logger("gossamer.agents")
@@ -39,6 +40,7 @@ class _Batch:
     in_flight: defaultdict[Key, set[_Batch]]  # of the whole job, by provider
     offer: Offer | None = None  # of the provider that was asked last
     asked_at: float = 0.0
+    stops: int = 0  # that have interrupted it
     timeouts: dict[Key, RequestTimeout] = field(default_factory=dict)
 
     def allows(self, offer: Offer) -> bool:
@@ -210,6 +212,8 @@ class ParallelMap:
 
     def _may_wait(self, refusal: Exception) -> bool:
         """Whether to keep waiting for a provider. All batches share one deadline, so the job waits only once."""
+        if self._directory.is_closed:
+            return False  # this node has stopped
         if isinstance(refusal, ProvidersBusy):
             if self._timeout is None:
                 return True
@@ -224,20 +228,31 @@ class ParallelMap:
 
     def _take_retry(self, batch: _Batch, error: Exception) -> bool:
         """Return whether to repeat a call that may have run, and count that."""
-        if isinstance(error, RequestTimeout) and batch.offer is not None:
+        if batch.offer is None:
+            return False
+        node, _, capability = batch.offer
+        is_repeatable = isinstance(error, AnswerLost)
+        if isinstance(error, RequestTimeout):
             error.add_note(_timeout_advice(batch.offer))
             batch.timeouts[key_of(batch.offer)] = error
-            _, _, capability = batch.offer
             is_repeatable = capability.idempotent and self._has_other_provider(batch)
-        else:
-            is_repeatable = isinstance(error, AnswerLost)
+        elif is_repeatable and capability.idempotent and self._retries > 0 and self._has_stopped(node):
+            # In a rolling restart, a long call can move from each provider to the next one that stops.
+            batch.stops += 1
+            if batch.stops <= STOPS_MAX:
+                return True
         if not is_repeatable or batch.retries <= 0:
             return False
         batch.retries -= 1
         return True
 
+    def _has_stopped(self, node: NodeId) -> bool:
+        """Whether ``node`` has announced its stop, and so has not crashed."""
+        peer = self._directory.member(node)
+        return peer is not None and (peer.state == "left" or peer.status == "stopping")
+
     def _has_other_provider(self, batch: _Batch) -> bool:
-        """False if ``batch`` has timed out at every provider that is there, or that was and may return."""
+        """Whether ``batch`` has not timed out at some provider yet. One that is absent now may return."""
         providers = {*map(key_of, self._caller.usable(self._selector)), *self._in_flight}
         return not providers.issubset(batch.timeouts)
 

@@ -175,3 +175,27 @@ def test_a_warning_counts_the_results_of_each_version(lab: Lab, caplog, new: dic
     lab.worker("new", max_concurrency=3, **new)
     assert lab.outcome(lab.start(8), within=3) == squares(8)
     assert caplog.text.count(f"2 from version 1 on old; 6 from version {label} on new") == 1
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+def test_a_job_ends_with_its_own_node(lab: Lab, is_local: bool) -> None:
+    worker = lab.worker("a", max_concurrency=2)
+    if is_local:
+        lab.desk = worker
+    job = lab.start(100)
+    lab.world.run_for(1.5)
+    lab.world.run_in(lab.desk, lab.desk.node.stop())
+    assert isinstance(lab.outcome(job, within=2), MeshError)
+
+
+@pytest.mark.parametrize(("idempotent", "retries", "runs"), [(True, 1, 4), (False, 1, 2), (True, 0, 1)])
+def test_reloads_use_up_only_the_retries_of_calls_with_effects(lab: Lab, idempotent: bool, retries: int, runs: int):
+    worker = lab.worker("a", 25, idempotent=idempotent)
+    job = lab.start(1, retries=retries)
+    for _ in range(3):
+        lab.world.run_for(3)
+        worker.stop()
+        worker.restart()
+    outcome = lab.outcome(job, within=30)
+    assert (outcome == [0]) == (runs == 4)
+    assert lab.runs == {"a": runs}
