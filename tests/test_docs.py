@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -162,7 +163,7 @@ def test_the_course(workshop: Path) -> None:
             said = runs(text, workshop)
         elif named := re.match(r"# (\S+\.py)\n", text):
             (workshop / named[1]).write_text(text)
-        elif "fakeredis" not in text or find_spec("fakeredis"):  # `.ci/full` has a stage with it
+        elif "Redis()" not in text or (find_spec("redis") and shutil.which("redis-server")):  # as in `.ci/full`
             (workshop / "block.py").write_text(text)
             done = subprocess.run(
                 [sys.executable, "block.py"], cwd=workshop, env=environment(), capture_output=True, text=True,
