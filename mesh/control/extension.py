@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mesh.control.member_health import Lags
 from mesh.core.extension import Context, Extension
+from mesh.core.member_health import Lags
 from mesh.core.metrics import EMPTY, Fill, Unit
 from mesh.transport.base import Link
 

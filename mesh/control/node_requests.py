@@ -13,10 +13,10 @@ from msgspec import Meta
 
 from mesh.base.dangers import Danger
 from mesh.control.extension import ClientsExtension
-from mesh.control.member_health import health
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest, Name, NotSo, member
 from mesh.core.diagnosis import Finding, diagnose
 from mesh.core.extension import Extension
+from mesh.core.member_health import health
 from mesh.core.node import CoreNode
 from mesh.protocol.facts import ClockAhead, ClockUnset, Fact, PeerMisbehaved, PeerRefused
 from mesh.transport.identity import NodeId

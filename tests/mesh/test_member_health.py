@@ -9,8 +9,8 @@ import pytest
 
 from gossamer.sim import World
 from mesh.cli.output.member_health import health_cells
-from mesh.control import member_health
 from mesh.control.node_requests import Members, diagnosis
+from mesh.core import member_health
 
 
 def listed(world: World, host) -> dict[str, dict]:

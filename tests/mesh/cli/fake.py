@@ -13,6 +13,7 @@ from typing import Any
 from crdt import Document
 from mesh import Member
 from mesh.base.errors import HandlerFailed, UnknownMember
+from mesh.control.extension import ClientsExtension
 from mesh.control.node_requests import Process
 from mesh.control.server import ControlServer
 from mesh.core.extension import Reports
@@ -140,9 +141,20 @@ class FakeNode:
             self._extensions[kind] = kind()
             if kind is Process:  # of a mesh without invitations
                 rights = SimpleNamespace(trust=None, guard=None)
+                members = SimpleNamespace(state_age_s=lambda _: 90.0, votes=lambda _: True, is_retired=lambda _: False)
                 self._extensions[kind].open(
-                    SimpleNamespace(node=self, id=self.id, rights=rights, metrics=Metrics(), reports=Reports())
+                    SimpleNamespace(
+                        node=self,
+                        id=self.id,
+                        rights=rights,
+                        metrics=Metrics(),
+                        reports=Reports(),
+                        peers={},
+                        members=members,
+                    )
                 )
+            elif kind is ClientsExtension:
+                self._extensions[kind].lags = SimpleNamespace(measure=lambda: asyncio.sleep(0, {}))
         return self._extensions[kind]
 
     def space(self, name: str) -> FakeSpace:

@@ -12,8 +12,8 @@ import msgspec
 
 from mesh.base.errors import MeshError
 from mesh.control.extension import ClientsExtension
-from mesh.control.member_health import health
 from mesh.core.extension import Context
+from mesh.core.member_health import health
 from mesh.extensions.observe.web.topology import REPORTED_MAX, Report, picture
 from mesh.transport.identity import NodeId
 from mesh.trust.trust import Trust
