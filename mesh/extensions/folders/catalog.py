@@ -12,7 +12,7 @@ from contextlib import aclosing, suppress
 
 import msgspec
 
-from mesh.base.errors import MeshError, NoHandler, StorageFault
+from mesh.base.errors import MeshError, StorageFault
 from mesh.core.extension import Context
 from mesh.extensions.folders.head import Head
 from mesh.extensions.folders.names import CHANGED, HEADS, STORE
@@ -121,10 +121,13 @@ class Catalog:
 
     # -- sending -----------------------------------------------------------------------------------------------------
 
-    async def publish(self, head: Head) -> None:
-        """Store ``head`` here and on the members that answer. The others get it later."""
+    async def publish(self, head: Head) -> bool:
+        """Store ``head`` here and on the members that answer. The others get it later.
+
+        Returns False if others are online, but none has confirmed it.
+        """
         await self._join([head])
-        await self._inform_members()
+        return await self._inform_members() or any(digest == self._digest for _, digest in self._informed.values())
 
     async def records(self, their_digest: bytes) -> AsyncIterator[bytes]:
         if their_digest != self._digest:
@@ -155,10 +158,9 @@ class Catalog:
 
     async def _inform(self, member: NodeId, incarnation: int, digest: bytes) -> bool:
         try:
-            with suppress(NoHandler):  # it lacks this extension
-                if not await self._context.request(member, CHANGED, digest, timeout=INFORM_S):
-                    return False
-        except MeshError:
+            if not await self._context.request(member, CHANGED, digest, timeout=INFORM_S):
+                return False
+        except MeshError:  # also ``NoHandler``: a starting node has links before it has its handlers
             return False
         self._informed[member] = incarnation, digest
         return True

@@ -107,12 +107,13 @@ class Push:
         old = await self._contents.older_than(self._stamp)
         runners, silent = await find_runners(self._folders, self._name)
         head = _sign(self._context, self._name, self._stamp, blob, tree)
-        await self._catalog.publish(head)
+        is_shared = await self._catalog.publish(head)
         winner = self._catalog.heads[self._name]
         if winner != head:
             action = "deleted" if winner.is_deleted else "pushed"
             raise FolderError(f"{winner.author_name} has {action} {self._name!r} meanwhile. Push again to replace that")
-        await self._contents.release(old, self._stamp, needed={blob, *tree.blobs})
+        if is_shared:  # else the others would have no whole version if this node failed now
+            await self._contents.release(old, self._stamp, needed={blob, *tree.blobs})
         name_of = self._context.members.name_of
         return {
             "event": "pushed",

@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.errors import MeshError, NoHandler
+from mesh.base.errors import MeshError
 from mesh.extensions.folders.catalog import ANSWER_S, RETRY_S
 from mesh.extensions.folders.head import Head
 from mesh.extensions.folders.names import OUTCOME, RUNS
@@ -57,8 +57,6 @@ async def find_runners(folders: FoldersExtension, name: str) -> tuple[list[NodeI
     async def ask(member: NodeId) -> bool | None:
         try:
             return bool(await folders.context.query(member, RUNS, name, timeout=ANSWER_S))
-        except NoHandler:
-            return False
         except MeshError:
             return None
 

@@ -188,6 +188,27 @@ def test_a_reader_pulls_but_cannot_push_or_delete(source, target):
         assert read_files(target) == {"a": b"1"}
 
 
+@pytest.mark.parametrize("seed", range(8))
+def test_a_returning_member_gets_the_head_without_asking(seed, source):
+    """A node that has written before opens its links before its extensions, and refuses requests in between."""
+    with World(seed=seed, latency=(0.0, 0.0)) as world:
+        anna, bob = world.spawn(2)
+        world.run_for(3)
+        bob.node.counter("written").increment()
+        world.run_for(1)
+        bob.kill()
+        world.run_for(10)
+        push(world, anna, source, {"a": b"1"})
+        bob.busy(0.005)
+        bob.restart()
+        world.run_for(10)
+
+        async def known():
+            return FoldersExtension.of(bob.node).catalog.get("code")
+
+        assert world.run_in(bob, known())
+
+
 def test_an_altered_head_is_not_accepted(mesh, source):
     anna, bob = mesh.nodes
     push(mesh, anna, source, {"a": b"1"})
