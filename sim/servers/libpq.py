@@ -66,6 +66,16 @@ class _SizesOnly(Segmenter):
 
 
 class _Socket(TcpSocket):
+    def _has_failed(self) -> bool:
+        """On Linux, a failed connect reads as the end of the stream once its error is taken. psycopg 3.2 needs that."""
+        return self._connection is None and self._dial is None and not self._error
+
+    def is_readable(self) -> bool:
+        return super().is_readable() or self._has_failed()
+
+    def recv(self, size: int, flags: int = 0) -> bytes:
+        return b"" if self._has_failed() else super().recv(size, flags)
+
     def _attach(self, connection: Connection, peer: Address) -> None:
         connection.segmenter = _SizesOnly(connection._source)
         super()._attach(connection, peer)
