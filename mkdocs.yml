@@ -71,6 +71,7 @@ nav:
       - Quick start: quick-start.md
       - A cluster on a LAN: lan-cluster.md
       - The simulator: simulator.md
+      - PostgreSQL and Redis in the simulator: real-servers.md
       - A task that survives its node: first-task.md
   - Guides:
       - Build:

@@ -170,6 +170,7 @@ class World(TimeControl, Trouble, Generic[P]):
         self.on_operation: list[Callable[[str], None]] = []
         self.on_end: list[Callable[[], None]] = []
 
+        self._server_hosts: set[str] = set()  # the names of those with a real server
         self._cleanup = ExitStack()  # runs after the last code of the programs
         self._closed = False
         self._gc_was_enabled = False  # before the ``with`` block
