@@ -18,11 +18,12 @@ from mesh.cli.config.command import current_configuration
 from mesh.cli.config.configuration import EXCLUDED
 from mesh.cli.config.given_options import given_options
 from mesh.cli.output.printer import complain
-from mesh.control.connection import Client, connect, is_running, running
-from mesh.control.data_directories import state_folder, stopped_directory, used_directories
+from mesh.control.connection import Client, connect, is_running
+from mesh.control.data_directories import data_directories, state_folder, stopped_directory, used_directories
 from mesh.control.errors import ControlError, Misused, NoNode
 from mesh.control.paired_mesh import find_machine_node, mesh_of, name_of
 from mesh.control.remembered import Start, recall
+from mesh.core.stored_members import is_invited
 from mesh.transport.keyfile import KEY_FILE
 from mesh.transport.system.services.base import Service
 
@@ -112,12 +113,17 @@ def _read_words(words: Sequence[str], environment: dict[str, str]) -> _Typed:
 def _choose_node(node: Path | None, mesh: str | None) -> Path:
     if node is not None:
         return _named_node(node, mesh)
-    statuses = [status for status in running(mesh) if recall(Path(status["data"])).member_of is None]
+    # The directories say enough, and a small machine whose node has just started may be slow to answer.
+    running = [
+        data
+        for data in data_directories()
+        if is_running(data) and mesh in (None, mesh_of(data)) and recall(data).member_of is None
+    ]
     paired = find_machine_node()
-    are_all_local = not any(status.get("has_secret_file") or not status["loopback_only"] for status in statuses)
+    are_all_local = not any(recall(data).secret_file or is_invited(data) for data in running)
     if paired is not None and mesh in (None, mesh_of(paired)) and (are_all_local or is_running(paired)):
         return paired
-    found = [Path(status["data"]) for status in statuses] or used_directories(mesh)
+    found = running or used_directories(mesh)
     if len(found) > 1:
         names = ", ".join(map(name_of, found))
         raise NoNode(f"this machine has {len(found)} nodes: {names}", f"choose one: --data {found[0]}")

@@ -56,8 +56,9 @@ def from_each_source(parse: Parse, key: str, value: Any, *flags: str, **named: s
 @pytest.mark.parametrize("command", ARGUMENTS)
 def test_each_option_means_the_same_as_its_flag(command: str, parse: Parse, tmp_path: Path) -> None:
     options = {option.opts[0]: option for option in gossamer.get_command(None, command).params}
+    flags_only = ("--config", "--set", "--check", "--pair", "--merge", "--paired")
     for flag, option in options.items():
-        if not isinstance(option, click.Option) or flag in ("--config", "--set", "--check", "--pair"):
+        if not isinstance(option, click.Option) or flag in flags_only:
             continue
         text = str(tmp_path / "a") if isinstance(option.type, click.Path) else getattr(option.type, "choices", "7")[-1]
         text = "a:7" if option.metavar == "HOST:PORT" else text
