@@ -79,8 +79,7 @@ def test_commands(tmp_path: Path, gossamer: Command) -> None:
         at_ann = ("--data", ready["data"])
         members = gossamer("members", "--json", *at_ann)
         assert [each["name"] for each in members] == ["ann", "ben"]
-        health = {"behind", "disk", "keeper", "last_seen_s", "release", "retired"}
-        assert set(members[0]) == {"id", "name", "state", "addresses", "incarnation", "rtt_ms"} | health
+        assert set(members[0]) == {"id", "name", "state", "addresses", "incarnation", "rtt_ms"}
 
         assert gossamer("put", "title", "hi there", *at_ann) == ""
         assert gossamer("put", "blob", '{"$bytes": "AAE="}', "--space", "other", *at_ann) == ""

@@ -24,7 +24,7 @@ from mesh.cli.input.options import (
     log_format_option,
     node_options,
 )
-from mesh.cli.output.member_health import health_cells
+from mesh.cli.output.member_health import HEALTH_KEYS, health_cells
 from mesh.cli.output.printer import Output, complain
 from mesh.cli.process.plugin import installed_plugins, options_of
 from mesh.control.errors import UnknownRequest
@@ -255,18 +255,22 @@ def secret(as_json: bool) -> None:
 
 
 @command()
+@click.option("--health", "with_health", is_flag=True, help="With --json: add lag, disk, release and more.")
 @node_options
-def members(data: Path | None, mesh: str | None, as_json: bool) -> None:
+def members(with_health: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """List who is in the mesh, this node included.
 
     The notes show a full disk, when an absent member was last seen, and how many of this node's changes to spaces a
     member has not stored yet. A keeper stores tasks and blobs for the others.
 
-    Each JSON object has the keys id, name, state, addresses, incarnation, rtt_ms, release, keeper, retired,
-    last_seen_s, behind, and disk (ok, full or none). An unknown value is null.
+    Each JSON object has the keys id, name, state, addresses, incarnation and rtt_ms. --health adds release, keeper,
+    retired, last_seen_s, behind, and disk (ok, full or none). An unknown value is null.
     """
+    with_health = with_health or not as_json  # scripts rely on the exact keys of plain --json
     with client_of(data, mesh) as client:
-        rows = client.ask("members", with_lag=True)
+        rows = client.ask("members", with_lag=with_health)
+    if not with_health:
+        rows = [{key: value for key, value in row.items() if key not in HEALTH_KEYS} for row in rows]
     shown = [
         {**row, "id": row["id"][:8], "address": next(iter(row["addresses"]), None), "rtt_ms": _brief(row["rtt_ms"])}
         for row in rows

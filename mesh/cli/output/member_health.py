@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+HEALTH_KEYS = ("behind", "disk", "keeper", "last_seen_s", "release", "retired")
+
 
 def health_cells(member: Mapping[str, Any]) -> dict[str, str]:
     """Return the state, keeper and notes of a row of the request "members"."""

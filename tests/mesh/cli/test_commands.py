@@ -138,9 +138,11 @@ async def test_members_as_a_table_and_as_json(node: FakeNode, capsys: pytest.Cap
     assert await gossamer("members", "--json") == 0
     rows = json.loads(capsys.readouterr().out)
     assert "last seen 1 min ago" in table
-    health = {"behind", "disk", "keeper", "last_seen_s", "release", "retired"}
-    assert [set(row) for row in rows] == [{"id", "name", "state", "addresses", "incarnation", "rtt_ms"} | health] * 2
+    assert [set(row) for row in rows] == [{"id", "name", "state", "addresses", "incarnation", "rtt_ms"}] * 2
     assert rows[0]["id"] == str(ME)
+    assert await gossamer("members", "--json", "--health") == 0
+    health = {"behind", "disk", "keeper", "last_seen_s", "release", "retired"}
+    assert set(json.loads(capsys.readouterr().out)[0]) == set(rows[0]) | health
 
 
 @pytest.mark.parametrize(
