@@ -152,7 +152,9 @@ class Host(SimNode["Node"]):
         ``signal`` and ``stop`` affect only the program on whose handle they are called. A ``crash`` ends all, and the
         next ``restart`` starts all that were running.
         """
-        entry = entry_point(installed(main, self._world, self.name), args, reload, share, is_isolated=self._world.scheduler.is_isolated)
+        entry = entry_point(
+            installed(main, self._world, self.name), args, reload, share, is_isolated=self._world.scheduler.is_isolated
+        )
         if not self.machine.powered:
             raise ValueError(f"{self.name} has crashed: restart it before you spawn a program")
         first = self._programs[0]

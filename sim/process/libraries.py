@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import ctypes.util
+import os
 import platform
 import sys
+from collections.abc import Iterable, Iterator, MutableSet
 from functools import cache
 from typing import Any
 
@@ -13,7 +15,44 @@ from sim.process.foreign_loops import refuse_foreign_loops
 from sim.process.pids import adapt_psutil
 from sim.process.prometheus import watch_metrics
 from sim.process.scheduler import Scheduler
-from sim.process.stand_ins import Function, dispatching, stand_in
+from sim.process.stand_ins import Function, dispatching, isolated_stand_in, stand_in
+
+# These keep their steps, channels and callbacks in sets, whose order depends on hashes and memory addresses.
+_ITERATE_OVER_SETS = ("celery.bootsteps", "kombu.asynchronous.hub", "kombu.transport.redis")
+
+
+class _OrderedSet(MutableSet[Any]):
+    """A set that iterates in the order of insertion."""
+
+    def __init__(self, values: Iterable[Any] = ()) -> None:
+        self._values = dict.fromkeys(sorted(values, key=str) if isinstance(values, set) else values)
+
+    def __contains__(self, value: object) -> bool:
+        return value in self._values
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def add(self, value: Any) -> None:
+        self._values[value] = None
+
+    def discard(self, value: Any) -> None:
+        self._values.pop(value, None)
+
+    def update(self, values: Iterable[Any]) -> None:
+        self._values.update(dict.fromkeys(values))
+
+    def difference_update(self, values: Iterable[Any]) -> None:
+        for value in [*values]:
+            self.discard(value)
+
+    def copy(self) -> _OrderedSet:
+        return _OrderedSet(self)
+
+    __copy__ = copy
 
 
 def adapt_libraries() -> None:
@@ -28,12 +67,14 @@ def adapt_libraries() -> None:
     refuse_foreign_loops()
 
 
-def adapt_reloaded(module: Any, of_test: Any) -> None:
+def adapt_reloaded(module: Any, of_test: Any, *, is_isolated: bool) -> None:
     """Adapt a library that the calling process has just loaded for itself. ``of_test`` is the test's copy, or None."""
     if module.__name__ == "prometheus_client":
         # These measure the real process, so a page of metrics would have another length in each run.
         module.PROCESS_COLLECTOR.collect = module.GC_COLLECTOR.collect = list
         watch_metrics(module, of_test)
+    elif is_isolated and module.__name__ in _ITERATE_OVER_SETS:
+        module.set = _OrderedSet
 
 
 @cache
@@ -58,6 +99,12 @@ def _replace_loop(uvloop: Any) -> None:
 
     uvloop.run = dispatching(run, uvloop.run)
     uvloop.new_event_loop = dispatching(lambda *_: asyncio.new_event_loop(), uvloop.new_event_loop)
+
+
+@isolated_stand_in(os, "getloadavg")
+def _get_load(_: Scheduler, __: Function) -> tuple[float, float, float]:
+    """Simulated code takes no time. The real load would change each run, since Celery sends it with its heartbeats."""
+    return 0.0, 0.0, 0.0
 
 
 @stand_in(vars(platform)["_Processor"], "get")

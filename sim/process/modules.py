@@ -250,7 +250,7 @@ def _import(scheduler: Scheduler, original: Function, spec: Any) -> Any:
     if is_reloaded or not is_of_library(spec.origin or ""):
         module = original(spec)
         if own is not None and is_reloaded:
-            adapt_reloaded(module, own.module_of_test(spec.name))
+            adapt_reloaded(module, own.module_of_test(spec.name), is_isolated=scheduler.is_isolated)
         return module
     with scheduler.loop.outside():
         module = original(spec)

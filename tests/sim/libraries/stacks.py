@@ -43,7 +43,7 @@ def huey(world):
 
 WORKERS = {
     "arq": "arq app.Settings",
-    "celery": "celery --quiet --app=app worker --pool=solo",
+    "celery": "celery --quiet --app=app worker --pool=solo --logfile=worker.log",
     "dramatiq": "app:work",
     "rq": "rq.cli:main worker --url=redis://redis --worker-class=rq.SimpleWorker",
 }
