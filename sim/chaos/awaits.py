@@ -48,6 +48,9 @@ RESTS_S = (0.0, 0.0, 2.0)
 # The places of a machine share its strikes in proportion to their weights. The usual weight is 1.
 AFTER_CHANGE_WEIGHT = 2.0  # of the place after a write or a commit, where half of some work is stored
 LOW_WEIGHT = 0.25  # of a long sleep, of the beginning of a wait, and of a place that was struck before
+# One line may make several round trips, as when a driver logs in and prepares a statement. Each reply is a place, or
+# only the first would ever be struck.
+ROUND_TRIPS_MAX = 4
 
 _is_of_library = cache(is_of_library)
 
@@ -102,6 +105,15 @@ class _PlaceStats:
     strikes: int = 0
 
 
+class _Request(NamedTuple):
+    """The app's last send on a connection."""
+
+    process: Process
+    calls: list[_FrameSnapshot]
+    at: int
+    replies: int = 0  # so far, to the sends of this call
+
+
 class Traps:
     """The aimed faults of a world that wait for their moment. The methods ``on_…`` are for ``SimLoop``."""
 
@@ -112,6 +124,7 @@ class Traps:
         self._strikes_per_s = rng.choice(STRIKES_PER_S)
         self._rest_ns = round(rng.choice(RESTS_S) * SECOND)
         self._sends: dict[tuple[str, str], tuple[Process, Visit]] = {}  # of this instant, by place and connection
+        self._requests: dict[Flow, _Request] = {}  # by the flow of their replies
         self._struck: dict[str, int] = {}  # when each machine was struck last
         self._traps: defaultdict[str, list[Trap]] = defaultdict(list)  # by machine, the earliest first
         self._places: defaultdict[str, dict[str, _PlaceStats]] = defaultdict(dict)  # by machine and name
@@ -139,6 +152,38 @@ class Traps:
             moment = f"after sending to {flow.path.receiver.name}"
             frames = _app_frames(_thread_frames(), process)
             self._on_visit(process, Visit("after sending on a socket", 1.0, moment, frames, is_answer=True))
+
+    def before_send(self, flow: Flow, scheduler: Scheduler) -> None:
+        """Offer the moment before a send as a place, since the app's previous request is complete there."""
+        process = self._target(OWNER.get())
+        thread = scheduler.current
+        if process is None or thread is None or scheduler.is_closed or flow.path.sender is flow.path.receiver:
+            return
+        if frames := _app_frames(_thread_frames(), process):
+            moment = f"before sending to {flow.path.receiver.name}"
+            self._on_visit(process, Visit(f"{moment} in {_place_of(frames)}", AFTER_CHANGE_WEIGHT, moment, frames))
+            if process.stops:
+                thread.wake(0)
+                thread.give_way()
+
+    def on_round_trip(self, flow: Flow) -> None:
+        """Offer a reply as a place of the line that has asked for it. Its request has taken effect by then."""
+        if flow.path.sender is flow.path.receiver:
+            return
+        request = self._requests.get(flow)
+        if request is not None and request.process.alive:
+            self._requests[flow] = request._replace(replies=min(request.replies + 1, ROUND_TRIPS_MAX - 1))
+            if not self._sends:
+                request.process.loop.soon(self._visit_sends)
+            moment = f"with the reply to {flow.path.receiver.name}"
+            place = f"reply {request.replies} of {flow.path.sender.name} in {_place_of(request.calls)}"
+            weight = AFTER_CHANGE_WEIGHT
+            self._sends[place, flow.label] = request.process, Visit(place, weight, moment, request.calls, flow=flow)
+        elif (process := self._target(OWNER.get())) and (frames := _app_frames(_thread_frames(), process)):
+            calls = [_FrameSnapshot(frame.f_code, frame.f_lineno) for frame in frames]
+            last = self._requests.get(flow.far.flow)
+            if last is None or last.calls != calls or process.loop.now - last.at > IDLE_S * SECOND:
+                self._requests[flow.far.flow] = _Request(process, calls, process.loop.now)
 
     def on_call(self, owner: Owner, name: str, is_over: bool, may_pause: bool) -> None:
         """Offer a call on a file or a database as a place, since blocking code makes it without ever waiting."""

@@ -127,6 +127,7 @@ CONNECTIONS: Aims = {
     "stall": (SECOND // 2, SHORT_PAUSES_S),
     "pause": (3 * SECOND, SHORT_PAUSES_S),  # for an app that sends nothing
 }
+RESETS: Aims = {"reset": (SECOND // 2, (0.0,))}  # for worlds with real servers, where a commit may lose its reply
 DEPLOYS: Aims = {"sigterm": (2 * SECOND, DOWN_S)}
 # For isolated worlds. These are not aimed, but begin at random times, with these intervals and lengths.
 PARTITIONS: Aims = {
@@ -142,6 +143,7 @@ FOCUSED: Sequence[Aims] = (
     CONNECTIONS,
     DEPLOYS,
     PARTITIONS,
+    RESETS,
 )
 FOCUS_CHANCE = 0.6  # that a seed is focused, in a world without hosts
 HOSTS_FOCUS_CHANCE = 0.8  # the same in a world with hosts, to which more entries of ``FOCUSED`` apply
@@ -227,6 +229,8 @@ def _draw_aims(world: World, classes: Sequence[str]) -> Aims:
         choices = [aims for aims in choices if aims is not CONNECTIONS]
     if not world.scheduler.is_isolated or len(world.nodes) < 2:
         choices = [aims for aims in choices if aims is not PARTITIONS]
+    if not world._server_hosts:
+        choices = [aims for aims in choices if aims is not RESETS]
     rng = world.seed.stream("nemesis/focus")
     focus = rng.choice(choices or [MIXED])
     return focus if chance(rng, HOSTS_FOCUS_CHANCE if _has_hosts(world) else FOCUS_CHANCE) else MIXED
@@ -235,7 +239,9 @@ def _draw_aims(world: World, classes: Sequence[str]) -> Aims:
 def _draw_victims(world: World, aims: Aims) -> list[str]:
     rng = world.seed.stream("nemesis/victims")
     names = [node.name for node in world.nodes if _runs_an_app(node)]
-    return [rng.choice(names)] if chance(rng, ONE_VICTIM_CHANCE) and aims is not POWER_CUTS else names
+    # A real server has no lines to aim at, so it would be wasted as the only victim.
+    apps = [name for name in names if name not in world._server_hosts or len(world.named(name).programs) > 1]
+    return [rng.choice(apps or names)] if chance(rng, ONE_VICTIM_CHANCE) and aims is not POWER_CUTS else names
 
 
 def _at_random_times(

@@ -267,6 +267,9 @@ class Nemesis:
         world.loop.on_send = self._on_send
 
     def _on_send(self, flow: Flow) -> None:
+        if self._world._server_hosts:
+            self._traps.before_send(flow, self._world.scheduler)
+            self._connection_traps.on_round_trip(flow)
         self._connection_traps.on_connection(flow)
         self._traps.on_send(flow)
 
@@ -382,6 +385,8 @@ class Nemesis:
 
         Its power cut would lose no data, and would delay those of the others (``WITNESS_NS``).
         """
+        if node.name in self._world._server_hosts:
+            return False
         writers = [host for host in self._world.nodes if host.machine.files and host.machine.files.cache.is_used]
         return bool(writers) and node.programs[0] not in writers and not node.machine.disk.commits
 

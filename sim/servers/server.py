@@ -105,6 +105,7 @@ class Installation:
         with world.loop.outside():
             self._scratch = server._prepare(world)
             server._installations.append(self)
+            world._server_hosts.add(host)
             world._cleanup.callback(self._remove)
             world.damage.on_loss.append(self._on_disk_loss)
             try:
