@@ -41,18 +41,19 @@ async def customer(confirmed: list[str]) -> None:
 def test_shop(world: World) -> None:
     """Every confirmed order is shipped."""
     postgres = Postgres(setup=(HERE / "schema.sql").read_text())
+    queue = Redis()
     confirmed: list[str] = []
     world.host("customer", lambda: customer(confirmed))
     world.host("api", HERE / "api.py", environ=ENVIRON, restart=True)
     world.host("db", postgres)
-    world.host("queue", Redis())
+    world.host("queue", queue)
     world.host("worker", HERE / "shipping.py", environ=ENVIRON, restart=True)
 
     nemesis = Nemesis(world, draw_plan(world, 10))
     nemesis.run(10)
     nemesis.end()
     world.run_until(lambda: len(confirmed) == ORDERS, within=120)  # the shop recovers
-    world.run_for(30)
+    world.run_until(lambda: queue.query("DBSIZE") == 0, within=120)  # the worker has nothing left to do
 
     shipped = [order for (order,) in postgres.query("SELECT id FROM orders WHERE shipped_at IS NOT NULL")]
     forgotten = [order for order in confirmed if order not in shipped]
