@@ -38,6 +38,7 @@ struct notice {
 static struct shared before_start; /* an allocator reads the clock before `start` runs */
 static volatile struct shared *shared = &before_start;
 static int notices;
+static int is_server; /* and not a wrapper script, which ends with `exec` of the server */
 static pid_t own_pid = FIRST_PID;
 
 static void on_wake(int number) {}
@@ -45,9 +46,11 @@ static void on_wake(int number) {}
 __attribute__((constructor)) static void start(void) {
     size_t size = sizeof *shared + PIDS_MAX * sizeof(int32_t);
     shared = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED, atoi(getenv("SIM_SHARED")), 0);
-    shared->real_pids[0] = syscall(SYS_getpid);
     notices = atoi(getenv("SIM_NOTICES"));
     signal(WAKE, on_wake);
+    is_server = strstr(program_invocation_short_name, "postgres") || strstr(program_invocation_short_name, "-server");
+    if (!is_server) return;
+    shared->real_pids[0] = syscall(SYS_getpid);
     unsetenv("LD_PRELOAD");
 }
 
@@ -136,6 +139,7 @@ int setitimer(__itimer_which_t which, const struct itimerval *timer, struct itim
 pid_t getpid(void) { return own_pid; }
 
 pid_t fork(void) {
+    if (!is_server) return REAL(fork)();
     int index = 1 + __sync_fetch_and_add(&shared->forks, 1) % (PIDS_MAX - 1);
     pid_t child = REAL(fork)();
     if (child < 0) return child;

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -103,6 +104,18 @@ def test_a_missing_server_or_another_system_is_refused_at_once(server, package, 
             world.host("db", server())
         with pytest.raises(TypeError, match="an instance"):
             world.host("db", server)
+
+
+def test_a_server_behind_a_wrapper_script_has_the_virtual_clock(monkeypatch, tmp_path):
+    wrapper = tmp_path / "redis-server"
+    wrapper.write_text(f'#!/bin/sh\nhere=$(dirname "$0")\nexec "{shutil.which("redis-server")}" "$@"\n')
+    wrapper.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    with World() as world:
+        world.host("cache", cache := Redis())
+        cache.query("SET", "lease", 1, "EX", 30)
+        world.run_for(20)
+        assert cache.query("TTL", "lease") == 10
 
 
 def test_an_endless_query_fails_the_run(monkeypatch):
