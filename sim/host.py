@@ -27,7 +27,9 @@ from sim.process.signals import SIGKILL, Signals, name_of, run_finalizers
 from sim.process.supervisor import FAILURES_MAX, Supervisor, is_verdict
 from sim.process.threads import join_all
 from sim.running import NotReached
-from sim.servers.server import Server, installed
+from sim.servers.postgres import Postgres
+from sim.servers.redis import Redis
+from sim.servers.server import installed
 
 if TYPE_CHECKING:
     from mesh import Node
@@ -138,7 +140,7 @@ class Host(SimNode["Node"]):
 
     def spawn(
         self,
-        main: Main | Server,
+        main: Main | Postgres | Redis,
         *,
         args: Sequence[str] = (),
         environ: Mapping[str, str] | None = None,

@@ -50,7 +50,9 @@ from sim.process.stand_ins import ISOLATED_STAND_INS, STAND_INS
 from sim.program import Factory, P, Program, Q, detach_agents, keep_open
 from sim.remarks import RECENT, RECENT_FAULTS, LostApps, kinds_in_effect, logged_lines
 from sim.running import NodeFailed, NotReached, TimeControl
-from sim.servers.server import Server, installed
+from sim.servers.postgres import Postgres
+from sim.servers.redis import Redis
+from sim.servers.server import installed
 from sim.trouble import NeverFired, Trouble
 
 if TYPE_CHECKING:
@@ -225,7 +227,7 @@ class World(TimeControl, Trouble, Generic[P]):
     def host(
         self,
         name: str,
-        main: Main | Server = _wait_forever,
+        main: Main | Postgres | Redis = _wait_forever,
         *,
         args: Sequence[str] = (),
         environ: Mapping[str, str] | None = None,

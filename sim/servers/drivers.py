@@ -10,16 +10,14 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import cache, wraps
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from sim.loop.bound import put
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, dispatching
 from sim.servers import libpq
-
-if TYPE_CHECKING:
-    from sim.world import World
+from sim.servers.services import ServerServices
 
 # The functions of ``psycopg.waiting`` that may poll in C, and their equivalents in Python. Older versions lack some.
 _WAITS_IN_PYTHON = {"wait": "wait_selector", "wait_connect": "wait_connect_gen", "_ready": "_ready_poll"}
@@ -30,7 +28,7 @@ _CURSOR_METHODS = "callproc close copy_expert copy_from copy_to execute executem
 _undo = ExitStack()
 
 
-def simulate_drivers(world: World[Any]) -> None:
+def simulate_drivers(world: ServerServices) -> None:
     """Lead the connections of this world's programs through its network, until it ends."""
 
     def on_end() -> None:

@@ -10,16 +10,14 @@ import zlib
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from sim.base.errors import SimError
 from sim.servers import pgwire
 from sim.servers.gateway import Gateway
 from sim.servers.scratch import Scratch, cached, unprivileged
 from sim.servers.server import Exchange, Server
-
-if TYPE_CHECKING:
-    from sim.world import World
+from sim.servers.services import ServerServices
 
 DEBIAN_FOLDER = Path("/usr/lib/postgresql")
 SUPERUSER = "postgres"  # also the name of the first database
@@ -76,7 +74,7 @@ class Postgres(Server):
         """
         return self._ask(partial(_run, self._user, database or self._database, sql))
 
-    def _prepare(self, world: World[Any]) -> Scratch:
+    def _prepare(self, world: ServerServices) -> Scratch:
         from sim.servers.drivers import simulate_drivers  # late: it needs Linux
 
         self._programs = find_programs()

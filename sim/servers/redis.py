@@ -7,15 +7,13 @@ import socket
 from collections.abc import Mapping
 from io import BytesIO
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from sim.base.errors import SimError
 from sim.servers import resp
 from sim.servers.scratch import Scratch
 from sim.servers.server import Exchange, Server
-
-if TYPE_CHECKING:
-    from sim.world import World
+from sim.servers.services import ServerServices
 
 _DEFAULTS = {
     "save": "",
@@ -65,7 +63,7 @@ class Redis(Server):
 
         return self._ask(converse)
 
-    def _prepare(self, world: World[Any]) -> Scratch:
+    def _prepare(self, world: ServerServices) -> Scratch:
         program = shutil.which("redis-server") or shutil.which("valkey-server")
         if program is None:
             raise SimError(

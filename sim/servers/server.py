@@ -8,17 +8,14 @@ import signal
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 from sim.base.errors import SimError
 from sim.process.entry_point import Main
 from sim.servers.gateway import Client, Gateway
 from sim.servers.lockstep import Lockstep, preload_library
 from sim.servers.scratch import Scratch
-
-if TYPE_CHECKING:
-    from sim.node import SimNode
-    from sim.world import World
+from sim.servers.services import ServerServices
 
 T = TypeVar("T")
 Exchange = Callable[[bytes], bytes]  # sends a request, and returns all that the server answers without time passing
@@ -42,7 +39,7 @@ class Server:
     def __repr__(self) -> str:
         return f"{type(self).__name__}()"
 
-    def _prepare(self, world: World[Any]) -> Scratch:
+    def _prepare(self, world: ServerServices) -> Scratch:
         """Find the server's programs, and return a folder for it."""
         raise NotImplementedError
 
@@ -91,7 +88,7 @@ def installed(main: Main | Server, world: Any, host: str) -> Main:
 class Installation:
     """A server on one host, with the data that survives its restarts. It is the host's program."""
 
-    def __init__(self, server: Server, world: World[Any], host: str) -> None:
+    def __init__(self, server: Server, world: ServerServices, host: str) -> None:
         if sys.platform != "linux":
             raise SimError(f"{server} needs Linux, but this is {sys.platform}: run the test in a container or in WSL 2")
         self.server = server
@@ -119,7 +116,7 @@ class Installation:
             raise ValueError(f"{self._host} does not run: restart it first")
         return self._gateway
 
-    def _on_disk_loss(self, node: SimNode[Any], fate: str) -> None:
+    def _on_disk_loss(self, node: Any, fate: str) -> None:
         if node.name == self._host and fate in ("wiped", "replaced"):
             self._is_empty = True
 

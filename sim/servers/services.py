@@ -1,0 +1,23 @@
+"""What a real server needs of its world."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from typing import Any, Protocol
+
+from sim.loop.loop import SimLoop
+from sim.machine.ambient import Ambient
+from sim.process.scheduler import Scheduler
+
+
+class ServerServices(Protocol):
+    """The members of ``World`` that this package uses."""
+
+    _ambient: Ambient
+    _cleanup: ExitStack
+    _server_hosts: set[str]
+    damage: Any
+    loop: SimLoop
+    scheduler: Scheduler
+
+    def start_hosts(self) -> None: ...
