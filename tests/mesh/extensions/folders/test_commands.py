@@ -14,6 +14,7 @@ import pytest
 from sim.extensions.folders.scenarios.folders import read_files, write_files
 from tests.lan.lan import NEVER_S, eventually
 from tests.mesh.extensions.folders.machines import Machine
+from tests.test_docs import blocks
 
 pytestmark = [pytest.mark.posix, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -198,3 +199,16 @@ def test_beside_the_machines_node_a_runner_is_a_further_member(machines):
 )
 def test_a_runner_refuses_to_start(machines, command, words):
     assert words in machines[0].run(command, 2)
+
+
+def test_the_tutorials_worker_replaces_a_broken_pool(machines):
+    desk, _ = machines
+    (worker,) = [text for _, text in blocks("docs/lan-cluster.md") if text.startswith("# code/worker.py")]
+    analysis = b"import os\ndef analyse(data):\n    return os.getpid()"
+    write_files(desk.home / "code", {"worker.py": worker.encode(), "analysis.py": analysis})
+    desk.start(RUN)
+    desk.run("folder push code code")
+    call = f"call analyse ref={desk.run('blob put code/analysis.py')}"
+    first = int(desk.run(call))
+    os.kill(first, signal.SIGKILL)
+    assert int(desk.run(call)) != first
