@@ -31,6 +31,8 @@ def tap_storage(timeline: Timeline, world: World[Any]) -> None:
 def calling_line() -> str:
     """Return the app's innermost running line, as a suffix for the text of an event."""
     for frame, line in traceback.walk_stack(sys._getframe()):
+        if frame.f_code.co_name == "_run_once":
+            break  # a task of a library: the line that has started the event loop would mislead
         file = frame.f_code.co_filename
         if not is_of_library(file):
             return f" · {Path(file).name}:{line}"
