@@ -25,6 +25,7 @@ def need(module):
         pytest.skip(f"{module} is not installed")
 
 
+@pytest.mark.timeout(3600)  # a seed of Celery or moto takes several seconds
 @pytest.mark.parametrize("count", [pytest.param(4, marks=pytest.mark.slow), pytest.param(30, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("name", STACKS)
 def test_no_false_alarm_and_equal_traces_in_any_order_of_seeds(name, count, tmp_path):
@@ -40,7 +41,8 @@ def test_no_false_alarm_and_equal_traces_in_any_order_of_seeds(name, count, tmp_
         variables = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)}
         done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
         assert (done.returncode, done.stderr) == (0, "")
-        traces.append(sorted(done.stdout.splitlines()))
+        # Celery writes its own lines to the real descriptor.
+        traces.append(sorted(re.findall("^[0-9]+ .*", done.stdout, re.MULTILINE)))
     assert [trace for trace in traces[0] if not re.fullmatch("[0-9]+ [0-9a-f]{32}", trace)] == []
     assert len(traces[0]) == count
     assert traces[0] == traces[1]
