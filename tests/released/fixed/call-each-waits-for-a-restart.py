@@ -1,5 +1,6 @@
 """The only worker restarts for two seconds during a job, as all do at a reload. The job should continue.
 The worker declares more slots than a node has for requests, which must not end the job either."""
+
 import asyncio
 import logging
 import sys

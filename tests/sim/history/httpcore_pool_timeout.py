@@ -1,4 +1,4 @@
-"""encode/httpcore#502: a request that has timed out in the pool's queue stays there, and takes a connection for good."""
+"""encode/httpcore#502: a request that has timed out in the pool's queue stays, and takes a connection for good."""
 
 import asyncio
 import contextlib
