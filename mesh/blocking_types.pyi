@@ -497,6 +497,8 @@ class BlockingNode:
         version: str | None = None,
         tags: Sequence[str] = ...,
         agent: str | None = None,
+        concurrency: int = 64,
+        retry_timeouts: bool = False,
     ) -> builtins.list[Any]: ...
     def namespace(self, name: str = "default", *, private: bool = False) -> BlockingNamespace: ...
     def explain_call(

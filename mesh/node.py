@@ -379,18 +379,19 @@ class Node(CoreNode, Work):
         timeout: float | timedelta | None = CALL_S, retries: int = 3, namespace: str = "default",
         progress: Callable[[int, int], object] | None = None, return_exceptions: bool = False,
         version: str | None = None, tags: Sequence[str] = (), agent: str | None = None,
+        concurrency: int = 64, retry_timeouts: bool = False,
     ) -> Coroutine[Any, Any, builtins.list[Any]]:  # fmt: skip
         """Call ``capability`` for each of ``items``, in parallel on all agents that offer it. Await the result: a list
         in the order of ``items``.
 
         Each call receives one item. With ``batch`` it receives a list of at most that many items, and must return as
         many results. A lost call is repeated on another agent up to ``retries`` times, so the function may run twice
-        for an item. So is a call of an idempotent capability that has timed out. ``progress(done, total)`` is called as
-        results arrive. ``version``, ``tags`` and ``agent`` select providers as in ``call``. A warning is logged if the
-        results come from different versions.
+        for an item. With ``retry_timeouts``, so is a call of an idempotent capability that has timed out.
+        ``progress(done, total)`` is called as results arrive. ``version``, ``tags`` and ``agent`` select providers as
+        in ``call``. A warning is logged if the results come from different versions.
 
-        Each agent gets as many calls at once as its ``max_concurrency`` allows, up to 64. Agents without one share 64.
-        ``timeout`` applies to each call, and to the wait for agents that are full or restart during the job.
+        At most ``concurrency`` calls run at once. Each agent gets as many as its ``max_concurrency`` allows, up to 64.
+        ``timeout`` applies to each call, and to the wait for agents. If all have stopped, that wait is at most 30 s.
 
         Raises the same errors as ``call``. The error's ``results`` is a dict with the finished results, by index. With
         ``return_exceptions``, all items are tried, and the error of a call takes the place of its results in the list.
@@ -404,6 +405,8 @@ class Node(CoreNode, Work):
             namespace=namespace,
             progress=progress,
             return_exceptions=return_exceptions,
+            concurrency=concurrency,
+            retry_timeouts=retry_timeouts,
             version=version,
             tags=tags,
             agent=agent,

@@ -7,6 +7,7 @@ and no call waits at a provider while its timeout runs. A batch that was refused
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -23,7 +24,7 @@ from mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from mesh.extensions.agents.records import version_label
 from mesh.transport.identity import NodeId
 
-CALLS_MAX = 4096  # in flight for one job, however many providers there are
+CALLS_MAX = 4096  # in flight for one job, whatever its concurrency
 STOPS_MAX = 16  # orderly stops that may interrupt an idempotent call; further ones use up its retries
 NAMED_MAX = 5  # nodes that a warning names for each version
 
@@ -59,7 +60,7 @@ class _Batch:
 
 
 class ParallelMap:
-    """One ``node.call_each``. ``timeout`` limits one call, and how long all providers may be full or absent."""
+    """One ``node.call_each``. ``timeout`` limits one call, and how long all providers may be full."""
 
     def __init__(
         self,
@@ -74,6 +75,8 @@ class ParallelMap:
         retries: int,
         progress: Callable[[int, int], object] | None,
         return_exceptions: bool,
+        concurrency: int,
+        retry_timeouts: bool,
     ) -> None:
         self._context = context
         self._directory = directory
@@ -85,6 +88,10 @@ class ParallelMap:
         self._retries = retries
         self._progress = progress
         self._returns_errors = return_exceptions
+        self._retries_timeouts = retry_timeouts
+        if not isinstance(concurrency, int) or not 1 <= concurrency <= CALLS_MAX:
+            raise ValueError(f"concurrency must be an integer from 1 to {CALLS_MAX}, not {concurrency!r}")
+        self._concurrency = concurrency
         self._size = 1 if batch is None else batch
         if self._size < 1:
             raise ValueError(f"a batch has at least one item, not {batch!r}")
@@ -126,7 +133,7 @@ class ParallelMap:
         senders: list[asyncio.Task[None]] = []
         while len(self._results) < len(self._items):
             self._changed.clear()
-            self._slots = _total_slots(self._caller.usable(self._selector))
+            self._slots = min(self._concurrency, _total_slots(self._caller.usable(self._selector)))
             senders = [sender for sender in senders if not sender.done()]
             waiting = len(self._starts) + len(self._returned)
             for _ in range(min(waiting, self._slots - self._senders)):
@@ -214,13 +221,13 @@ class ParallelMap:
         """Whether to keep waiting for a provider. All batches share one deadline, so the job waits only once."""
         if self._directory.is_closed:
             return False  # this node has stopped
-        if isinstance(refusal, ProvidersBusy):
-            if self._timeout is None:
-                return True
-        elif not self._has_begun:
-            return False  # the name may be wrong, or no provider was started
-        # Even without a timeout, providers that have left for good must end the job.
-        deadline = self._progress_at + (CALL_S if self._timeout is None else self._timeout)
+        wait_s = math.inf if self._timeout is None else self._timeout
+        if not isinstance(refusal, ProvidersBusy):
+            if not self._has_begun:
+                return False  # the name may be wrong, or no provider was started
+            # However long one call may take, providers that have left for good must end the job soon.
+            wait_s = min(wait_s, CALL_S)
+        deadline = self._progress_at + wait_s
         if asyncio.get_running_loop().time() <= deadline:
             return True
         # A provider may have returned in time, and still be working on its first calls.
@@ -235,7 +242,8 @@ class ParallelMap:
         if isinstance(error, RequestTimeout):
             error.add_note(_timeout_advice(batch.offer))
             batch.timeouts[key_of(batch.offer)] = error
-            is_repeatable = capability.idempotent and self._has_other_provider(batch)
+            # If the item is the cause, each repetition blocks another provider. So the caller has to ask for it.
+            is_repeatable = self._retries_timeouts and capability.idempotent and self._has_other_provider(batch)
         elif is_repeatable and capability.idempotent and self._retries > 0 and self._has_stopped(node):
             # In a rolling restart, a long call can move from each provider to the next one that stops.
             batch.stops += 1
@@ -285,10 +293,8 @@ def _declared_slots(offer: Offer) -> int:
 
 
 def _total_slots(offers: list[Offer]) -> int:
-    """Providers without a limit share ``LIMIT_USUAL`` calls. Without any provider, one call finds out why."""
-    declared = [*map(_declared_slots, offers)]
-    shared = 0 if all(declared) else LIMIT_USUAL
-    return max(1, min(sum(declared) + shared, CALLS_MAX))
+    """Without any provider, one call finds out why."""
+    return max(1, sum(_declared_slots(offer) or LIMIT_USUAL for offer in offers))
 
 
 def _timeout_advice(offer: Offer) -> str:
@@ -300,5 +306,7 @@ def _timeout_advice(offer: Offer) -> str:
             f"{capability.name!r} has no max_concurrency, so it gets up to {LIMIT_USUAL} calls at once. If it "
             "computes, give it max_concurrency=1, or the number of its processes"
         )
-    repeat = "" if capability.idempotent else ". With idempotent=True, such a call is repeated at another provider"
-    return f"{cause}. If one call needs more time, raise the timeout of call_each{repeat}"
+    return (
+        f"{cause}. If one call needs more time, raise the timeout of call_each. "
+        "With retry_timeouts=True, it repeats such a call of an idempotent capability at another provider"
+    )

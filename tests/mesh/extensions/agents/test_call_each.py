@@ -74,7 +74,7 @@ def test_all_declared_slots_stay_filled(lab: Lab, limits: list[int]) -> None:
         lab.worker(f"w{index}", max_concurrency=limit)
     slots = {f"w{index}": min(limit, 64) for index, limit in enumerate(limits)}
     count = 3 * sum(slots.values())
-    assert lab.outcome(lab.start(count), within=3.2) == squares(count)
+    assert lab.outcome(lab.start(count, concurrency=100), within=3.2) == squares(count)
     assert lab.peaks == slots
 
 
@@ -85,6 +85,22 @@ def test_workers_without_a_limit_share_64_calls_and_a_timeout_names_the_remedy(l
     assert isinstance(error, RequestTimeout)
     assert "max_concurrency=1" in error.__notes__[0]
     assert lab.runs.total() == 64
+
+
+@pytest.mark.parametrize("concurrency", [1, 5, 100])
+def test_concurrency_limits_the_calls_of_the_whole_job(lab: Lab, concurrency: int) -> None:
+    lab.worker("a")
+    lab.worker("b")
+    job = lab.start(2 * concurrency, concurrency=concurrency)
+    lab.world.run_for(0.5)
+    assert lab.runs.total() == concurrency
+    assert lab.outcome(job, within=2) == squares(2 * concurrency)
+
+
+@pytest.mark.parametrize("concurrency", [0, 2.5, None, 5000])
+def test_an_invalid_concurrency_is_refused(lab: Lab, concurrency) -> None:
+    with pytest.raises(ValueError, match="concurrency must be"):
+        lab.desk.node.call_each("square", [1], concurrency=concurrency)
 
 
 def test_a_late_worker_is_used_before_any_call_has_ended(lab: Lab) -> None:
@@ -105,7 +121,7 @@ def test_a_job_survives_workers_that_stop_crash_or_are_slow(seed: int) -> None:
         ]
         if rng.random() < 0.4:
             lab.worker("slow", 100, max_concurrency=2, idempotent=True)
-        job = lab.start(30)
+        job = lab.start(30, retry_timeouts=True)
         for _ in range(2):
             world.run_for(rng.uniform(1, 4))
             victims = rng.sample(workers, rng.randint(1, len(workers)))
@@ -120,20 +136,20 @@ def test_a_job_survives_workers_that_stop_crash_or_are_slow(seed: int) -> None:
 def test_an_item_that_hangs_everywhere_runs_once_on_each_worker(lab: Lab) -> None:
     for name in "ab":
         lab.worker(name, 100, idempotent=True)
-    assert isinstance(lab.outcome(lab.start(1, timeout=5), within=11), RequestTimeout)
+    assert isinstance(lab.outcome(lab.start(1, timeout=5, retry_timeouts=True), within=11), RequestTimeout)
     assert lab.runs == {"a": 1, "b": 1}
 
 
 def test_a_timed_out_item_does_not_hold_up_others_when_the_second_worker_is_lost(lab: Lab) -> None:
     lab.worker("a", 100, idempotent=True, max_concurrency=1)
     lost = lab.worker("b", 100, idempotent=True, max_concurrency=1)
-    job = lab.start(4, timeout=5, return_exceptions=True)
+    job = lab.start(4, timeout=5, return_exceptions=True, retry_timeouts=True)
     lab.world.run_for(1)
     lost.kill()
     assert [type(error) for error in lab.outcome(job, within=28)] == [RequestTimeout] * 4
 
 
-@pytest.mark.parametrize(("timeout", "waited_s"), [(5, 5), (None, 30)])
+@pytest.mark.parametrize(("timeout", "waited_s"), [(5, 5), (3600, 30), (None, 30)])
 def test_the_wait_for_a_stopped_worker_ends(lab: Lab, timeout: float | None, waited_s: float) -> None:
     worker = lab.worker("a", max_concurrency=2)
     job = lab.start(100, timeout=timeout)
