@@ -73,7 +73,7 @@ class Outcome:
     @property
     def warnings(self) -> tuple[str, ...]:
         """What the run did not test."""
-        return () if self.world is None else tuple(self.world.warnings)
+        return () if self.world is None else tuple(self.world._shown_warnings)
 
     @property
     def fault_kinds(self) -> tuple[str, ...]:

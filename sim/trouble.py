@@ -5,6 +5,7 @@ The faults of a single machine are in ``node.py``.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -267,11 +268,11 @@ class Trouble:
         return self._rule(rule)
 
     def bandwidth(
-        self, bytes_per_s: int, *, queue_bytes: int | None = None, between: tuple[Any, Any] | None = None
+        self, bytes_per_s: float, *, queue_bytes: int | None = None, between: tuple[Any, Any] | None = None
     ) -> Rule:
         """Limit each directed link to ``bytes_per_s``. Further data is queued. Data beyond ``queue_bytes`` is lost, and
         must be retransmitted."""
-        return self._rule(Bandwidth(bytes_per_s, _both_ways(between), queue_bytes))
+        return self._rule(Bandwidth(math.ceil(bytes_per_s), _both_ways(between), queue_bytes))
 
 
 def names_of(nodes: Any) -> list[str]:

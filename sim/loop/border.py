@@ -57,6 +57,10 @@ NO_FORK = (
 REFUSED_CALLS: Final[tuple[tuple[Any, str, str], ...]] = (
     (subprocess.Popen, "__init__", f"a subprocess {_OUT_OF_IT}"),
     (os, "system", f"a subprocess {_OUT_OF_IT}"),
-    *((os, name, NO_FORK) for name in ("fork", "forkpty")),
-    *((os, name, f"os.{name} would replace the test's process: {_INSTEAD}") for name in ("execv", "execve")),
+    (os, "fork", NO_FORK),
 )
+# The same for functions of ``os`` that a test may have replaced before it opens the world.
+REFUSED_UNLESS_MOCKED: Final = {
+    "forkpty": NO_FORK,
+    **{name: f"os.{name} would replace the test's process: {_INSTEAD}" for name in ("execv", "execve")},
+}

@@ -27,6 +27,7 @@ from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, tzinfo
 from functools import partial
 from random import Random
+from types import BuiltinFunctionType
 from typing import Any, NamedTuple
 
 from mesh.transport import frame
@@ -34,7 +35,7 @@ from sim.base.errors import NotSimulated
 from sim.base.occurrence import OWNER
 from sim.base.place import line_of
 from sim.base.seed import Seed
-from sim.loop.border import REFUSED_CALLS
+from sim.loop.border import REFUSED_CALLS, REFUSED_UNLESS_MOCKED
 from sim.loop.bound import assign, put, rebind
 from sim.loop.clock import EPOCH
 from sim.loop.loop import SimLoop
@@ -308,6 +309,9 @@ class _Replacements:
             self._replace(time, name, self._with_default_time(position))
         for owner, name, why in REFUSED_CALLS:
             self._replace(owner, name, self._refusing(why))
+        for name, why in REFUSED_UNLESS_MOCKED.items():
+            if isinstance(getattr(os, name, None), BuiltinFunctionType):
+                self._replace(os, name, self._refusing(why))
         for owner, name, make in stand_ins:
             self._replace(owner, name, make)
         self._replace(os, "urandom", self._from_world(Ambient.entropy))

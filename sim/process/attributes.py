@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from io import TextIOWrapper
 from typing import Any
+from weakref import WeakKeyDictionary
 
 _MISSING: Any = object()
 
 Attribute = tuple[object, str]  # an object, and the name
+
+# By stream of the test: what processes have put in its place. A wrapper that is collected closes the shared buffer.
+_WRAPPERS: WeakKeyDictionary[object, set[TextIOWrapper]] = WeakKeyDictionary()
 
 
 class OwnAttributes:
@@ -47,6 +52,8 @@ class OwnAttributes:
                 of_test = self._hidden.setdefault(attribute, before)
                 if value is of_test:
                     self.release(*attribute)
+                elif isinstance(value, TextIOWrapper) and value.buffer is getattr(of_test, "buffer", _MISSING):
+                    _WRAPPERS.setdefault(of_test, set()).add(value)
         self._swap()
 
     def _swap(self) -> None:

@@ -40,11 +40,9 @@ _REGISTRIES = (
 _ISOLATED_REGISTRIES = ("tortoise.", "dbos.", "schedule.", "loguru.", "celery", "kombu.", "dramatiq", "moto.")
 _NOT_TO_RELOAD = {*_ALWAYS_SHARED, "sim", "mesh", "crdt", *sys.stdlib_module_names}
 _LOGGING: Any = logging
-# What a process assigns to these reaches neither the test nor other processes.
-_STREAMS = ((sys, "stdout"), (sys, "stderr"))
-_HOOKS = (  # the same, if it is isolated
-    *_STREAMS,
-    *((sys, name) for name in ("stdin", "excepthook", "unraisablehook")),
+# What an isolated process assigns to these reaches neither the test nor other processes.
+_HOOKS = (
+    *((sys, name) for name in ("stdin", "stdout", "stderr", "excepthook", "unraisablehook")),
     *((warnings, name) for name in ("filters", "showwarning")),
     *((logging, name) for name in ("_loggerClass", "_logRecordFactory", "_warnings_showwarning")),
     (logging.Logger.manager, "_disable"),
@@ -118,7 +116,7 @@ class Globals:
         self, app: AppModules | None, argv: Sequence[str], variables: Mapping[str, str], *, is_isolated: bool
     ) -> None:
         self.app = app
-        self.attributes = OwnAttributes(_HOOKS if is_isolated else _STREAMS)
+        self.attributes = OwnAttributes(_HOOKS if is_isolated else ())
         self.imported: dict[str, bool] = {}  # the packages that the app has imported, with whether each is shared
         self.logger_class = logging.getLoggerClass()  # the test's
         self._is_entered = False

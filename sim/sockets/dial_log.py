@@ -9,6 +9,12 @@ from sim.machine.machine import Machine
 ADDRESSES_MAX = 10_000  # further ones are not recorded
 WARNINGS_MAX = 20
 NEVER_REACHED = "never reached: "
+_LOOPBACK_ONLY = "the server listens only on 127.0.0.1. Bind it to 0.0.0.0"
+
+
+def may_be_intended(warning: str) -> bool:
+    """Whether it is about a server that is absent or cut off, as in a test of a fallback."""
+    return warning.startswith(NEVER_REACHED) and not warning.endswith(_LOOPBACK_ONLY)
 
 
 class DialLog:
@@ -24,7 +30,7 @@ class DialLog:
         elif listener is None:
             problem = f"no program on {target.name} listened on that port. Check the host's name and the port"
         elif listener.loopback_only and not is_local:
-            problem = "the server listens only on 127.0.0.1. Bind it to 0.0.0.0"
+            problem = _LOOPBACK_ONLY
         else:
             problem = "no connection was completed. Let the run continue after its faults"
         if self._problems.get(address, "") is not None and len(self._problems) < ADDRESSES_MAX:

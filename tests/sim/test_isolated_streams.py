@@ -1,0 +1,22 @@
+"""What an isolated process does to its standard streams leaves those of the test usable."""
+
+import gc
+import io
+import sys
+
+from gossamer.sim import World
+
+
+def test_a_wrapper_of_the_output_does_not_close_that_of_the_test(monkeypatch):
+    def main():
+        sys.stdout = io.TextIOWrapper(sys.stdout.buffer, encoding="utf-8")
+        print("app", flush=True)
+
+    written = io.BytesIO()
+    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(written))
+    with World(isolated=True) as world:
+        world.host("app", main)
+    del world
+    gc.collect()
+    print("test", flush=True)
+    assert written.getvalue().split() == [b"app", b"test"]
