@@ -15,12 +15,13 @@ from mesh.control.machine_node import record_machine_node
 from mesh.control.remembered import recall, remember_pairing
 from mesh.core.node import system_env
 from mesh.core.stopped_node import stored_mesh
-from mesh.core.stored_members import has_data, known_keys
+from mesh.core.stored_members import has_data, is_invited, known_addresses, known_keys, mesh_id
 from mesh.transport.address import is_loopback, read_address, read_join
 from mesh.transport.base import Env
 from mesh.transport.errors import KeyFileUnsafe
 from mesh.transport.identity import KEY_BYTES, Identity
 from mesh.transport.keyfile import KEY_FILE, create_key, read_identity
+from mesh.transport.mesh_keys import admission
 from mesh.transport.pairing import Offer
 from mesh.transport.system.private_files import make_private_folder
 
@@ -80,7 +81,7 @@ class _Applicant:
         place = _free_place(replace(options, mesh=offer.mesh, is_mesh_given=True, name=name))
         if stored_mesh(place.data) not in (None, offer.mesh):
             raise Skipped("other-mesh", offer.mesh)
-        if not options.merge and _is_unrelated(place.data, offer.key):
+        if not options.merge and _is_unrelated(place.data, offer.key) and not _is_local(place.data, offer.mesh):
             raise Skipped("unrelated", str(place.data))
         self._places[offer] = place
         try:
@@ -117,6 +118,15 @@ def _is_unrelated(data: Path, member: bytes) -> bool:
     """
     directories = [data, *data.glob(f"{PAIRED_MEMBERS}/*/")]  # these members follow the node into its new mesh
     return any(map(has_data, directories)) and not any(member in known_keys(directory) for directory in directories)
+
+
+def _is_local(data: Path, mesh: str) -> bool:
+    """Whether its node has no secret or invitation, and knows no other machine. Pairing gives it its first mesh."""
+    if recall(data).secret_file is not None or is_invited(data):
+        return False
+    if mesh_id(data) != admission(mesh, secret=None, open=True).id:
+        return False
+    return all(is_loopback(address) for address in known_addresses(data))
 
 
 def _free_place(options: UpOptions) -> _Place:

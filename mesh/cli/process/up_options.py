@@ -20,6 +20,7 @@ from mesh.control.machine_node import machine_node, paired_directories
 from mesh.control.paired_mesh import PairedMesh, find_machine_node, mesh_of, name_of, paired_mesh
 from mesh.control.remembered import Remembered, first_host_name, recall
 from mesh.core.config import DEFAULT, NodeConfig, Profile
+from mesh.core.stored_members import known_keys, mesh_id
 
 if TYPE_CHECKING:
     from mesh import Agent
@@ -126,19 +127,32 @@ def in_machine_mesh(options: UpOptions) -> UpOptions:
 
 
 def _find_paired(data: Path | None, mesh: str | None, name: str | None) -> Path | None:
-    """The directory of the stopped node that was paired last, of those that fit what is given."""
+    """The directory of a stopped node that was paired, and that fits what is given."""
     directories = paired_directories(mesh) if data is None else [data]
     if len(directories) > 1:
         # The record comes before the times of files, since a clock may have been unset.
         latest = machine_node()
         directories.sort(key=lambda directory: directory != latest)
-    found: dict[str, Path] = {}  # the latest of each mesh
+    found: dict[str, list[Path]] = {}  # by the name of the mesh, the latest first
     for directory in directories:
         remembered = recall(directory)
         is_meant = mesh in (None, remembered.mesh) and (data is not None or name in (None, remembered.name))
         if remembered.is_paired and is_meant and not is_running(directory):
-            found.setdefault(remembered.mesh, directory)
-    return found.get("default") or next(iter(found.values()), None)
+            found.setdefault(remembered.mesh, []).append(directory)
+    if not found:
+        return None
+    last, *earlier = found.get("default") or next(iter(found.values()))
+    # The first by name, so that pairing a further node does not change what an existing command starts.
+    return min([last, *(directory for directory in earlier if not _has_old_secret(directory, last))])
+
+
+def _has_old_secret(data: Path, latest: Path) -> bool:
+    """Whether ``latest`` has another secret for the same members. That is assumed if either knows none."""
+    if mesh_id(data) == mesh_id(latest):
+        return False
+    before = known_keys(data)
+    now = known_keys(latest)
+    return not (before and now and before.isdisjoint(now))
 
 
 def with_pairing(options: UpOptions) -> UpOptions:

@@ -132,7 +132,7 @@ def test_data_reaches_another_mesh_only_with_merge(laptop: Home) -> None:
             with up(laptop, "zest", *code, *LOCAL):
                 assert "tries left" not in waiting.communicate()[0]
                 assert script(laptop) == "default club\n"
-        with up(laptop, *LOCAL) as (_, latest), up(laptop, *LOCAL) as (earlier, _):
+        with up(laptop, *LOCAL) as (earlier, _), up(laptop, *LOCAL) as (_, latest):
             assert latest["name"] == "zest" and "earlier pairing" in warnings_of(earlier)
         assert gossamer(club, "get", "salaries").returncode == 1
         with joined(laptop, club, "work", "--merge"):

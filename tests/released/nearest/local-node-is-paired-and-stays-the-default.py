@@ -1,0 +1,46 @@
+"""A local node brings its data to its first mesh. Plain `up` still starts it after a second node was paired."""
+
+import atexit
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+
+def start(machine, *words):
+    env = os.environ | {"XDG_STATE_HOME": str(Path(machine).absolute())}
+    process = subprocess.Popen([sys.executable, "-m", "gossamer", *words], env=env, stdout=subprocess.PIPE, text=True)
+    atexit.register(process.kill)
+    return process
+
+
+def up(machine, *words):
+    """Return the id of the node, or None if it has not started."""
+    line = start(machine, "up", "--json", "--no-discovery", "--listen", "127.0.0.1:0", *words).stdout.readline()
+    return json.loads(line)["id"] if line else None
+
+
+def found(machine, secret):
+    Path(f"{machine}.secret").write_text(secret)
+    assert up(machine, machine, "--secret-file", f"{machine}.secret")
+
+
+def code_of(machine):
+    return start(machine, "pair").stdout.readline().partition("gossamer up")[2].split()
+
+
+def run(machine, *words):
+    assert start(machine, *words).wait() == 0
+
+
+found("office", "the secret of the office")
+laptop = up("laptop", "main")
+run("laptop", "put", "notes", "written alone")
+run("laptop", "leave")
+assert up("laptop", "main", *code_of("office")) == laptop
+run("laptop", "get", "notes")
+run("laptop", "leave")
+assert up("laptop", "spare", *code_of("office"))
+run("laptop", "leave")
+assert up("laptop") == laptop
