@@ -164,6 +164,7 @@ def diagnose(
     findings += _adapters(status.get("adapters", ()))
     findings += _noticed(explained)
     findings += [finding for row in explained if row["kind"] == "trust" for finding in _trust(row)]
+    findings += [_outdated_runner(row) for row in explained if row["kind"] == "outdated-runner"]
     findings += _keepers(explained)
     findings += _machines(explained, members, groups)
     findings += _cleanup([row for row in explained if row["kind"] == "cleanup"])
@@ -523,6 +524,14 @@ def _machines(explained: Sequence[Row], members: Sequence[Row], groups: Sequence
                     f"{text} voters, so locks, leaders and kv fail with it",
                     "move a voter to another machine: gossamer voters replace OLD NEW",
                 )
+
+
+def _outdated_runner(row: Row) -> Finding:
+    return Finding(
+        "bad",
+        f"{row['member']} runs {row['runs']}, but the latest push is {row['latest']}",
+        f"push again, which waits for it and prints any error: gossamer folder push {row['folder']} DIR",
+    )
 
 
 def _cleanup(delays: Sequence[Row]) -> Iterator[Finding]:

@@ -36,6 +36,7 @@ class FoldersExtension(Extension):
         context.serve(RENEW, self._on_renew)
         context.serve(RUNS, self._on_runs)
         context.serve(OUTCOME, self._on_outcome)
+        context.reports.explain.append(self._explain)
 
     def start(self) -> None:
         if not self.context.store(STORE).is_empty:
@@ -66,6 +67,13 @@ class FoldersExtension(Extension):
     def pushing(self, name: str) -> asyncio.Lock:
         """The lock that a push or a delete of that folder holds on this node."""
         return self._pushing.setdefault(name, asyncio.Lock())
+
+    def _explain(self) -> list[dict[str, Any]]:
+        if self._catalog is None or not self._catalog.existing():
+            return []
+        from mesh.extensions.folders.runners import outdated_runners
+
+        return outdated_runners(self)
 
     async def _on_heads(self, request: Request[bytes]) -> AsyncIterator[bytes]:
         async for record in self.catalog.records(request.body):

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.errors import MeshError
+from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.folders.catalog import ANSWER_S, RETRY_S
 from mesh.extensions.folders.head import Head
 from mesh.extensions.folders.names import OUTCOME, RUNS
@@ -63,6 +64,25 @@ async def find_runners(folders: FoldersExtension, name: str) -> tuple[list[NodeI
     members = folders.catalog.members()
     answers = dict(zip(members, await asyncio.gather(*map(ask, members)), strict=True))
     return [member for member in members if answers[member]], [member for member in members if answers[member] is None]
+
+
+def outdated_runners(folders: FoldersExtension) -> list[dict[str, Any]]:
+    """A row of ``node.explain()`` for each online member whose agents are not those of the latest push.
+
+    A runner that was offline during a push fails to load it later, when no command waits for its outcome.
+    """
+    rows = {}
+    for agent in AgentsExtension.of(folders.context.node).list():
+        head = folders.catalog.get(agent.folder_version.partition("@")[0])
+        if head is not None and head.label != agent.folder_version and agent.node.state == "alive":
+            rows[agent.node.id] = {
+                "kind": "outdated-runner",
+                "member": agent.node.name,
+                "folder": head.name,
+                "runs": agent.folder_version,
+                "latest": head.label,
+            }
+    return [*rows.values()]
 
 
 async def wait_for_outcome(folders: FoldersExtension, runner: NodeId, stamp: int, timeout_s: float) -> dict[str, Any]:
