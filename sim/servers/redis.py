@@ -43,8 +43,12 @@ class Redis(Server):
         """Run a command such as ``query("LRANGE", "jobs", 0, -1)`` for the test, and return its reply.
 
         No time passes, and no network fault applies. Strings are ``str``, or ``bytes`` if they are not UTF-8. Raises
-        ``ValueError`` if the command fails or blocks, or if the host is down.
+        ``ValueError`` if the command fails or blocks, or if the host is down. Each query has its own connection, so
+        choose a database with ``database``, not with ``SELECT``.
         """
+        name = command[0].upper() if command and isinstance(command[0], str | bytes) else None
+        if name in ("SELECT", b"SELECT"):
+            raise ValueError("SELECT has no effect, since each query has its own connection: pass database=NUMBER")
 
         def call(exchange: Exchange, *words: str | bytes | float) -> Any:
             try:

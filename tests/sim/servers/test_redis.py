@@ -98,3 +98,13 @@ def test_mistakes_are_explained():
         cache.query("PING")
     with pytest.raises(NodeFailed, match="nonsense"), World() as world:
         world.host("cache", Redis(settings={"nonsense": 1}))
+
+
+def test_a_query_chooses_its_database_by_argument_and_refuses_select():
+    with World(isolated=True) as world:
+        cache = Redis()
+        world.host("cache", cache)
+        cache.query("SET", "key", "value", database=1)
+        assert [cache.query("DBSIZE", database=number) for number in (0, 1)] == [0, 1]
+        with pytest.raises(ValueError, match="database="):
+            cache.query("select", 1)
