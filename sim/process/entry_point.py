@@ -54,9 +54,12 @@ def entry_point(
         raise ValueError(f'{name!r} names no program: write "app.py", "package.module" or "module:function"')
     package = module.partition(".")[0]
     folder = _folder_of(package)
-    if is_of_library(str(folder)):  # a server such as uvicorn, which loads the app from the working directory
+    is_installed = is_of_library(str(folder))
+    if is_installed:  # a server such as uvicorn, which loads the app from the working directory
         folder = Path.cwd()
     app = AppModules(folder, [package, *reloaded], shared, is_isolated=is_isolated)
+    if is_isolated and is_installed and package not in shared:
+        app.reload_add_ons(package)
     if function:
         return EntryPoint(module, lambda: _call(pkgutil.resolve_name(name)), app)
     return EntryPoint(module, partial(runpy.run_module, module, run_name="__main__", alter_sys=True), app)

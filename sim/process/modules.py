@@ -69,6 +69,10 @@ class AppModules:
         self.names: set[str] = set()
         self.shared_packages: set[str] = set()  # those that the app imports, except what the test shares on purpose
 
+    def reload_add_ons(self, package: str) -> None:
+        """Also reload packages such as ``flask_login``. If shared, they would use another process's ``flask``."""
+        self._reloaded += (f"{package}_",)
+
     def refresh(self) -> None:
         """Classify the modules that were imported since the last call."""
         for name in sys.modules.keys() - self._seen:
@@ -168,7 +172,13 @@ class Globals:
     ) -> Any:
         """``__import__``, which also records what the app's own files import."""
         __tracebackhide__ = True
-        module = original(name, globals, locals, fromlist, level)
+        try:
+            module = original(name, globals, locals, fromlist, level)
+        except ImportError as error:
+            # Hide this frame: Flask and others take any frame below the import for a module that exists but is broken.
+            assert error.__traceback__ is not None
+            error.__traceback__ = error.__traceback__.tb_next
+            raise
         package = name.partition(".")[0]
         if self.app is not None and not level and package not in self.imported:
             file = globals.get("__file__") if isinstance(globals, dict) else None

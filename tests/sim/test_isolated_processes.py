@@ -202,3 +202,34 @@ def test_a_child_process_is_refused_with_the_recipes(method):
 
     with pytest.raises(NodeFailed, match=r"gunicorn.*Celery.*rq.*dramatiq"), World(isolated=True) as world:
         world.host("app", multiprocessing.get_context(method).Process().start)
+
+
+def test_a_failed_import_has_only_the_frames_of_the_program():
+    """By this, ``flask run`` tells a missing ``wsgi.py`` from a broken one, before it tries ``app.py``."""
+    assert_runs_as_a_real_process(
+        "try:\n"
+        "    import no_such_module\n"
+        "except ImportError as error:\n"
+        "    with open('out', 'a') as out:\n"
+        "        print(error.__traceback__.tb_next, file=out)\n"
+    )
+
+
+@pytest.mark.parametrize("share", [[], ["carafe"]])
+def test_the_add_ons_of_an_installed_program_use_the_same_copy_of_it(tmp_path, monkeypatch, share):
+    """As Flask-SQLAlchemy must, under ``flask run``."""
+    installed = tmp_path / "site-packages"
+    installed.mkdir()
+    (installed / "carafe.py").write_text(
+        "context = object()\ndef main():\n    import carafe_sql\n    assert carafe_sql.context is context\n"
+    )
+    (installed / "carafe_sql.py").write_text("from carafe import context\n")
+    monkeypatch.syspath_prepend(installed)
+    try:
+        with World(isolated=True) as world:
+            hosts = [world.host(name, "carafe:main", share=share) for name in "ab"]
+            world.run_for(1)
+            assert [host.exit_code for host in hosts] == [0, 0]
+    finally:
+        for name in ("carafe", "carafe_sql"):
+            sys.modules.pop(name, None)
