@@ -17,11 +17,13 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from ctypes import c_char_p, c_int, c_long, c_size_t, c_ssize_t, c_void_p
-from functools import partial
+from functools import cache, partial
 from typing import Any, NoReturn
 
+from sim.base.errors import SimError
 from sim.process.scheduler import Scheduler
 from sim.servers.linker import import_slots, libc, loaded_libraries
+from sim.servers.scratch import compiled
 from sim.sockets.connection import Connection, os_error
 from sim.sockets.kernel import FIRST_DESCRIPTOR, Kernel
 from sim.sockets.names import Address
@@ -45,7 +47,22 @@ def redirect_calls(undo: ExitStack) -> None:
     for path in loaded_libraries("libpq.", "libpq-"):
         for name, slot in import_slots(path, frozenset(_CALLBACKS)):
             undo.callback(setattr, slot, "value", slot.value)
-            slot.value = ctypes.cast(_CALLBACKS[name], c_void_p).value
+            slot.value = ctypes.cast(_entry_points()[name], c_void_p).value
+
+
+@cache
+def _entry_points() -> dict[str, Any]:
+    """The callbacks by name, behind their wrappers in ``shield.c``."""
+    try:
+        shield = ctypes.CDLL(str(compiled("shield")))
+    except (SimError, OSError):
+        return _CALLBACKS  # the server's library fails too, so the run warns
+    entry_points = dict(_CALLBACKS)
+    for name, callback in _CALLBACKS.items():
+        if wrapper := getattr(shield, f"shielded_{name}", None):
+            c_void_p.in_dll(shield, f"callback_{name}").value = ctypes.cast(callback, c_void_p).value
+            entry_points[name] = wrapper
+    return entry_points
 
 
 def simulating() -> Scheduler | None:

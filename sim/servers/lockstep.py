@@ -12,7 +12,6 @@ from __future__ import annotations
 import mmap
 import os
 import select
-import shlex
 import signal
 import socket
 import struct
@@ -24,7 +23,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from sim.base.errors import SimError
-from sim.servers.scratch import Scratch, cached
+from sim.servers.scratch import Scratch
 
 STEP_WITHIN_S = 120  # real seconds
 KILL_WITHIN_S = 30
@@ -37,19 +36,6 @@ _WALL, _MONOTONIC, _TURN, _RANDOM = range(4)  # the fields of ``struct shared``
 _SHARED_BYTES = 5 << 20
 _NOTICE = struct.Struct("qqq")
 _ANY_PROCESS = 0
-
-
-def preload_library() -> Path:
-    """Compile ``preload.c`` at first use. Raises ``SimError`` if that fails."""
-    return cached("preload", _compile) / "preload.so"
-
-
-def _compile(scratch: Scratch, folder: Path) -> None:
-    compiler = shlex.split(os.environ.get("CC") or "cc")
-    source = Path(__file__).with_name("preload.c")
-    variables = {**os.environ, "TMPDIR": str(folder)}
-    scratch.run(*compiler, "-shared", "-fPIC", "-o", folder / "preload.so", source, "-ldl", env=variables)
-    (folder / "preload.so").chmod(0o755)
 
 
 @dataclass(eq=False)

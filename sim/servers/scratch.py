@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import shlex
 import shutil
 import stat
 import subprocess
@@ -138,3 +139,17 @@ def cached(name: str, build: Callable[..., None], *args: Hashable) -> Path:
             unfinished.rename(folder)
     repeat_in_parent(cached, name, build, *args)
     return folder
+
+
+def compiled(name: str) -> Path:
+    """Compile ``name.c`` of this package to a library at first use. Raises ``SimError`` if that fails."""
+    return cached(name, _compile, name) / f"{name}.so"
+
+
+def _compile(scratch: Scratch, folder: Path, name: str) -> None:
+    compiler = shlex.split(os.environ.get("CC") or "cc")
+    source = Path(__file__).with_name(f"{name}.c")
+    library = folder / f"{name}.so"
+    variables = {**os.environ, "TMPDIR": str(folder)}
+    scratch.run(*compiler, "-shared", "-fPIC", "-o", library, source, "-ldl", env=variables)
+    library.chmod(0o755)

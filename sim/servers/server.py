@@ -13,8 +13,8 @@ from typing import Any, ClassVar, TypeVar
 from sim.base.errors import SimError
 from sim.process.entry_point import Main
 from sim.servers.gateway import Client, Gateway
-from sim.servers.lockstep import Lockstep, preload_library
-from sim.servers.scratch import Scratch
+from sim.servers.lockstep import Lockstep
+from sim.servers.scratch import Scratch, compiled
 from sim.servers.services import ServerServices
 
 T = TypeVar("T")
@@ -106,7 +106,7 @@ class Installation:
             world._cleanup.callback(self._remove)
             world.damage.on_loss.append(self._on_disk_loss)
             try:
-                self._library = preload_library()
+                self._library = compiled("preload")
             except SimError as error:
                 self._why_no_clock = f"install a C compiler, such as with `apt install gcc` ({error})"
 

@@ -291,3 +291,15 @@ def test_a_server_beside_the_app_with_its_own_user_and_port():
 def test_the_server_explains_bad_options(options):
     with pytest.raises(NodeFailed, match="nonsense"), World() as world:
         world.host("db", Postgres(**options))
+
+
+@each_driver
+def test_an_error_survives_the_end_of_its_connection(world, postgres, driver):
+    def main():
+        with pytest.raises(driver.OperationalError, match='"missing" does not exist'):
+            connect(driver, dbname="missing")
+        with pytest.raises(driver.errors.DivisionByZero):
+            connect(driver).cursor().execute("SELECT 1 / 0")
+        assert ask(connect(driver), "SELECT 1") == 1
+
+    run(world, main)
