@@ -157,6 +157,8 @@ class Client(asyncio.Protocol):
         session = self._session
         if self._transport.is_closing():
             return
+        while session.tcp_options:
+            self._transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, *session.tcp_options.popitem())
         if session.received and not self._is_congested:
             self.is_waiting = False
             self._transport.write(session.take())

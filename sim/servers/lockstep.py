@@ -32,9 +32,10 @@ BUFFER_BYTES_MAX = 16 << 20  # in each direction of a session; beyond it, the se
 CHUNK_BYTES = 1 << 16
 LOG_BYTES_SHOWN = 1000
 
-_WALL, _MONOTONIC, _TURN, _RANDOM = range(4)  # the fields of ``struct shared``
+_WALL, _MONOTONIC, _TURN, _RANDOM, _NEWEST_SESSION = range(5)  # the fields of ``struct shared``
 _SHARED_BYTES = 5 << 20
-_NOTICE = struct.Struct("qqq")
+_NOTICE = struct.Struct("qqqq")
+_TCP_OPTION = 1  # of ``enum kind``
 _ANY_PROCESS = 0
 
 
@@ -42,7 +43,9 @@ _ANY_PROCESS = 0
 class Session:
     """A connection to the server's Unix socket."""
 
+    number: int
     socket: socket.socket
+    tcp_options: dict[int, int] = field(default_factory=dict)  # that the server has set since the last delivery
     unsent: bytearray = field(default_factory=bytearray)
     received: bytearray = field(default_factory=bytearray)
     has_ended: bool = False  # whether the server has closed it
@@ -184,7 +187,9 @@ class Lockstep:
             self.settle()
 
     def connect(self, name: str) -> Session:
-        session = Session(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
+        self._shared[_NEWEST_SESSION] += 1
+        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        session = Session(self._shared[_NEWEST_SESSION], sock)
         self._sessions.append(session)
         self._shared[_TURN] = self._pid
         session.has_ended = session.socket.connect_ex(str(self._scratch.path / name)) != 0
@@ -281,9 +286,13 @@ class Lockstep:
         except BlockingIOError:
             return False
         self.is_preloaded = True
-        for pid, number, due in _NOTICE.iter_unpack(notices):
-            if due < 0:
-                self._timers.pop((pid, number), None)
+        for kind, target, name, value in _NOTICE.iter_unpack(notices):
+            if kind == _TCP_OPTION:
+                for session in self._sessions:
+                    if session.number == target:
+                        session.tcp_options[name] = value
+            elif value < 0:
+                self._timers.pop((target, name), None)
             else:
-                self._timers[pid, number] = due
+                self._timers[target, name] = value
         return True

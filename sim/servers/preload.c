@@ -2,7 +2,10 @@
  * the simulation. lockstep.py is the other side of `struct shared` and `struct notice`. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <endian.h>
 #include <errno.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -27,17 +30,24 @@ struct shared {
     int64_t wall, monotonic; /* in ns */
     int64_t turn;            /* the real pid of the process that may run, or 0 for the first one that wakes */
     uint64_t random;
+    int64_t newest_session;
     int64_t forks;
     int32_t real_pids[];
 };
 
+enum kind {
+    TIMER,     /* send the process `target` the signal `name` at the monotonic time `value` */
+    TCP_OPTION /* set the option `name` on the connection of the session `target` */
+};
+
 struct notice {
-    int64_t pid, signal, due; /* asks the simulator to send this signal at that monotonic time */
+    int64_t kind, target, name, value;
 };
 
 static struct shared before_start; /* an allocator reads the clock before `start` runs */
 static volatile struct shared *shared = &before_start;
 static int notices;
+static int is_postgres;
 static int is_server; /* and not a wrapper script, which ends with `exec` of the server */
 static pid_t own_pid = FIRST_PID;
 
@@ -48,10 +58,15 @@ __attribute__((constructor)) static void start(void) {
     shared = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED, atoi(getenv("SIM_SHARED")), 0);
     notices = atoi(getenv("SIM_NOTICES"));
     signal(WAKE, on_wake);
-    is_server = strstr(program_invocation_short_name, "postgres") || strstr(program_invocation_short_name, "-server");
+    is_postgres = strstr(program_invocation_short_name, "postgres") != NULL;
+    is_server = is_postgres || strstr(program_invocation_short_name, "-server");
     if (!is_server) return;
     shared->real_pids[0] = syscall(SYS_getpid);
     unsetenv("LD_PRELOAD");
+}
+
+static void notify(struct notice notice) {
+    while (write(notices, &notice, sizeof notice) < 0 && errno == EINTR) {}
 }
 
 /* Clocks */
@@ -76,8 +91,7 @@ time_t time(time_t *out) {
 /* Timers and waits. None of them ends by real time. */
 
 static void ask_for(int number, int64_t after_ns) {
-    struct notice notice = {syscall(SYS_getpid), number, after_ns < 0 ? NEVER : shared->monotonic + after_ns};
-    while (write(notices, &notice, sizeof notice) < 0 && errno == EINTR) {}
+    notify((struct notice){TIMER, syscall(SYS_getpid), number, after_ns < 0 ? NEVER : shared->monotonic + after_ns});
 }
 
 /* A commit may wake several sessions, which would race for the next lock. So each stops until it gets its turn.
@@ -134,6 +148,43 @@ int setitimer(__itimer_which_t which, const struct itimerval *timer, struct itim
     return 0;
 }
 
+/* TCP options. PostgreSQL would ignore `SET tcp_keepalives_idle` on a Unix socket, so the socket of a session poses as
+ * one of TCP. PostgreSQL asks for its address once, just after it has accepted it. */
+
+static int session_socket = -1;
+static int64_t session;
+
+#ifndef __GLIBC__
+#define __SOCKADDR_ARG struct sockaddr *
+#endif
+
+int getsockname(int descriptor, __SOCKADDR_ARG out, socklen_t *size) {
+    struct sockaddr_in *address;
+    memcpy(&address, &out, sizeof address); /* glibc declares a union of pointers */
+    if (syscall(SYS_getsockname, descriptor, address, size)) return -1;
+    if (address->sin_family != AF_UNIX || !is_postgres) return 0;
+    session_socket = descriptor;
+    session = shared->newest_session;
+    *address = (struct sockaddr_in){.sin_family = AF_INET};
+    *size = sizeof *address;
+    return 0;
+}
+
+int setsockopt(int descriptor, int level, int name, const void *value, socklen_t size) {
+    if (descriptor != session_socket || level != IPPROTO_TCP)
+        return REAL(setsockopt)(descriptor, level, name, value, size);
+    notify((struct notice){TCP_OPTION, session, name, *(const int *)value});
+    return 0;
+}
+
+/* PostgreSQL reads an option only to learn the default of Linux. */
+int getsockopt(int descriptor, int level, int name, void *value, socklen_t *size) {
+    if (descriptor != session_socket || level != IPPROTO_TCP)
+        return REAL(getsockopt)(descriptor, level, name, value, size);
+    *(int *)value = name == TCP_KEEPIDLE ? 7200 : name == TCP_KEEPINTVL ? 75 : name == TCP_KEEPCNT ? 9 : 0;
+    return 0;
+}
+
 /* Pids, which appear in replies and seed the generators of Redis */
 
 pid_t getpid(void) { return own_pid; }
@@ -184,4 +235,19 @@ FILE *fopen64(const char *path, const char *mode) {
     if (strcmp(path, "/dev/urandom")) return REAL(fopen64)(path, mode);
     RAND_bytes(bytes, sizeof bytes);
     return fmemopen(bytes, sizeof bytes, "r");
+}
+
+/* The extension uuid-ossp uses libuuid, which would mix in the real thread id and MAC address. See RFC 9562. */
+
+void uuid_generate_random(unsigned char *out) {
+    RAND_bytes(out, 16);
+    out[6] = 0x40 | (out[6] & 0x0f); /* the version */
+    out[8] = 0x80 | (out[8] & 0x3f); /* the variant */
+}
+
+void uuid_generate_time(unsigned char *out) {
+    uint64_t ticks = shared->wall / 100 + 0x01b21dd213814000; /* since 15 October 1582 */
+    uint64_t fields = htobe64(ticks << 32 | (ticks >> 32 & 0xffff) << 16 | 0x1000 | ticks >> 48);
+    uuid_generate_random(out);
+    memcpy(out, &fields, sizeof fields);
 }
