@@ -38,6 +38,7 @@ class WriteBuffer:
         self._in_flight: dict[str, Any] = {}
         self._waiting: list[asyncio.Future[None]] = []
         self._is_wanted = asyncio.Event()
+        self._is_failing = False  # only the first of consecutive failures is logged
         self.has_ended = False
 
     def set(self, key: str, value: Any, *, first: bool = False) -> None:
@@ -94,13 +95,17 @@ class WriteBuffer:
         try:
             await self._commit(self._in_flight)
         except StorageFault as fault:
-            log.warning("writing to the store %r failed: %s", self._store.name, fault)
+            if not self._is_failing:
+                log.warning("writing to the store %r failed: %s", self._store.name, fault)
+            self._is_failing = True
             lost, self._waiting = waiting + self._waiting, []  # later changes may build on the lost ones
             self._next, self._in_flight = {}, {}
             _fail(lost, fault)
             await self._on_lost(fault)
             return
         written, self._in_flight = self._in_flight, {}
+        if any(value is not REMOVED for value in written.values()):  # a full disk may still allow removals
+            self._is_failing = False
         for each in waiting:
             if not each.done():
                 each.set_result(None)
