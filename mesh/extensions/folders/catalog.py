@@ -39,6 +39,7 @@ class Catalog:
         # A damaged record is skipped, and returns from the other members.
         stored = self._store.page("", "\U0010ffff", 10 * (FOLDERS_MAX + DELETED_MAX))
         self.heads = {name: msgspec.msgpack.decode(raw, type=Head) for name, raw in stored}
+        self._stored = self.heads  # is behind while writing to disk fails
         self._digest = _digest_of(self.heads)
         context.on_members(self._wake)
         context.spawn(self._keep_members_informed(), "catalog of folders")
@@ -82,8 +83,9 @@ class Catalog:
         await asyncio.gather(*map(self._try_fetch, writers))
 
     async def on_changed(self, member: NodeId, digest: bytes) -> bool:
-        """Returns whether this node now has the heads of ``member``."""
-        return digest == self._digest or await self._try_fetch(member)
+        """Returns whether this node has now stored the heads of ``member``."""
+        is_current = digest == self._digest and self._stored == self.heads
+        return is_current or await self._try_fetch(member)
 
     async def _try_fetch(self, member: NodeId) -> bool:
         try:
@@ -98,25 +100,42 @@ class Catalog:
             async for raw in records:
                 with suppress(TypeError, ValueError, msgspec.DecodeError):
                     heads.append(msgspec.msgpack.decode(raw, type=Head))
-        await self._join(heads)
-
-    async def _join(self, heads: Iterable[Head]) -> None:
-        context = self._context
         async with self._writing:
-            joined = {**self.heads}
-            for head in heads:
-                is_newer = head.name not in joined or head.rank > joined[head.name].rank
-                if is_newer and head.is_valid(context.identity.suite, context.mesh):
-                    joined[head.name] = head
-            tombstones = sorted((head.stamp, name) for name, head in joined.items() if head.is_deleted)
-            for _, name in tombstones[:-DELETED_MAX]:
-                del joined[name]
-            if joined == self.heads:
-                return
-            new = {name: msgspec.msgpack.encode(head) for name, head in joined.items() if head != self.heads.get(name)}
-            await self._store.update(new, sorted(self.heads.keys() - joined.keys()))
-            self.heads = joined
-            self._digest = _digest_of(joined)
+            joined = self._join(heads)
+            try:
+                await self._write(joined)
+            finally:
+                # Also with a full disk, or this node would take an old version for the latest.
+                self._adopt(joined)
+
+    async def save(self) -> None:
+        """Store the heads that were fetched while writing to disk failed. Raises ``StorageFault``."""
+        async with self._writing:
+            await self._write(self.heads)
+
+    def _join(self, heads: Iterable[Head]) -> dict[str, Head]:
+        context = self._context
+        joined = {**self.heads}
+        for head in heads:
+            is_newer = head.name not in joined or head.rank > joined[head.name].rank
+            if is_newer and head.is_valid(context.identity.suite, context.mesh):
+                joined[head.name] = head
+        tombstones = sorted((head.stamp, name) for name, head in joined.items() if head.is_deleted)
+        for _, name in tombstones[:-DELETED_MAX]:
+            del joined[name]
+        return joined
+
+    async def _write(self, heads: dict[str, Head]) -> None:
+        if heads == self._stored:
+            return
+        new = {name: msgspec.msgpack.encode(head) for name, head in heads.items() if head != self._stored.get(name)}
+        await self._store.update(new, sorted(self._stored.keys() - heads.keys()))
+        self._stored = heads
+
+    def _adopt(self, heads: dict[str, Head]) -> None:
+        if heads != self.heads:
+            self.heads = heads
+            self._digest = _digest_of(heads)
             self._wake()
 
     # -- sending -----------------------------------------------------------------------------------------------------
@@ -126,7 +145,10 @@ class Catalog:
 
         Returns False if others are online, but none has confirmed it.
         """
-        await self._join([head])
+        async with self._writing:
+            joined = self._join([head])
+            await self._write(joined)
+            self._adopt(joined)
         return await self._inform_members() or any(digest == self._digest for _, digest in self._informed.values())
 
     async def records(self, their_digest: bytes) -> AsyncIterator[bytes]:

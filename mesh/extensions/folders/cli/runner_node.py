@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from mesh import Agent, Node
+from mesh.base.errors import StorageFault
 from mesh.cli.commands.nodes import read_options
 from mesh.cli.input.modules import file_of
 from mesh.cli.output.printer import complain
@@ -153,10 +154,12 @@ class RunnerPlugin(Plugin):
                 await self._handle(head)
             except FolderError as failed:
                 self._refuse(head, str(failed))
-            except (*UNAVAILABLE, OSError) as failed:
+            except (*UNAVAILABLE, OSError, StorageFault) as failed:
                 if catalog.get(self._folder) == head:
                     # Keepers that are runners too return in a moment, so only a failed write is an outcome.
-                    if isinstance(failed, OSError):
+                    if isinstance(failed, StorageFault):
+                        self._refuse(head, str(failed))
+                    elif isinstance(failed, OSError):
                         self._refuse(head, explain(head, failed))
                     else:
                         self._complain(explain(head, failed))
@@ -173,6 +176,8 @@ class RunnerPlugin(Plugin):
         elif self._failure is not None and head == self._failure.head:
             self._runner.report(head, self._failure.error)
         else:
+            # The next process would otherwise find an older head on disk, and return to that version.
+            await self._folders.catalog.save()
             await self._fetch(head)
             # This node may be the one that pushes, and has to finish that first.
             async with self._folders.pushing(self._folder):
