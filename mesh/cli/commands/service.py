@@ -15,7 +15,8 @@ def service() -> None:
     """Run this machine's node in the background, also after a reboot."""
 
 
-@service.command()
+# Unknown options are those of `run` or `up`, which checks them. So a forgotten "--" does no harm.
+@service.command(context_settings={"ignore_unknown_options": True})
 @click.option("--print", "is_printed", is_flag=True, help="Only print the file of the service.")
 @click.argument("words", nargs=-1, metavar="[-- run FILE ...]")
 @node_options

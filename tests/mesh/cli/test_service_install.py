@@ -177,6 +177,9 @@ def test_a_unit_of_the_user_is_left_alone(manager: Manager) -> None:
         ("-- run crew.toml", 2, "crew"),
         ("-- up --pair 12345678", 2, "pair first"),
         ("-- up --lisen x", 2, "--listen"),
+        ("up --lisen x", 2, "--listen"),
+        ("run worker.py --folder code", 3, "no node has run"),
+        ("--prnit", 2, "--prnit"),
     ],
 )
 def test_wrong_usage_installs_nothing(manager: Manager, words: str, code: int, error: str) -> None:
