@@ -169,4 +169,9 @@ def matching(
 def _selector(capability: str, **selected: Any) -> Selector:
     from mesh.extensions.agents.caller import Selector
 
+    if callable(capability):
+        raise TypeError(
+            f"capability must be a name, got {capability!r}. Functions are not sent to other nodes: "
+            "offer it there with @agent.capability(NAME), and pass that name"
+        )
     return Selector(capability=capability, **selected)

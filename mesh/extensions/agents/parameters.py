@@ -201,12 +201,12 @@ class Parameters:
         if not arguments:
             takes_none = any(each.cls is NoneType for each in converter.root.parts) and converter.root.kind == "union"
             return f"; None alone means no arguments: to pass it, write {{{name!r}: None}}" if takes_none else ""
-        if not converter.has_nested_structures or self._is_custom:
+        if self._is_custom:
             return ""
         try:
             converter.convert(arguments)
         except (Mismatch, RecursionError) as wrong:
-            return f"; as the value of `{name}`: {wrong}"
+            return f"; as the value of `{name}`: {wrong}" if converter.has_nested_structures else ""
         return f"; pass the value by name, as in {{{name!r}: …}}"
 
 
