@@ -181,6 +181,7 @@ class ParallelMap:
             # A refusal would claim that the function has not run.
             cause = next(iter(batch.timeouts.values()), error) if _is_refusal(error) else error
             if not self._returns_errors:
+                cause.add_note(self._describe(batch))
                 raise cause from None
             results = [cause] * len(batch.items)
         self._results.update(enumerate(results, batch.start))
@@ -216,6 +217,15 @@ class ParallelMap:
         self._progress_at = asyncio.get_running_loop().time()
 
     # -- failures ----------------------------------------------------------------------------------------------------
+
+    def _describe(self, batch: _Batch) -> str:
+        """Items are named by their index, since they may be large or secret."""
+        end = f":{batch.start + len(batch.items)}" if self._is_batched else ""
+        text = f"The call was for items[{batch.start}{end}]"
+        if batch.offer is None:
+            return text
+        node, _, _ = batch.offer
+        return f"{text}, and was last sent to {self._context.members.name_of(node)}"
 
     def _may_wait(self, refusal: Exception) -> bool:
         """Whether to keep waiting for a provider. All batches share one deadline, so the job waits only once."""
