@@ -312,8 +312,9 @@ class Host(SimNode["Node"]):
         self._next_start = world.loop.at(world.loop.now + round(pause_s * SECOND), self._revive, world.source)
         if self.exit_code is not None:
             self._exits += 1
-            times = "once, with" if self._exits == 1 else f"{self._exits} times, last with"
-            warning = f"the supervised program of {self._label} exited {times} status {self.exit_code}"
+            times = "once in a run" if self._exits == 1 else f"{self._exits} times in a run"
+            # A swarm shows one example of the warnings that are equal up to their comma.
+            warning = f"the supervised program of {self._label} exited, last with status {self.exit_code} ({times})"
             world._ambient.warnings[f"exits of {self.name} {self._programs.index(self)}"] = warning
 
     def _revive(self) -> None:

@@ -504,7 +504,7 @@ class World(TimeControl, Trouble, Generic[P]):
         error.add_note(self._where())
         programs = [program for node in self.nodes if isinstance(node, Host) for program in node.programs]
         packages = {package for program in programs for package in program.shared_packages}
-        if packages and self.scheduler.is_isolated and not isinstance(error, NeverFired):
+        if packages and self.scheduler.is_isolated and not isinstance(error, NeverFired | KeyboardInterrupt):
             error.add_note(advice_on(packages))
 
     def _where(self) -> str:

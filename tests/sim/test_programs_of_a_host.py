@@ -42,7 +42,9 @@ def test_the_supervisor_backs_off_and_reports_each_kind_of_exit(end):
         world.run_until(lambda: len(starts) == 11, within=100)
     gaps = [round(later - earlier, 1) for earlier, later in itertools.pairwise(starts)]
     assert gaps == [0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 10, 10, 20.1]
-    assert "worker exited 11 times" in world.warnings[0]
+    subject, _, details = world.warnings[0].partition(",")  # a swarm shows one line for each subject
+    assert subject == "the supervised program of worker exited"
+    assert "11 times" in details
 
 
 def test_a_restart_may_come_after_that_of_the_supervisor():
