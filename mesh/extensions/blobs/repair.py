@@ -196,6 +196,8 @@ class Repair:
         outcomes = [Outcome.HELD] * len(headers)
         pushes = []
         accepts = self._placement.accepts(member)
+        peer = self._context.peers.get(member)
+        is_full = peer is not None and peer.status == "full"
         for at in sorted(at for at in wanted | expected if 0 <= at < len(headers)):
             if at in refused or not (accepts or is_tombstone(headers[at])):
                 outcomes[at] = Outcome.REFUSED
@@ -203,7 +205,10 @@ class Repair:
                 pushes.append(at)
             else:
                 outcomes[at] = Outcome.PENDING
-                self._progress += 1  # the member had a page of it, or its offer, within the last seconds
+                # The member had a page of it, or its offer, within the last seconds. With a full disk it refuses
+                # the pages, and stopping members would keep each other waiting with their offers.
+                if not is_full:
+                    self._progress += 1
         failure: Outcome | None = None
         for start in range(0, len(pushes), PUSHED_AT_ONCE):
             indexes = pushes[start : start + PUSHED_AT_ONCE]
