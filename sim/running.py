@@ -31,6 +31,7 @@ RUN_SKIPPED_NS = 10 * 365 * 86_400 * SECOND
 FIRST_POLL_NS = 10_000_000  # between two checks of ``run_until``, in its first second
 LATER_POLL_NS = 50_000_000
 IDLE_POLLS = 200  # while no code runs, the interval may grow to the time waited so far divided by this
+COSTLY_POLLS = 20  # the same for a predicate that starts a real process, up to a second
 
 
 class NodeFailed(SimError):
@@ -59,6 +60,7 @@ class TimeControl:
         self._skipper: Skipper | None = None  # None unless idle time is skipped
         self.on_step: list[Callable[[], None]] = []  # checkers that run after every step
         self._starting: list[SimNode[Any]] = []  # hosts that have not run yet
+        self._costly_queries = 0  # the test's queries for which a server has started a process
 
     def start_hosts(self) -> None:
         """Let new hosts start, before the test uses one. They start together, so that each finds the others."""
@@ -94,7 +96,7 @@ class TimeControl:
 
         The predicate is checked every 10 ms, and after a second every 50 ms. Raises ``NotReached`` after ``within``
         seconds. If the predicate has a method ``explain(world)``, the error includes its text. In skipped idle time
-        the checks are up to 0.5 % of the wait apart.
+        the checks are up to 0.5 % of the wait apart. Those that query a ``Postgres`` are 5 % apart, and at most 1 s.
         """
         __tracebackhide__ = True
         self.start_hosts()
@@ -104,12 +106,15 @@ class TimeControl:
         demand = Demand(name, began, within)
         self.demands.append(demand)
         arguments = (self,) if _takes_world(predicate) else ()
+        queries_before = self._costly_queries
         while not predicate(*arguments):
             if self.loop.now >= deadline:
                 explain = getattr(predicate, "explain", None)
                 demand.held = False
                 raise NotReached(f"{name} did not hold within {within:g} s" + (f": {explain(self)}" if explain else ""))
             step = FIRST_POLL_NS if self.loop.now - began < SECOND else LATER_POLL_NS
+            if self._costly_queries > queries_before:
+                step = max(step, min(SECOND, (self.loop.now - began) // COSTLY_POLLS))
             if self._skipper is not None:
                 still_ns = self._skipper.still_until() - self.loop.now
                 step = max(step, min(still_ns, (self.loop.now - began) // IDLE_POLLS))

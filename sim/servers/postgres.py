@@ -48,6 +48,7 @@ class Postgres(Server):
 
     _KILL_WITH = "SIGQUIT"  # recovery runs as after SIGKILL, but no shared memory is left
     _STOP_WITH = "SIGINT"  # the fast shutdown; after SIGTERM it would wait for every pool to disconnect
+    _FORKS_FOR_SESSIONS = True
 
     def __init__(
         self,

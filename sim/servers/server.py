@@ -26,6 +26,7 @@ class Server:
 
     _KILL_WITH: ClassVar[str]  # the signal that ends it at once
     _STOP_WITH: ClassVar[str]  # the signal that its service manager sends
+    _FORKS_FOR_SESSIONS = False
 
     def __init__(self, port: int, settings: Mapping[str, object] | None) -> None:
         if not isinstance(port, int) or not 0 < port <= 0xFFFF:
@@ -68,7 +69,10 @@ class Server:
             raise ValueError(f"this {self} is on no host: pass it to world.host, and ask it inside `with World()`")
         if len(self._installations) > 1:
             raise ValueError(f"this {self} is on several hosts: create one for each host that the test asks")
-        answer: T = self._installations[0].running().ask(conversation)
+        installation = self._installations[0]
+        if self._FORKS_FOR_SESSIONS:
+            installation._world._costly_queries += 1
+        answer: T = installation.running().ask(conversation)
         return answer
 
 

@@ -15,6 +15,7 @@ class ServerServices(Protocol):
 
     _ambient: Ambient
     _cleanup: ExitStack
+    _costly_queries: int
     _server_hosts: set[str]
     damage: Any
     loop: SimLoop

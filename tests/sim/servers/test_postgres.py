@@ -342,3 +342,14 @@ def test_each_session_has_its_own_keepalive(world, postgres):
         held = postgres.query("SELECT objid FROM pg_locks WHERE locktype = 'advisory' ORDER BY 1")
         assert held == [(number,) for number in range(first, 4)]
         world.run_for(100)
+
+
+def test_a_long_wait_for_a_row_needs_few_sessions():
+    with World(isolated=True, skip_idle=False) as world:
+        postgres = Postgres(setup="CREATE SEQUENCE checks; CREATE TABLE start AS SELECT now() AS at")
+        world.host("db", postgres)
+        is_due = "SELECT now() > at + '60s', nextval('checks') FROM start"
+        took = world.run_until(lambda: postgres.query(is_due)[0][0], within=100)
+        assert 59 < took <= 61
+        [(checks,)] = postgres.query("SELECT last_value FROM checks")
+        assert checks < 200
