@@ -32,7 +32,7 @@ BUFFER_BYTES_MAX = 16 << 20  # in each direction of a session; beyond it, the se
 CHUNK_BYTES = 1 << 16
 LOG_BYTES_SHOWN = 1000
 
-_WALL, _MONOTONIC, _TURN, _RANDOM, _NEWEST_SESSION = range(5)  # the fields of ``struct shared``
+_WALL, _MONOTONIC, _TURN, _RANDOM, _NEWEST_SESSION, _COLLECTING = range(6)  # the fields of ``struct shared``
 _SHARED_BYTES = 5 << 20
 _NOTICE = struct.Struct("qqqq")
 _TCP_OPTION = 1  # of ``enum kind``
@@ -261,6 +261,7 @@ class Lockstep:
 
     def _states(self) -> dict[int, bytes] | None:
         """The state and the counts of context switches of each process, or ``None`` if one of them runs."""
+        collecting = self._shared[_COLLECTING]
         states = {}
         for pid in (*self._threads, *self._children()):
             try:
@@ -273,6 +274,8 @@ class Lockstep:
             if state not in b"STZ":  # Redis collects an ended child only at its next timer
                 return None
             states[pid] = state + status[status.rfind(b"\nvoluntary_ctxt_switches") :]
+        if collecting % 2 or collecting != self._shared[_COLLECTING]:
+            return None  # the first process was in ``waitpid``, where it only seems to sleep
         return states
 
     def _forget_all_but(self, living: Set[int]) -> None:

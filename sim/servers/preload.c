@@ -31,6 +31,7 @@ struct shared {
     int64_t turn;            /* the real pid of the process that may run, or 0 for the first one that wakes */
     uint64_t random;
     int64_t newest_session;
+    int64_t collecting; /* counts the first process's entries into and exits from `waitpid`, so it is odd inside */
     int64_t forks;
     int32_t real_pids[];
 };
@@ -210,7 +211,11 @@ static pid_t real_pid(pid_t pid) {
 int kill(pid_t pid, int number) { return syscall(SYS_kill, real_pid(pid), number); }
 
 pid_t waitpid(pid_t pid, int *status, int options) {
+    /* Linux shows a process as sleeping throughout this call, even while it works. */
+    int is_work = is_server && own_pid == FIRST_PID && (options & WNOHANG);
+    __sync_fetch_and_add(&shared->collecting, is_work);
     pid_t child = wait4(real_pid(pid), status, options, NULL);
+    __sync_fetch_and_add(&shared->collecting, is_work);
     for (int64_t number = shared->forks - 1; child > 0 && number >= 0; number--) {
         int index = 1 + number % (PIDS_MAX - 1);
         if (__sync_bool_compare_and_swap(&shared->real_pids[index], child, 0)) return FIRST_PID + index;

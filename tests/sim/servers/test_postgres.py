@@ -2,9 +2,11 @@
 
 import asyncio
 import io
+import os
 import random
 import select
 import signal
+import socket
 import sys
 import threading
 import time
@@ -12,10 +14,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from decimal import Decimal
+from pathlib import Path
 
 import pytest
 
 from gossamer.sim import NodeFailed, Postgres, World
+from sim.servers.lockstep import Lockstep
 from tests.sim.servers.support import DSN, require_servers
 
 require_servers()
@@ -353,3 +357,23 @@ def test_a_long_wait_for_a_row_needs_few_sessions():
         assert 59 < took <= 61
         [(checks,)] = postgres.query("SELECT last_value FROM checks")
         assert checks < 200
+
+
+def test_a_server_that_is_collecting_an_ended_backend_is_not_taken_for_idle(monkeypatch):
+    """Linux shows it as sleeping meanwhile. That lasts longer if it has many entries of ``/proc`` to remove."""
+    disconnect = Lockstep.disconnect
+
+    def disconnect_slowly(server, session):
+        pid = session.socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)
+        *_, backend = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+        for path in Path("/proc", backend).rglob("*"):
+            os.path.lexists(path)
+        disconnect(server, session)
+
+    with World(isolated=True) as world:
+        postgres = Postgres()
+        world.host("db", postgres)
+        world.run_for(1)
+        monkeypatch.setattr(Lockstep, "disconnect", disconnect_slowly)
+        for _ in range(200):
+            assert postgres.query("SELECT 1") == [(1,)]
