@@ -391,7 +391,7 @@ class Node(CoreNode, Work):
         in ``call``. A warning is logged if the results come from different versions.
 
         At most ``concurrency`` calls run at once. Each agent gets as many as its ``max_concurrency`` allows, up to 64.
-        ``timeout`` applies to each call, and to the wait for agents. If all have stopped, that wait is at most 30 s.
+        ``timeout`` applies to each call, and to the wait for agents that are full or restart during the job.
 
         Raises the same errors as ``call``. The error's ``results`` is a dict with the finished results, by index. With
         ``return_exceptions``, all items are tried, and the error of a call takes the place of its results in the list.

@@ -60,7 +60,7 @@ class _Batch:
 
 
 class ParallelMap:
-    """One ``node.call_each``. ``timeout`` limits one call, and how long all providers may be full."""
+    """One ``node.call_each``. ``timeout`` limits one call, and how long all providers may be full or absent."""
 
     def __init__(
         self,
@@ -235,8 +235,8 @@ class ParallelMap:
         if not isinstance(refusal, ProvidersBusy):
             if not self._has_begun:
                 return False  # the name may be wrong, or no provider was started
-            # However long one call may take, providers that have left for good must end the job soon.
-            wait_s = min(wait_s, CALL_S)
+            if self._timeout is None:
+                wait_s = CALL_S  # providers that have left for good must still end the job
         deadline = self._progress_at + wait_s
         if asyncio.get_running_loop().time() <= deadline:
             return True

@@ -149,7 +149,7 @@ def test_a_timed_out_item_does_not_hold_up_others_when_the_second_worker_is_lost
     assert [type(error) for error in lab.outcome(job, within=28)] == [RequestTimeout] * 4
 
 
-@pytest.mark.parametrize(("timeout", "waited_s"), [(5, 5), (3600, 30), (None, 30)])
+@pytest.mark.parametrize(("timeout", "waited_s"), [(5, 5), (90, 90), (None, 30)])
 def test_the_wait_for_a_stopped_worker_ends(lab: Lab, timeout: float | None, waited_s: float) -> None:
     worker = lab.worker("a", max_concurrency=2)
     job = lab.start(100, timeout=timeout)
