@@ -21,7 +21,9 @@ def service() -> None:
 @click.argument("words", nargs=-1, metavar="[-- run FILE ...]")
 @node_options
 def install(words: tuple[str, ...], is_printed: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Stop the node, and start it as a service with its last options and this Python.
+    """Stop the node, and start it as a service.
+
+    The service has the node's last options, and uses this Python.
 
     After --, give `run FILE` for a node with agents, or `up`. Options there replace those of the last start. A user
     has one service, which a second install replaces.
