@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import tempfile
 import time
@@ -46,6 +47,9 @@ def measure(lan: Lan, source: Path) -> tuple[float, float]:
 
 
 def main() -> None:
+    if shutil.which("ip") is None or os.geteuid() != 0:
+        show("folders", [], ["not run: it needs Linux, root and iproute2"])
+        return
     with tempfile.TemporaryDirectory(prefix="gossamer-") as folder, Lan(3, Path(folder)) as lan:
         source = lan.folder / "source"
         source.mkdir()

@@ -8,21 +8,22 @@ from __future__ import annotations
 
 import logging
 import os
+import shutil
 import socket
 import subprocess
 import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from importlib.util import find_spec
 from pathlib import Path
 from statistics import mean, median
 from typing import Any
 from urllib.request import ProxyHandler, Request, build_opener
 
-import psycopg
-
 from gossamer.bench.table import Line, show
 from gossamer.sim import swarm
+from sim.base.errors import SimError
 from sim.servers.postgres import find_programs
 from sim.servers.scratch import Scratch, unprivileged
 
@@ -32,10 +33,10 @@ SEEDS_PER_TURN = 3
 WITHIN_S = 120
 
 
-def wait_for(attempt: Callable[[], Any]) -> Any:
+def wait_for(attempt: Callable[[], Any], *errors: type[Exception]) -> Any:
     deadline = time.monotonic() + WITHIN_S
     while time.monotonic() < deadline:
-        with suppress(OSError, psycopg.OperationalError):
+        with suppress(OSError, *errors):
             if result := attempt():
                 return result
         time.sleep(0.01)
@@ -43,6 +44,8 @@ def wait_for(attempt: Callable[[], Any]) -> Any:
 
 
 def real_start_s(folder: Path) -> float:
+    import psycopg
+
     def start(*command: str | Path, **options: Any) -> None:
         process = subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, **options)
         running.enter_context(process)
@@ -58,7 +61,7 @@ def real_start_s(folder: Path) -> float:
         began = time.perf_counter()
         start(find_programs() / "postgres", "-D", "data", "-k", folder, "-h", "", **unprivileged())
         start("redis-server", "--port", "0", "--unixsocket", "redis.sock", "--save", "")
-        db = running.enter_context(wait_for(lambda: psycopg.connect(dsn, autocommit=True)))
+        db = running.enter_context(wait_for(lambda: psycopg.connect(dsn, autocommit=True), psycopg.OperationalError))
         db.execute("DROP TABLE IF EXISTS orders;" + (SHOP / "schema.sql").read_text())
         for script in ("api.py", "shipping.py"):
             start(sys.executable, SHOP / script, env=os.environ | environ)
@@ -74,7 +77,22 @@ def seed_s(turn: int) -> float:
     return (time.perf_counter() - began) / len(seeds)
 
 
+def missing() -> list[str]:
+    """The packages and servers that are not installed."""
+    names = [name for name in ("asyncpg", "fastapi", "httpx", "psycopg", "redis", "uvicorn") if not find_spec(name)]
+    if shutil.which("redis-server") is None:
+        names.append("redis-server")
+    try:
+        find_programs()
+    except SimError:
+        names.append("PostgreSQL")
+    return names
+
+
 def main() -> None:
+    if names := missing():
+        show("shop", [], [f"not run: it needs {', '.join(names)}"])
+        return
     logging.disable()
     scratch = Scratch(unprivileged())
     try:

@@ -25,6 +25,7 @@ BENCHES = {
     "agents": "a call by capability, beside node.request and Ray",
     "tasks": "tasks through three processes, beside Ray, DBOS and Temporal",
     "cluster": "a put over a long link beside an earlier release, and call_each beside a process pool",
+    "folder_push": "the bytes that a push moves after one of 1,000 files has changed",
     "task_release": "short and three-step tasks, beside another installation of gossamer",
     "start_release": "time to a first write, and idle memory, beside another installation of gossamer",
     "consensus": "linearizable puts, and a killed leader, beside etcd",
@@ -43,9 +44,10 @@ BENCHES = {
     "sql": "joins and groups over 100,000 records, beside SQLite",
     "size": "frames and bytes among 10, 100 and 1,000 simulated nodes",
     "sim": "the simulator's speed, beside a heap and the stock loop",
+    "shop": "a seed of examples/shop, beside a real start of its processes",
 }
 OPTIONS = ("--json", "--large")
-IN_CHECKOUT = ("task_release", "start_release", "cluster", "bridges")  # in its folder ``bench``
+IN_CHECKOUT = ("task_release", "start_release", "cluster", "folder_push", "shop", "bridges")  # in its folder ``bench``
 
 REFERENCES = {  # module: distribution
     "uvloop": "uvloop", "zenoh": "eclipse-zenoh", "zmq": "pyzmq", "nats": "nats-py", "pycrdt": "pycrdt", "loro": "loro",
