@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import asyncio
 import inspect
+import sys
 import textwrap
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
@@ -20,6 +21,7 @@ from sim.machine.ambient import REPLACEMENTS, Ambient
 from sim.machine.machine import Process
 from sim.node import SimNode
 from sim.process.scheduler import Scheduler
+from sim.process.streams import ReplacedStreams
 
 T = TypeVar("T")
 
@@ -60,6 +62,7 @@ class TimeControl:
         self._skipper: Skipper | None = None  # None unless idle time is skipped
         self.on_step: list[Callable[[], None]] = []  # checkers that run after every step
         self._starting: list[SimNode[Any]] = []  # hosts that have not run yet
+        self._streams = ReplacedStreams()
         self._costly_queries = 0  # the test's queries for which a server has started a process
 
     def start_hosts(self) -> None:
@@ -227,12 +230,15 @@ class TimeControl:
     def _drive(self, until: int | None, done: Callable[[], bool] | None, *, goal: int | None = None) -> bool:
         __tracebackhide__ = True
         drive = self.scheduler.drive if self._skipper is None else partial(self._skipper.drive, goal=goal)
+        stdout = sys.stdout
+        stderr = sys.stderr
         with self.loop.entered():
             REPLACEMENTS.running = self._ambient
             try:
                 reached = drive(until, partial(self._check_step, done) if self.on_step else done)
             finally:
                 REPLACEMENTS.running = None
+                self._streams.compare(stdout=stdout, stderr=stderr)
         self._raise_failures()
         return reached
 

@@ -517,6 +517,7 @@ class World(TimeControl, Trouble, Generic[P]):
             return
         self._closed = True
         self._starting.clear()
+        self._streams.restore()
         self._ambient.warnings.update((line, line) for line in self._lost_apps.warnings())
         self._ambient.warnings.update((line, line) for line in self.loop.unreached())
         for callback in self.on_end:
