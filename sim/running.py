@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from mesh.transport.base import SECOND
 from sim.base.errors import Deadlock, SimError
+from sim.base.interrupts import interruptible
 from sim.base.plan import Demand, Plan
 from sim.idle import Skipper
 from sim.loop.loop import SimLoop
@@ -232,7 +233,7 @@ class TimeControl:
         drive = self.scheduler.drive if self._skipper is None else partial(self._skipper.drive, goal=goal)
         stdout = sys.stdout
         stderr = sys.stderr
-        with self.loop.entered():
+        with interruptible(self.loop.failures), self.loop.entered():
             REPLACEMENTS.running = self._ambient
             try:
                 reached = drive(until, partial(self._check_step, done) if self.on_step else done)

@@ -24,6 +24,7 @@ from importlib.machinery import PathFinder
 from typing import IO, NoReturn, TypeVar
 
 from sim.base.errors import SimError
+from sim.base.interrupts import interrupt
 from sim.base.place import is_of_library
 
 T = TypeVar("T")
@@ -140,7 +141,7 @@ def _interrupt(*_: object) -> None:
     libc.signal(signal.SIGTERM, ctypes.c_void_p(signal.SIG_IGN))
     libc.signal(signal.SIGALRM, ctypes.c_void_p(signal.SIG_DFL))
     libc.alarm(CLEAN_UP_S)
-    raise KeyboardInterrupt
+    interrupt()
 
 
 def _flush_output() -> None:
