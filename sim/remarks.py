@@ -32,7 +32,8 @@ def logged_lines(logged: Iterable[Logged]) -> list[str]:
     """Return one line for each different error of each node."""
     times: dict[tuple[str, str], list[int]] = {}
     for entry in logged:
-        times.setdefault((entry.node, entry.error), []).append(entry.at)
+        one_line = " ".join(entry.error.split())  # the errors of PostgreSQL have several, with tabs
+        times.setdefault((entry.node, one_line), []).append(entry.at)
     lines = []
     for (node, error), at in times.items():
         repeats = f", {len(at)} times" if len(at) > 1 else ""

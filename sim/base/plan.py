@@ -48,7 +48,9 @@ class Planned:
     def __str__(self) -> str:
         if self.is_aimed:
             node, _, place, seconds = self.parameters
-            return f"{self.begin / 1e9:7.3f} s  {self.kind} {node} {place or AIMED} for {seconds:.3f} s"
+            place = place.removesuffix(" in ")  # an installed program has no line of the app
+            duration = f" for {seconds:.3f} s" if seconds else ""
+            return f"{self.begin / 1e9:7.3f} s  {self.kind} {node} {place or AIMED}{duration}"
         shown = " ".join(map(str, self.parameters))
         return f"{self.begin / 1e9:7.3f} s  {self.kind} {shown} for {self.length / 1e9:.3f} s"
 

@@ -47,6 +47,7 @@ for _method in dir(asyncio.AbstractEventLoop):
 
 
 _OUT_OF_IT = f"leads out of the world: {_INSTEAD}"
+_NO_RELOADER = "For Django's runserver, pass --noreload; for Flask, pass --no-reload or use_reloader=False"
 NO_FORK = (
     "fork is not simulated, since a subprocess leads out of the world. Run the program in one process, and add others "
     "with host.spawn(…). For gunicorn, serve the app with waitress or uvicorn; for Celery, pass --pool=solo; for rq, "
@@ -55,7 +56,7 @@ NO_FORK = (
 
 # The owner, name and error message of each function that is refused while a world runs.
 REFUSED_CALLS: Final[tuple[tuple[Any, str, str], ...]] = (
-    (subprocess.Popen, "__init__", f"a subprocess {_OUT_OF_IT}"),
+    (subprocess.Popen, "__init__", f"a subprocess {_OUT_OF_IT}. {_NO_RELOADER}"),
     (os, "system", f"a subprocess {_OUT_OF_IT}"),
     (os, "fork", NO_FORK),
 )

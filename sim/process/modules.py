@@ -38,7 +38,8 @@ _REGISTRIES = (
 # Isolated worlds also reload these. Reloading every package would break correct programs, since shared code would keep
 # the classes of another copy, and would make each start many times slower.
 _ISOLATED_REGISTRIES = ("tortoise.", "dbos.", "schedule.", "loguru.", "celery", "kombu.", "dramatiq", "moto.")
-_NOT_TO_RELOAD = {*_ALWAYS_SHARED, "sim", "mesh", "crdt", *sys.stdlib_module_names}
+_DRIVERS = ("psycopg", "psycopg2", "psycopg_pool", "asyncpg")  # ``Postgres`` adapts only the shared copies
+_NOT_TO_RELOAD = {*_ALWAYS_SHARED, *_DRIVERS, "sim", "mesh", "crdt", *sys.stdlib_module_names}
 _LOGGING: Any = logging
 # What an isolated process assigns to these reaches neither the test nor other processes.
 _HOOKS = (
@@ -138,6 +139,8 @@ class Globals:
         # multiprocessing remembers its temporary folder here, and that of a host is deleted with its world.
         real_process: Any = multiprocessing.current_process()
         self.attributes.preset(real_process, "_config", {**real_process._config})
+        if is_isolated:
+            self.attributes.preset(real_process, "_name", "MainProcess")  # also in a worker of ``swarm``
         self._open_handlers: list[object] = []  # those that ``logging.shutdown`` closes
 
     def separate(self, logger: logging.Logger) -> None:

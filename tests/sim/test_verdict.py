@@ -317,4 +317,4 @@ def test_a_logged_error_stays_text_in_the_summary_of_pytest():
 
     with World() as world:
         world.host("shop", main)
-    assert r"ValueError: \x1b[31m\x0ared" in RECENT.pop()
+    assert r"ValueError: \x1b[31m red" in RECENT.pop()
