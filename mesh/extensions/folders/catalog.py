@@ -16,6 +16,7 @@ from mesh.base.errors import MeshError, StorageFault
 from mesh.core.extension import Context
 from mesh.extensions.folders.head import Head
 from mesh.extensions.folders.names import CHANGED, HEADS, STORE
+from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId, fingerprint
 
 FOLDERS_MAX = 1000  # a push of a further one is refused
@@ -61,6 +62,9 @@ class Catalog:
         while (head := self.get(name)) is None or head == other_than:
             await self.changed.wait()
         return head
+
+    def new_backoff(self) -> Backoff:
+        return Backoff(RETRY_S, RETRY_S_MAX, self._context.rng("folders"))
 
     async def pause(self, seconds: float) -> None:
         """Wait before a retry, but only until a head or a member changes."""
@@ -157,15 +161,14 @@ class Catalog:
                 yield msgspec.msgpack.encode(head)
 
     async def _keep_members_informed(self) -> None:
-        pause_s = RETRY_S
+        backoff = self.new_backoff()
         while True:
             changed = self.changed
             if await self._inform_members():
-                pause_s = RETRY_S
+                backoff.reset()
                 await changed.wait()
             elif not changed.is_set():
-                await self.pause(pause_s)
-                pause_s = min(2 * pause_s, RETRY_S_MAX)
+                await self.pause(backoff.next_s())
 
     async def _inform_members(self) -> bool:
         """Returns whether all online members now have this node's heads."""

@@ -8,12 +8,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from mesh.extensions.folders.catalog import RETRY_S, RETRY_S_MAX
 from mesh.extensions.folders.errors import FolderError
 from mesh.extensions.folders.extension import FoldersExtension
 from mesh.extensions.folders.head import Head, check_name
 from mesh.extensions.folders.push import describe
-from mesh.extensions.folders.target import Status, Target, fold
+from mesh.extensions.folders.target import Status, Target, casefold_path
 from mesh.extensions.folders.transfers import Transfer, run_all
 from mesh.extensions.folders.tree import File, Tree, count_pieces, digest
 from mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
@@ -51,7 +50,7 @@ class Pull:
         await self._offload(target.check_names, tree)
         await self._find_own_files()
         obsolete = sorted(target.ledger.files.keys() - {file.path for file in tree.files})
-        aliases = {*map(fold, obsolete)}
+        aliases = {*map(casefold_path, obsolete)}
         missing = [file for file in tree.files if await self._must_write(file, aliases)]
 
         await self._offload(target.discard_staged, missing)
@@ -95,7 +94,7 @@ class Pull:
         if file.path in self._own:
             return ledger.files[file.path] != [content] or file.is_executable != (file.path in ledger.executables)
         status = await self._offload(self._target.status, file.path)
-        if status is None or not status.is_file or fold(file.path) in aliases:
+        if status is None or not status.is_file or casefold_path(file.path) in aliases:
             return True  # what is there may be removed first, such as the same name in another case
         if status.size != file.size or await self._content(file.path, status) != content:
             self._kept[file.path] = EDITED if file.path in ledger.files else FOREIGN
@@ -173,7 +172,7 @@ async def follow(folders: FoldersExtension, name: str, root: Path) -> AsyncGener
     check_name(name)
     catalog = folders.catalog
     await catalog.refresh()
-    pause_s = RETRY_S
+    backoff = catalog.new_backoff()
     while True:
         head = catalog.get(name)
         if head is None:
@@ -188,10 +187,9 @@ async def follow(folders: FoldersExtension, name: str, root: Path) -> AsyncGener
         except (*UNAVAILABLE, OSError) as failed:
             if catalog.get(name) == head:
                 yield {"event": "waiting", "reason": explain(head, failed)}
-                await catalog.pause(pause_s)
-                pause_s = min(2 * pause_s, RETRY_S_MAX)
+                await catalog.pause(backoff.next_s())
             continue
-        pause_s = RETRY_S
+        backoff.reset()
         while catalog.get(name) == head:
             await catalog.changed.wait()
 

@@ -104,14 +104,14 @@ class Target:
     def check_names(self, tree: Tree) -> None:
         """Raise ``FolderError`` if a name cannot exist here. Each file system has its own rules, so it is asked."""
         paths = sorted({*tree.paths, *tree.directories})
-        similar = Counter(map(fold, paths))
+        similar = Counter(map(casefold_path, paths))
         trials = self._partial / "names"
         shutil.rmtree(trials, ignore_errors=True)
         problems = []
         for path in paths:
             parent, _, name = path.rpartition("/")
             problem = problem_on_windows(name) if isinstance(self.root, PureWindowsPath) else None
-            if problem is None and (similar[fold(path)] > 1 or not PORTABLE_NAME.fullmatch(name)):
+            if problem is None and (similar[casefold_path(path)] > 1 or not PORTABLE_NAME.fullmatch(name)):
                 problem = _try_name(trials / digest(parent)[:12], name)
             if problem is not None:
                 problems.append(f"{path!r} ({problem})")
@@ -221,8 +221,8 @@ class Target:
         return True
 
 
-def fold(path: str) -> str:
-    """Equal for paths that some file systems do not distinguish."""
+def casefold_path(path: str) -> str:
+    """Normalise the case and Unicode form of ``path``, which some file systems ignore."""
     return unicodedata.normalize("NFD", path).casefold()
 
 
