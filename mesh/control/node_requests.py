@@ -16,7 +16,7 @@ from mesh.control.extension import ClientsExtension
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest, Name, NotSo, member
 from mesh.core.diagnosis import Finding, diagnose
 from mesh.core.extension import Extension
-from mesh.core.member_health import health
+from mesh.core.member_health import health, offline_members
 from mesh.core.node import CoreNode
 from mesh.protocol.facts import ClockAhead, ClockUnset, Fact, PeerMisbehaved, PeerRefused
 from mesh.transport.identity import NodeId
@@ -102,21 +102,18 @@ class Members(ControlQuery, frozen=True, tag="members"):
     """All members that the node knows, itself included. ``with_lag`` asks them how far "behind" they are."""
 
     with_lag: bool = False
+    with_offline: bool = False  # adds those that the node knows only from its disk
 
     async def answer(self, node: CoreNode) -> Any:
         lags = await ClientsExtension.of(node).lags.measure() if self.with_lag else {}
         context = Process.of(node).context
         trust = context.rights.trust
         known = health(context)
-        return [
-            {
-                **listed.as_dict(),
-                **known[listed.id],
-                "behind": lags.get(listed.id),
-                **(trust.describe(listed.id) if trust else {}),
-            }
-            for listed in node.members()
-        ]
+        rows = {member.id: member.as_dict() | known[member.id] for member in node.members()}
+        if self.with_offline:
+            rows |= offline_members(context)
+            rows = dict(sorted(rows.items(), key=lambda item: item[1]["name"]))
+        return [{**row, "behind": lags.get(id), **(trust.describe(id) if trust else {})} for id, row in rows.items()]
 
 
 class Explain(ControlQuery, frozen=True, tag="explain"):

@@ -53,6 +53,24 @@ def _health_of(context: Context, member: Member) -> dict[str, Any]:
     }
 
 
+def offline_members(context: Context) -> dict[NodeId, dict[str, Any]]:
+    """Return a whole row for each member with a disk that is not retired, and that ``node.members()`` omits.
+
+    Nothing waits for a member that has stopped cleanly or was down for long, but its owner still has to see it.
+    """
+    members = context.members
+    remembered = {*members.unheard(), *members.absences(), *members.stopped_disks()}
+    omitted = remembered.union(members.former_disks()) - {member.id for member in context.node.members()}
+    rows = {}
+    for id in sorted(omitted):
+        if not members.is_retired(id):
+            member = Member(id, members.name_of(id), "down", (), 0, None, has_disk=True)
+            rows[id] = member.as_dict() | _health_of(context, member) | {"state": "offline"}
+            if id not in remembered:
+                rows[id]["keeper"] = None  # only its name is stored
+    return rows
+
+
 class Lags:
     """Counts the operations in spaces that members have not stored yet."""
 

@@ -14,7 +14,8 @@ from mesh.core import member_health
 
 
 def listed(world: World, host) -> dict[str, dict]:
-    return {row["name"]: row for row in world.run_in(host, Members(with_lag=True).answer(host.node))}
+    request = Members(with_lag=True, with_offline=True)
+    return {row["name"]: row for row in world.run_in(host, request.answer(host.node))}
 
 
 def write(world: World, host, spaces: int, writes: int) -> None:
@@ -80,6 +81,27 @@ def test_an_absence_survives_a_restart_and_retiring_ends_the_advice(world: World
     cellar.restart()
     world.run_for(20)
     assert health_cells(listed(world, anna)["cellar"]) == {"state": "alive", "keeper": "yes", "notes": ""}
+
+
+@pytest.mark.parametrize("order", range(6))
+def test_every_machine_is_listed_after_a_night_until_it_is_retired(world: World, order: int) -> None:
+    rng = Random(order)
+    anna, *others = [*world.spawn(names=["anna", "bob", "cleo"]), *world.spawn(names=["laptop"], keeper=False)]
+    world.run_for(15)
+    for host in rng.sample([anna, *others], 4):
+        rng.choice([host.stop, host.crash])()
+        world.run_for(rng.choice([0, 30]))
+    anna.restart()
+    for wait_s in (1, 60):
+        world.run_for(wait_s)
+        rows = listed(world, anna)
+        assert {*rows} == {"anna", "bob", "cleo", "laptop"}
+        assert [name for name in rows if rows[name]["state"] == "alive"] == ["anna"]
+        assert health_cells(rows["laptop"])["keeper"] != "yes"
+        assert len(world.run_in(anna, Members().answer(anna.node))) == len(anna.node.members())
+    anna.node.retire("bob")
+    world.run_for(5)
+    assert "bob" not in listed(world, anna)
 
 
 def test_doctor_does_not_ask_for_a_retired_member_after_all_others_have_restarted(world: World) -> None:

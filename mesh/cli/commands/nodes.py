@@ -24,7 +24,7 @@ from mesh.cli.input.options import (
     log_format_option,
     node_options,
 )
-from mesh.cli.output.member_health import HEALTH_KEYS, health_cells
+from mesh.cli.output.member_health import HEALTH_KEYS, health_cells, is_finished
 from mesh.cli.output.printer import Output, complain
 from mesh.cli.process.plugin import installed_plugins, options_of
 from mesh.control.errors import UnknownRequest
@@ -261,23 +261,28 @@ def members(with_health: bool, data: Path | None, mesh: str | None, as_json: boo
     """List who is in the mesh, this node included.
 
     The notes show a full disk, when an absent member was last seen, and how many of this node's changes to spaces a
-    member has not stored yet. A keeper stores tasks and blobs for the others.
+    member has not stored yet. A keeper stores tasks and blobs for the others. A member with a disk is listed until it
+    is retired. One without a disk that has left, such as a finished script, appears only in the JSON.
 
     Each JSON object has the keys id, name, state, addresses, incarnation and rtt_ms. --health adds release, keeper,
-    retired, last_seen_s, behind, and disk (ok, full or none). An unknown value is null.
+    retired, last_seen_s, behind, and disk (ok, full or none), and the members with the state offline. An unknown
+    value is null.
     """
     with_health = with_health or not as_json  # scripts rely on the exact keys of plain --json
     with client_of(data, mesh) as client:
-        rows = client.ask("members", with_lag=with_health)
+        rows = client.ask("members", with_lag=with_health, with_offline=with_health)
+    if not as_json:
+        rows = [row for row in rows if not is_finished(row)]
     if not with_health:
         rows = [{key: value for key, value in row.items() if key not in HEALTH_KEYS} for row in rows]
     shown = [
         {**row, "id": row["id"][:8], "address": next(iter(row["addresses"]), None), "rtt_ms": _brief(row["rtt_ms"])}
         for row in rows
     ]
-    roles = ("role", "ends") if "role" in rows[0] else ()
+    roles = ("role", "ends") if any("role" in row for row in rows) else ()
     shown = [row | role_cells(row) for row in shown] if roles else shown
-    health = ("release", "keeper", "notes") if "release" in rows[0] else ()  # a node of 0.5 does not report them
+    has_health = any("release" in row for row in rows)  # a node of 0.5 does not report it
+    health = ("release", "keeper", "notes") if has_health else ()
     shown = [cells | health_cells(row) for cells, row in zip(shown, rows, strict=True)] if health else shown
     Output(json=as_json).table(shown, ("name", "state", "id", "address", "rtt_ms", *roles, *health), full=rows)
 

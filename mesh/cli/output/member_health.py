@@ -8,6 +8,11 @@ from typing import Any
 HEALTH_KEYS = ("behind", "disk", "keeper", "last_seen_s", "release", "retired")
 
 
+def is_finished(member: Mapping[str, Any]) -> bool:
+    """Whether it has left and had no disk, like a script that has ended. A node of 0.5 does not report disks."""
+    return member["state"] == "left" and member.get("disk") == "none" and not member.get("revoked")
+
+
 def health_cells(member: Mapping[str, Any]) -> dict[str, str]:
     """Return the state, keeper and notes of a row of the request "members"."""
     notes = []
@@ -22,7 +27,7 @@ def health_cells(member: Mapping[str, Any]) -> dict[str, str]:
         notes.append("lag unknown")
     return {
         "state": "retired" if member["retired"] and not member.get("revoked") else member["state"],
-        "keeper": "yes" if member["keeper"] else "no",
+        "keeper": {True: "yes", False: "no", None: ""}[member["keeper"]],
         "notes": ", ".join(notes),
     }
 

@@ -141,7 +141,15 @@ class FakeNode:
             self._extensions[kind] = kind()
             if kind is Process:  # of a mesh without invitations
                 rights = SimpleNamespace(trust=None, guard=None)
-                members = SimpleNamespace(state_age_s=lambda _: 90.0, votes=lambda _: True, is_retired=lambda _: False)
+                members = SimpleNamespace(
+                    state_age_s=lambda _: 90.0,
+                    votes=lambda _: True,
+                    is_retired=lambda _: False,
+                    unheard=list,
+                    absences=dict,
+                    stopped_disks=list,
+                    former_disks=dict,
+                )
                 self._extensions[kind].open(
                     SimpleNamespace(
                         node=self,
