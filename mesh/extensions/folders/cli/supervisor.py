@@ -57,7 +57,7 @@ def run(file: Path, folder: str, given: Mapping[str, Any], arguments: Sequence[s
         raise Misused("--folder cannot run a crew", "give a Python file that defines or imports all agents")
     typed = read_options(**given)
     gc.enable()
-    options = in_machine_mesh(typed)
+    options = _choose_node(typed, folder)
     if is_checked:
         _require_admission(options, next(candidates(with_pairing(options)))[1])
         check(options)
@@ -71,12 +71,33 @@ def run(file: Path, folder: str, given: Mapping[str, Any], arguments: Sequence[s
         return asyncio.run(FolderSupervisor(arguments, options.grace_s, folder, member).run())
 
 
+def _choose_node(typed: UpOptions, folder: str) -> UpOptions:
+    """A runner that has only run beside the machine's node stays there, whichever starts first after a reboot."""
+    options = in_machine_mesh(typed)
+    if options.data is None or typed.data is not None or typed.name is not None:
+        return options
+    if RunnerFiles(options.data, folder).root.exists():
+        return options
+    with suppress(Misused):  # a mesh with invitations has no paired members
+        further = as_paired_member(typed)
+        name, data = next(candidates(_named_for(further, folder)))
+        if data.exists():
+            remedy = f"start it with `gossamer up`. To run the folder in that node, add --data {options.data}"
+            complain(f"continuing as {name}, while this machine's node is stopped", remedy)
+            return further
+    return options
+
+
+def _named_for(options: UpOptions, folder: str) -> UpOptions:
+    """With a name of its own, a paired runner finds its last version, whichever other members start before it."""
+    if options.paired is None:
+        return options
+    return replace(options, beside=options.paired.member_name(f"run-{folder[:12].replace('.', '-')}"))
+
+
 def _claim(options: UpOptions, folder: str, held: ExitStack) -> Member | None:
     """Choose a free data directory, and keep other runners out of it, also between two of its processes."""
-    options = with_pairing(with_invitation(options))
-    if options.paired is not None:
-        # With a name of its own, it finds its last version again, whichever other members start before it.
-        options = replace(options, beside=options.paired.member_name(f"run-{folder[:12].replace('.', '-')}"))
+    options = _named_for(with_pairing(with_invitation(options)), folder)
     for name, data in candidates(options):
         if not is_running(data):
             _require_admission(options, data)
