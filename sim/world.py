@@ -53,7 +53,6 @@ from sim.running import NodeFailed, NotReached, TimeControl
 from sim.servers.postgres import Postgres
 from sim.servers.redis import Redis
 from sim.servers.server import installed
-from sim.sockets.dial_log import may_be_intended
 from sim.trouble import NeverFired, Trouble
 
 if TYPE_CHECKING:
@@ -165,6 +164,7 @@ class World(TimeControl, Trouble, Generic[P]):
         self.findings: list[str] = []
         self.marks: dict[str, bool] = {}  # the conditions of ``sometimes``
         self._counts: dict[str, int] = {}
+        self._only_shown: set[str] = set()  # left out of ``warnings``, which tests assert to be empty
         self._lost_apps = LostApps()
 
         # Observers, which checkers and recorders add.
@@ -439,8 +439,7 @@ class World(TimeControl, Trouble, Generic[P]):
     @property
     def warnings(self) -> list[str]:
         """What this run did not test, such as files and C drivers, each once. It is complete when the world ends."""
-        # Tests assert that this is empty, so a plain world only shows the others.
-        return [line for line in self._shown_warnings if self.scheduler.is_isolated or not may_be_intended(line)]
+        return [line for line in self._shown_warnings if line not in self._only_shown]
 
     @property
     def _shown_warnings(self) -> list[str]:
@@ -519,7 +518,10 @@ class World(TimeControl, Trouble, Generic[P]):
         self._starting.clear()
         self._streams.restore()
         self._ambient.warnings.update((line, line) for line in self._lost_apps.warnings())
-        self._ambient.warnings.update((line, line) for line in self.loop.unreached())
+        for problem in self.loop.unreached():
+            self._ambient.warnings[problem.text] = problem.text
+            if problem.may_be_intended and not self.scheduler.is_isolated:
+                self._only_shown.add(problem.text)
         for callback in self.on_end:
             callback()
         last = []

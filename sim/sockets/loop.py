@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from sim.base.errors import NotSimulated
 from sim.loop.loop import SimLoop
 from sim.machine.network import Network
+from sim.sockets.dial_log import Problem
 from sim.sockets.kernel import FIRST_DESCRIPTOR, Kernels, SimSocket, Thread
 from sim.sockets.watcher import Watcher
 
@@ -155,7 +156,7 @@ class KernelLoop(SocketLoop, SimLoop):
     def kernels(self) -> Kernels:
         return Kernels(self.network, self.caller)
 
-    def unreached(self) -> list[str]:
+    def unreached(self) -> list[Problem]:
         """Return a warning for each address that sockets have dialled but never reached."""
         return [*self.kernels.resolver.dials.warnings()] if "kernels" in vars(self) else []
 
