@@ -10,6 +10,7 @@ The kinds in ``MIXED`` are drawn twice: at random times, and aimed at the app (`
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -91,6 +92,9 @@ CLASSES: dict[str, tuple[int, int, Draw]] = {
     "stall": (8 * SECOND, 2 * SECOND, _two_nodes),
     "sigterm": (12 * SECOND, SECOND, _one_node),
 }
+# The largest clock jump of an isolated host. After a year, a scheduler such as APScheduler lists millions of missed
+# runs, which cannot be told from an endless loop.
+JUMP_S_MAX = 86400.0
 OF_CONNECTIONS = ("reset", "stall")  # these break single connections, and leave the network intact
 FOR_GOOD = ("wipe", "death")  # a lost disk, and a machine that never restarts
 # Hosts with disks get these only if the test names them. Few apps survive them, so they would hide all other results.
@@ -187,12 +191,21 @@ def draw_plan(
         if (aims in FOCUSED and not chance(rng, UNAIMED_CHANCE)) or (kind in BETWEEN_MACHINES and len(names) < 2):
             continue
         plan += _at_random_times(rng, kind, names, seconds)
+    if world.scheduler.is_isolated and _has_hosts(world):
+        plan = [_limit_jump(fault) for fault in plan]
     # A dead node never restarts, so the later faults that need it are dropped.
     for death in [fault for fault in plan if fault.kind == "death"]:
         plan = [fault for fault in plan if fault is death or not (is_about(fault, death) and fault.begin > death.begin)]
     plan.sort(key=lambda fault: (fault.begin, fault.kind))
     world.planned += plan
     return plan
+
+
+def _limit_jump(fault: Planned) -> Planned:
+    if fault.kind not in ("skew", "strobe"):
+        return fault
+    name, seconds, *rest = fault.parameters
+    return replace(fault, parameters=(name, min(seconds, JUMP_S_MAX), *rest))
 
 
 def _usual_classes(world: World) -> list[str]:

@@ -232,3 +232,11 @@ def test_a_power_cut_spares_every_change_that_is_a_minute_old(pauses, disk):
                 assert len(host.path("log").read_bytes()) > number
             elif disk == "lost":
                 assert not host.path(f"file{number}").exists()
+
+
+@pytest.mark.parametrize(("isolated", "largest_s"), [(True, 86400), (False, 3e7)])
+def test_the_clock_of_an_isolated_host_jumps_by_at_most_a_day(isolated, largest_s):
+    with World(1, isolated=isolated) as world:
+        world.host("a")
+        plan = draw_plan(world, 1000, ["skew", "strobe"], aimed=False)
+    assert max(fault.parameters[1] for fault in plan) == largest_s

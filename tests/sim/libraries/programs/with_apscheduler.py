@@ -1,7 +1,4 @@
-"""APScheduler, which stores its jobs with SQLAlchemy.
-
-They run once. With an interval of a second, the library would list each missed run after a clock has jumped by a year.
-"""
+"""APScheduler, which stores its jobs with SQLAlchemy."""
 
 import time
 from datetime import UTC, datetime, timedelta
@@ -17,6 +14,7 @@ def remind(drink):
 
 scheduler = BackgroundScheduler(jobstores={"default": SQLAlchemyJobStore("sqlite:///jobs.db")}, timezone="UTC")
 scheduler.start()
+scheduler.add_job(remind, "interval", args=["tea"], seconds=1, id="repeated", replace_existing=True)
 while True:
     scheduler.add_job(remind, "date", args=["tea"], run_date=datetime.now(UTC) + timedelta(seconds=2))
     time.sleep(1)
