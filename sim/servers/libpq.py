@@ -173,6 +173,17 @@ def _perform(sock: TcpSocket, method: Callable[..., Any], argument: object) -> A
     return _blocking(partial(method, argument)) if sock.getblocking() else method(argument)
 
 
+@_replaces("getenv", c_void_p, c_char_p)
+def _get_variable(name: bytes) -> int | None:
+    """A host's variables, such as PGUSER, are not in the real environment."""
+    if (scheduler := simulating()) is None:
+        return None
+    if (value := os.environ.get(os.fsdecode(name))) is None:
+        return 0
+    buffers = scheduler.locals.setdefault(_get_variable, {})  # libpq reads them after this call
+    return ctypes.addressof(buffers.setdefault(value, ctypes.create_string_buffer(os.fsencode(value))))
+
+
 @_replaces("getaddrinfo", c_int, c_char_p, c_char_p, c_void_p, c_void_p)
 def _look_up(host: bytes | None, port: bytes | None, hints: int, found: int) -> int | None:
     scheduler = simulating()

@@ -199,7 +199,9 @@ def test_a_signal_handler_ends_a_program_that_only_queries(world, driver):
 @each_driver
 def test_errors_and_options_of_connections(world, driver):
     def main():
-        with pytest.raises(driver.OperationalError, match="refused"):
+        # psycopg 3.2.3 also reports a real refusal as a closed connection, unless it arrives at once.
+        refusal = "refused|closed the connection" if driver.__version__.startswith("3.2.") else "refused"
+        with pytest.raises(driver.OperationalError, match=refusal):
             connect(driver, port=1)
         with pytest.raises(driver.OperationalError, match="nowhere"):
             connect(driver, host="nowhere")
@@ -377,3 +379,20 @@ def test_a_server_that_is_collecting_an_ended_backend_is_not_taken_for_idle(monk
         monkeypatch.setattr(Lockstep, "disconnect", disconnect_slowly)
         for _ in range(200):
             assert postgres.query("SELECT 1") == [(1,)]
+
+
+@each_driver
+def test_drivers_read_the_variables_of_their_host(world, driver):
+    seen = []
+
+    def main():
+        connection = driver.connect("")
+        cursor = connection.cursor()
+        cursor.execute("SELECT current_user, current_setting('application_name')")
+        seen.append(cursor.fetchone())
+        connection.close()
+
+    for name in "ab":
+        world.host(name, main, environ={"PGHOST": "db", "PGUSER": "postgres", "PGAPPNAME": name})
+    world.run_for(1)
+    assert sorted(seen) == [("postgres", "a"), ("postgres", "b")]
