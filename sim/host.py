@@ -263,8 +263,9 @@ class Host(SimNode["Node"]):
                 return
             while signals.before_joining:
                 signals.before_joining.pop()()
-            if status == 0:
-                join_all(scheduler)
+            # After an unhandled Ctrl-C, a user would press it again to end the wait for threads.
+            if status == 0 or (scheduler.is_isolated and status != -signal.SIGINT):
+                self._join_threads()
             while signals.at_exit:
                 signals.at_exit.pop()()
             run_finalizers(process)
@@ -283,6 +284,18 @@ class Host(SimNode["Node"]):
             self._world.loop.failures.append((process, f"in {self._entry.name}", from_the_app(error)))
             status = _status_after(error)
         self._exit(process, status)
+
+    def _join_threads(self) -> None:
+        """Wait for the program's threads. If they outlive a failed main thread for good, a warning remains."""
+        warnings = self._world._ambient.warnings
+        key = f"threads of {self.name} {self._programs.index(self)}"
+        if self._error is not None:
+            warnings[key] = (
+                f"the main thread of {self._label} failed, but other threads kept its process from exiting and "
+                "restarting. Stop them in a `finally` block, or make them daemon threads"
+            )
+        join_all(self._world.scheduler)
+        warnings.pop(key, None)
 
     def _run_program(self, process: Process) -> int:
         """Return the program's exit status. Raises the errors that fail the run."""

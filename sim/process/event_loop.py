@@ -238,8 +238,11 @@ class ProcessLoop(SocketLoop, IsolatedLoop):
     # -- signals ---------------------------------------------------------------------------------------------------
 
     def add_signal_handler(self, sig: int, callback: Callable[[*Ts], object], *args: *Ts) -> None:
+        try:
+            signal.signal(sig, lambda *_: self.call_soon(callback, *args))
+        except ValueError as error:  # outside the main thread, where libraries expect asyncio's error
+            raise RuntimeError(str(error)) from None
         self._signals.add(sig)
-        signal.signal(sig, lambda *_: self.call_soon(callback, *args))
 
     def remove_signal_handler(self, sig: int) -> bool:
         if sig not in self._signals or Scheduler.here() is None:

@@ -5,6 +5,7 @@ The methods of the built-in types are replaced, so this also holds for locks tha
 
 from __future__ import annotations
 
+import _multiprocessing  # type: ignore[import-not-found]
 import _thread
 import queue
 import sys
@@ -17,7 +18,7 @@ from sim.base.errors import Deadlock
 from sim.base.place import is_of_library
 from sim.machine.machine import Process
 from sim.process.scheduler import Scheduler, SimThread
-from sim.process.stand_ins import STAND_INS, Function, stand_in
+from sim.process.stand_ins import ISOLATED_STAND_INS, STAND_INS, Function, isolated_stand_in, stand_in
 
 # In a world without simulated threads, a lock that is taken may be held by a real thread. So the caller first waits for
 # this number of real seconds.
@@ -27,6 +28,8 @@ _LOCK: Any = _thread.LockType
 _RLOCK: Any = type(threading.RLock())
 _ACQUIRE = {_LOCK: _LOCK.acquire, _RLOCK: _RLOCK.acquire}
 _IS_OWNED = _RLOCK._is_owned
+_SEMAPHORE: Any = _multiprocessing.SemLock  # below the locks and events of multiprocessing, which threads also use
+_ACQUIRE[_SEMAPHORE] = _SEMAPHORE.acquire
 
 _waiting: dict[object, dict[SimThread, None]] = {}  # by lock or queue
 _holders: dict[object, tuple[Process, SimThread | None]] = {}  # by lock: the process and thread that hold it
@@ -48,6 +51,16 @@ def _wait(scheduler: Scheduler, resource: object, take: Callable[[], object], se
         del waiters[thread]
         if not waiters:
             del _waiting[resource]
+
+
+def _wait_for_lock(scheduler: Scheduler, lock: Any, acquire: Function, seconds: float | None) -> bool:
+    def take() -> bool:
+        is_taken: bool = acquire(False)
+        if is_taken and scheduler.caller().async_error is not None:
+            lock.release()  # the wait is about to raise, so the caller will not enter its ``with`` block
+        return is_taken
+
+    return _wait(scheduler, lock, take, seconds)
 
 
 def _check_for_deadlock(first: SimThread) -> None:
@@ -89,6 +102,7 @@ def _waking(original: Function) -> Function:
 STAND_INS += [(kind, name, _waking) for kind in (_LOCK, _RLOCK) for name in ("release", "__exit__")]
 STAND_INS += [(queue.SimpleQueue, name, _waking) for name in ("put", "put_nowait")]
 STAND_INS.append((_RLOCK, "_release_save", _waking))
+ISOLATED_STAND_INS += [(_SEMAPHORE, name, _waking) for name in ("release", "__exit__")]
 
 
 @cache
@@ -115,7 +129,7 @@ def _acquire(scheduler: Scheduler, original: Function, lock: Any, blocking: bool
     if not is_taken and blocking and timeout:
         if timeout < 0 and not scheduler.threads:
             is_taken = acquire(True, OUTSIDE_S)
-        is_taken = is_taken or _wait(scheduler, lock, partial(acquire, False), None if timeout < 0 else timeout)
+        is_taken = is_taken or _wait_for_lock(scheduler, lock, acquire, None if timeout < 0 else timeout)
     # A library's lock has a holder only if it is a mutex. ``Condition`` also uses plain locks to wait for a
     # notification, but never takes those by ``with``.
     is_mutex = scheduler.current is not None and (type(lock) is _RLOCK or original.__name__ == "__enter__")
@@ -125,6 +139,14 @@ def _acquire(scheduler: Scheduler, original: Function, lock: Any, blocking: bool
             _holders[lock] = process, scheduler.current
             process.on_end.setdefault(_release_all, None)
     return is_taken
+
+
+@isolated_stand_in(_SEMAPHORE, "acquire", "__enter__")
+def _acquire_semaphore(
+    scheduler: Scheduler, _: Function, semaphore: Any, block: bool = True, timeout: float | None = None
+) -> bool:
+    acquire = partial(_ACQUIRE[_SEMAPHORE], semaphore)
+    return bool(acquire(False) or (block and _wait_for_lock(scheduler, semaphore, acquire, timeout)))
 
 
 def _release_all(process: Process) -> None:

@@ -176,6 +176,8 @@ class SimThread:
         self.has_ended = False
         self.joining: dict[SimThread, None] = {}  # the threads that wait for its end
         self.interruptions: list[Callable[[], object]] = []  # handlers of signals, which run where it blocks
+        self.async_error: type[BaseException] | None = None  # of ``PyThreadState_SetAsyncExc``
+        self.signal_mask: frozenset[int] = frozenset()  # of ``signal.pthread_sigmask``
         self.event_loop: asyncio.AbstractEventLoop | None = None  # of ``asyncio.set_event_loop``
         self._globals: AbstractContextManager[object] = nullcontext() if process is None else process.globals
         self._is_woken = False  # whether its next turn is scheduled
@@ -235,6 +237,7 @@ class SimThread:
 
     def wait(self, is_ready: Callable[[], object], seconds: float | None = None) -> bool:
         """Block until ``is_ready()``, which is asked at each ``wake``. Returns False after ``seconds``."""
+        self.raise_async_error()
         loop = self.scheduler.loop
         deadline: float = math.inf
         timer: Occurrence | None = None
@@ -252,6 +255,20 @@ class SimThread:
         finally:
             if timer is not None:
                 timer.cancel()
+            self.raise_async_error()
+
+    def raise_async_error(self) -> None:
+        """Raise what another thread has set for this one. As in Python, that never shortens a blocking call."""
+        error = self.async_error
+        if error is None or self.is_dead:
+            return
+
+        def interrupt() -> NoReturn:
+            raise error
+
+        self.async_error = None
+        self.interruptions.append(interrupt)  # a C driver postpones these until it returns
+        self.run_interruptions()
 
     def block(self) -> None:
         """End its turn, and return after the next ``wake``."""
@@ -262,6 +279,9 @@ class SimThread:
             if self.process.stops:  # a fault has struck here
                 self.wake(0)
                 self.give_way()
+        self.run_interruptions()
+
+    def run_interruptions(self) -> None:
         while self.interruptions:
             self.interruptions.pop(0)()
 
@@ -437,6 +457,7 @@ class OsThread(SimThread):
             threading.Thread.start(thread)
         attributes["_daemonic"] = is_daemon
         if scheduler.current is not None:
+            self.signal_mask = scheduler.current.signal_mask
             scheduler.current.allow_preemption()
 
     def _run(self) -> None:

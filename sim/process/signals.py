@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import atexit
 import errno
 import math
@@ -10,7 +11,7 @@ import signal
 import sys
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from multiprocessing.process import BaseProcess
@@ -22,12 +23,13 @@ from sim.base.place import is_of_library
 from sim.loop.border import NO_FORK
 from sim.machine.machine import Process
 from sim.process.pids import INIT, find_process
-from sim.process.scheduler import Scheduler, SimThread
+from sim.process.scheduler import OsThread, Scheduler, SimThread
 from sim.process.stand_ins import Function, is_isolated, isolated_stand_in, stand_in
 from sim.sockets.kernel import FIRST_DESCRIPTOR
 
 SIGKILL = 9  # Windows has no name for it
 _IGNORED = {"SIGCHLD", "SIGCONT", "SIGPIPE", "SIGURG", "SIGWINCH"}  # by default; any other ends the process
+_STOPPING = {"SIGSTOP", "SIGTSTP", "SIGTTIN", "SIGTTOU"}
 
 
 def name_of(number: int) -> str:
@@ -46,23 +48,43 @@ class Signals:
         self._exit = exit
         self.handlers: dict[int, Any] = {signal.SIGINT: signal.default_int_handler}
         self.received: set[int] = set()
+        self.pending: set[int] = set()  # those that all threads have blocked
         self.wakeup_descriptor = -1  # of ``signal.set_wakeup_fd``
         self.before_joining: list[partial[object]] = []  # libraries stop their threads with these
         self.at_exit: list[partial[object]] = []
 
     def send(self, number: int) -> None:
-        """Deliver a signal."""
+        """Deliver a signal, or keep it pending while all threads block it."""
+        if self._is_blocked(number):
+            self.pending.add(number)
+            return
+        self.pending.discard(number)
         self.received.add(number)
         handler = signal.SIG_DFL if number == SIGKILL else self.handlers.get(number, signal.SIG_DFL)
         if callable(handler) and self._main is not None:
             self._write_wakeup(self._main.scheduler, number)
             if self._main.scheduler.current is self._main:
-                handler(number, None)
+                self._handle(handler, number)
             else:
-                self._main.interruptions.append(partial(handler, number, None))
+                self._main.interruptions.append(partial(self._handle, handler, number))
                 self._main.wake(0)
         elif handler != signal.SIG_IGN and name_of(number) not in _IGNORED:
+            if self._is_isolated and name_of(number) in _STOPPING:
+                raise NotSimulated(f"{name_of(number)} is not simulated: let the test call host.pause()")
             self.exit(-number)
+
+    @property
+    def _is_isolated(self) -> bool:
+        return self._main is not None and self._main.scheduler.is_isolated
+
+    def _is_blocked(self, number: int) -> bool:
+        main = self._main
+        if main is None or number not in main.signal_mask:
+            return False
+        return all(number in thread.signal_mask for thread in main.scheduler.threads if thread.process is main.process)
+
+    def _handle(self, handler: Function, number: int) -> None:
+        handler(number, sys._getframe() if self._is_isolated else None)
 
     def _write_wakeup(self, scheduler: Scheduler, number: int) -> None:
         with suppress(OSError):  # as in Python, a full buffer loses the byte
@@ -93,6 +115,8 @@ def _get_handler(scheduler: Scheduler, _: Function, number: int) -> Any:
 
 @stand_in(signal, "signal")
 def _set_handler(scheduler: Scheduler, _: Function, number: int, handler: object) -> Any:
+    if is_isolated(scheduler) and isinstance(scheduler.current, OsThread):
+        raise ValueError("signal only works in main thread of the main interpreter")
     before = signal.getsignal(number)
     _own(scheduler).handlers[number] = handler
     return before
@@ -101,6 +125,36 @@ def _set_handler(scheduler: Scheduler, _: Function, number: int, handler: object
 @stand_in(signal, "raise_signal")
 def _raise(scheduler: Scheduler, _: Function, number: int) -> None:
     _own(scheduler).send(number)
+
+
+@isolated_stand_in(_thread, "interrupt_main")
+def _interrupt_main(scheduler: Scheduler, _: Function, number: int = signal.SIGINT) -> None:
+    if callable(signal.getsignal(number)):
+        _own(scheduler).send(number)
+
+
+@isolated_stand_in(signal, "pthread_sigmask")
+def _set_mask(scheduler: Scheduler, _: Function, how: int, mask: Iterable[int]) -> set[int]:
+    thread = scheduler.caller()
+    before = thread.signal_mask
+    given = frozenset(mask) - {signal.SIGKILL, signal.SIGSTOP}
+    if how == signal.SIG_BLOCK:
+        thread.signal_mask = before | given
+    elif how == signal.SIG_UNBLOCK:
+        thread.signal_mask = before - given
+    elif how == signal.SIG_SETMASK:
+        thread.signal_mask = given
+    else:
+        raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
+    signals = _own(scheduler)
+    while unblocked := signals.pending - thread.signal_mask:
+        signals.send(min(unblocked))
+    return set(before)
+
+
+@isolated_stand_in(signal, "sigpending")
+def _get_pending(scheduler: Scheduler, _: Function) -> set[int]:
+    return set(_own(scheduler).pending)
 
 
 @stand_in(signal, "pause")
@@ -117,6 +171,7 @@ def _set_wakeup(scheduler: Scheduler, _: Function, descriptor: int, **options: o
 
 
 @stand_in(signal, "sigwait")
+@isolated_stand_in(signal, "sigwaitinfo", "sigtimedwait")
 def _refuse(_: Scheduler, original: Function, *args: object) -> None:
     raise NotSimulated(f"signal.{original.__name__} is not simulated: use a timer or a signal handler")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import ctypes
 import threading
 import time
 from collections.abc import Callable
@@ -11,8 +12,8 @@ from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from mesh.core.function_threads import KilledOnCancel
-from sim.process.scheduler import OsThread, Scheduler
-from sim.process.stand_ins import STAND_INS, Function, stand_in
+from sim.process.scheduler import MainThread, OsThread, Scheduler
+from sim.process.stand_ins import STAND_INS, Function, is_isolated, isolated_stand_in, stand_in
 from sim.process.unwinding import WorldEnded
 
 T = TypeVar("T")
@@ -67,6 +68,8 @@ def _joining(original: Function) -> Function:
             caller.wait(lambda: joined.has_ended, timeout)
         elif scheduler is None:
             original(thread, timeout)
+        elif is_isolated(scheduler) and thread is threading.main_thread() and thread is not threading.current_thread():
+            _shutdown_of(scheduler).main_has_ended.wait(timeout)
         else:
             with scheduler.loop.outside():
                 original(thread, timeout)
@@ -88,10 +91,52 @@ def _active_count(_: Scheduler, __: Function) -> int:
     return len(threading.enumerate())
 
 
+@isolated_stand_in(ctypes.pythonapi, "PyThreadState_SetAsyncExc")
+def _set_async_error(scheduler: Scheduler, _: Function, ident: Any, error: Any) -> int:
+    """Time limits, such as dramatiq's, use this. The real function would raise inside the scheduler."""
+    if isinstance(error, ctypes.py_object):
+        error = error.value if error else None
+    for thread in scheduler.threads:
+        if thread.process is not scheduler.process or not isinstance(thread, OsThread | MainThread):
+            continue
+        real = thread.thread if isinstance(thread, OsThread) else threading.main_thread()
+        if real.ident == getattr(ident, "value", ident):
+            thread.async_error = error or None  # a null pointer withdraws it
+            if thread is scheduler.current:
+                thread.raise_async_error()
+            return 1
+    return 0
+
+
+class _Shutdown:
+    """How far a process has come since its main thread returned."""
+
+    def __init__(self) -> None:
+        self.refuses_work = False  # for thread pools
+        self.main_has_ended = threading.Event()
+
+
+def _shutdown_of(scheduler: Scheduler) -> _Shutdown:
+    if _Shutdown not in scheduler.locals:
+        scheduler.locals[_Shutdown] = _Shutdown()
+    shutdown: _Shutdown = scheduler.locals[_Shutdown]
+    return shutdown
+
+
+@isolated_stand_in(threading.Thread, "is_alive")
+def _is_alive(scheduler: Scheduler, original: Function, thread: threading.Thread) -> Any:
+    if thread is threading.main_thread():
+        return not _shutdown_of(scheduler).main_has_ended.is_set()
+    return original(thread)
+
+
 def join_all(scheduler: Scheduler) -> None:
     """Do what Python does when the main thread returns: shut down the pools, and join all non-daemon threads."""
+    shutdown = _shutdown_of(scheduler)
+    shutdown.refuses_work = is_isolated(scheduler)
     for pool in [*_pools(scheduler)]:
         pool.shutdown()
+    shutdown.main_has_ended.set()
     while awaited := [thread for thread in threading.enumerate()[1:] if not thread.daemon]:
         awaited[0].join()
 
@@ -146,6 +191,9 @@ def _new_pool(
 
 @stand_in(ThreadPoolExecutor, "submit")
 def _submit(scheduler: Scheduler, original: Function, pool: Any, /, *args: Any, **options: Any) -> Any:
+    # The default pool also serves nodes, whose real executor outlasts the main thread.
+    if pool is not _DEFAULT_POOL and _shutdown_of(scheduler).refuses_work:
+        raise RuntimeError("cannot schedule new futures after interpreter shutdown")
     future = original(_own(scheduler, pool), *args, **options)
     future.__class__ = _NumberedFuture
     future.number = _count(scheduler, Future)

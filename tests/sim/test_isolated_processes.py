@@ -2,6 +2,7 @@
 
 import logging
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -13,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gossamer.sim import NodeFailed, World
+from gossamer.sim import NodeFailed, NotSimulated, World
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the real system is the oracle")
 
@@ -233,3 +234,82 @@ def test_the_add_ons_of_an_installed_program_use_the_same_copy_of_it(tmp_path, m
     finally:
         for name in ("carafe", "carafe_sql"):
             sys.modules.pop(name, None)
+
+
+THREAD_HELPERS = """
+import _thread, concurrent.futures, ctypes, multiprocessing, threading
+def say(*values):
+    with open("out", "a") as out:
+        print(*values, file=out)
+def attempt(call):
+    try:
+        say(call())
+    except (Exception, KeyboardInterrupt) as error:
+        say(repr(error))
+def start(call):
+    thread = threading.Thread(target=attempt, args=[call])
+    thread.start()
+    return thread
+def idle():
+    while True:
+        time.sleep(0.01)
+main = threading.main_thread()
+"""
+THREADS_AND_SIGNALS = {
+    "end of main": "say(main.is_alive()); start(lambda: (main.join(), main.is_alive()))",
+    "late work": "pool = concurrent.futures.ThreadPoolExecutor(); start(lambda: (main.join(), pool.submit(int)))",
+    "handler in a thread": "start(lambda: signal.signal(15, print))",
+    "frame": "signal.signal(15, lambda _, frame: say(frame.f_lineno > 0)); signal.raise_signal(15)",
+    "interrupt_main": "attempt(lambda: (threading.Timer(0.01, _thread.interrupt_main).start(), idle()))",
+    "event": "done = multiprocessing.Event(); threading.Timer(0.01, done.set).start(); say(done.wait(4))",
+    "asyncio's handler in a thread": """
+import asyncio
+async def serve():
+    try:
+        asyncio.get_running_loop().add_signal_handler(15, print)
+    except RuntimeError:
+        return "refused"
+start(lambda: asyncio.run(serve())).join()
+""",
+    "mask": """
+signal.signal(15, lambda *_: say("handled"))
+before = signal.pthread_sigmask(signal.SIG_BLOCK, [15])
+start(lambda: os.kill(os.getpid(), 15)).join()
+say(15 in signal.sigpending())
+signal.pthread_sigmask(signal.SIG_SETMASK, before)
+say(signal.sigpending())
+""",
+    "time limit": """
+began = []
+thread = start(lambda: (began.append(True), idle()))
+while not began:
+    time.sleep(0.01)
+found = ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident), ctypes.py_object(TimeoutError))
+thread.join()
+say(found)
+""",
+}
+
+
+@pytest.mark.parametrize("name", THREADS_AND_SIGNALS)
+def test_threads_and_signals_act_as_in_a_real_process(name):
+    assert_runs_as_a_real_process(THREAD_HELPERS + THREADS_AND_SIGNALS[name])
+
+
+@pytest.mark.parametrize("ending", ["raise OSError", "sys.exit(3)"])
+@pytest.mark.parametrize(("seconds", "starts"), [(5, 1), (15, 2)])
+def test_a_thread_delays_the_restart_of_a_failed_program(ending, seconds, starts):
+    Path("app.py").write_text(f"import sys, threading\nthreading.Timer(10, int).start()\n{ending}")
+    with World(isolated=True) as world:
+        world.host("a", "app.py", restart=True)
+        world.run_for(seconds)
+    assert len(world.logged) == starts
+    assert any("kept its process from exiting" in warning for warning in world.warnings)
+
+
+def test_sigstop_is_refused_with_a_remedy():
+    with World(isolated=True) as world:
+        host = world.host("a", partial(time.sleep, 10))
+        with pytest.raises(NotSimulated, match="pause"):
+            host.signal(signal.SIGSTOP)
+        assert host.alive
