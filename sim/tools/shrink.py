@@ -116,6 +116,7 @@ class Shrinker:
         if self._faults and self._run_plan(bare).broke is None:
             self._sound = bare
         self._try_each_alone()
+        self._drop_missed()
         while True:
             previous = self._plan
             self._shrink_waits()
@@ -193,6 +194,13 @@ class Shrinker:
         for fault in struck[::-1][:ALONE_MAX]:
             if self._try(replace(self._plan, faults=(replace(fault, begin=0),))):
                 return
+
+    def _drop_missed(self) -> None:
+        """Most aimed faults never strike. One run removes them all, where ddmin would need many."""
+        faults = self._plan.faults or ()
+        kept = tuple(fault for fault in faults if fault.length or not fault.is_aimed)
+        if len(kept) < len(faults):
+            self._try(replace(self._plan, faults=kept))
 
     def _shrink_faults(self) -> None:
         if self._plan.faults:
