@@ -68,6 +68,7 @@ class Scratch:
     def __init__(self, account: dict[str, Any]) -> None:
         self.path = Path(tempfile.mkdtemp(prefix="gossamer-server-", dir=_base()))
         self._creator = os.getpid()
+        self._is_removed = False
         # In sessions of their own, the programs do not get the terminal's Ctrl-C.
         common: dict[str, Any] = {"env": {"PATH": os.defpath}, "start_new_session": True}
         lines, self._pipe = os.pipe()
@@ -108,7 +109,9 @@ class Scratch:
         os.write(self._pipe, b"\n")
 
     def remove(self) -> None:
-        if os.getpid() == self._creator:
+        # A worker that gets SIGTERM while it exits runs its exit handlers again.
+        if os.getpid() == self._creator and not self._is_removed:
+            self._is_removed = True
             os.write(self._pipe, b"end\n")
             os.close(self._pipe)
             self._watchdog.wait()

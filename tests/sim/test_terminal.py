@@ -14,6 +14,7 @@ import pytest
 
 from gossamer.sim import NodeFailed, World
 from sim.base.plan import AIMED, Planned
+from sim.servers.scratch import Scratch
 from sim.tools.silence import silent_hosts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="sends real signals")
@@ -97,3 +98,10 @@ def test_adapted_drivers_are_not_suggested_for_reloading(monkeypatch):
     Path("app.py").write_text("import psycopg, psycopg2, msgspec\nassert False")
     with pytest.raises(NodeFailed, match=r"reload=\['msgspec'\]"), World(isolated=True) as world:
         world.host("app", "app.py")
+
+
+def test_an_exit_handler_may_remove_the_folder_of_a_server_again():
+    scratch = Scratch({})
+    scratch.remove()
+    scratch.remove()
+    assert not scratch.path.exists()
