@@ -13,7 +13,7 @@ def restarts(world):
 
     async def app():
         starts.append(world.now)
-        while True:
+        for _ in range(1000):
             await asyncio.sleep(0.5)
 
     world.host("app", app)
