@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Coroutine, Generator, Sequence
+from collections.abc import AsyncGenerator, Container, Coroutine, Generator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import nlargest
@@ -67,11 +67,17 @@ class Selector(msgspec.Struct, frozen=True, kw_only=True):
     conversation: Conversation | None = None
     is_external: bool = False  # for a client or a command, which may call all agents
     acting_for: str = ""  # see ``Ask``
+    folder_versions: Container[str] | None = None  # that a job accepts: see ``JobVersions``
+
+    def is_outdated(self, entry: AgentEntry) -> bool:
+        return self.folder_versions is not None and entry.folder_version not in self.folder_versions
 
     def match(self, offer: Offer) -> float | None:
         """Return how well ``offer`` matches, from 0 to 1, or None if it is ruled out."""
         _, entry, capability = offer
         if self.version is not None and capability.version != str(self.version):
+            return None
+        if self.is_outdated(entry):
             return None
         if not self.tags:
             return 1.0
@@ -400,6 +406,8 @@ class Caller:
             return f"the agent {entry.name!r} is disconnected: {entry.problem}"
         if not entry.is_ready:
             return f"the agent {entry.name!r} is not ready"
+        if selector.is_outdated(entry):
+            return f"the agent {entry.name!r} runs {entry.folder_version}, which is not the latest push"
         if selector.match(offer) is None:
             return f"the agent {entry.name!r} offers version {capability.version}"
         return "a node that is suspected to be down is asked last"

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from mesh.extensions.agents.call import Observers
     from mesh.extensions.agents.caller import Selector
     from mesh.extensions.agents.host import Host, TaskRunner
+    from mesh.extensions.agents.job_versions import Pushes
     from mesh.extensions.agents.records import AgentRecord
     from mesh.transport.base import Timer
 
@@ -25,10 +26,11 @@ LOOK_AFTER_S = 10.0  # after members have changed: by then this node has their d
 
 
 class AgentsExtension(Extension):
-    """``Node`` describes the methods. The extension for tasks sets ``task_runner``."""
+    """``Node`` describes the methods. The extension for tasks sets ``task_runner``, that for folders ``pushes``."""
 
     control = ("mesh.extensions.agents.control",)
     task_runner: TaskRunner | None = None
+    pushes: Pushes | None = None
 
     def __init__(self) -> None:
         self.added: builtins.list[Agent] = []  # they start again with the node
@@ -145,7 +147,8 @@ class AgentsExtension(Extension):
         from mesh.extensions.agents.parallel_map import ParallelMap
 
         selector = _selector(capability, namespace=namespace, version=version, tags=tags, agent=agent)
-        return ParallelMap(self.context, self.host.directory, self.host.caller, selector, [*items], **options).run()
+        host = self.host
+        return ParallelMap(self.context, host.directory, host.caller, self.pushes, selector, [*items], **options).run()
 
     def explain(self, capability: str, **selected: Any) -> builtins.list[dict[str, Any]]:
         self.context.within(selected.get("namespace", "default"))

@@ -11,7 +11,10 @@ import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
+
+from msgspec.structs import replace
 
 from mesh.base.durations import CALL_S
 from mesh.base.errors import AnswerLost, RequestTimeout
@@ -20,6 +23,7 @@ from mesh.core.extension import Context
 from mesh.extensions.agents.caller import Caller, Key, Selector, is_unavailable, key_of
 from mesh.extensions.agents.directory import Directory, Offer
 from mesh.extensions.agents.errors import NoProvider, ProvidersBusy
+from mesh.extensions.agents.job_versions import JobVersions, Pushes
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from mesh.extensions.agents.records import version_label
 from mesh.transport.identity import NodeId
@@ -67,6 +71,7 @@ class ParallelMap:
         context: Context,
         directory: Directory,
         caller: Caller,
+        pushes: Pushes | None,
         selector: Selector,
         items: list[Any],
         *,
@@ -82,6 +87,10 @@ class ParallelMap:
         self._directory = directory
         self._caller = caller
         self._selector = selector
+        self._code: JobVersions | None = None
+        if pushes is not None:
+            self._code = JobVersions(context, pushes, partial(caller.usable, selector), self._on_accepted)
+            self._selector = replace(selector, folder_versions=self._code.accepted)
         self._items = items
         self._is_batched = batch is not None
         self._timeout = timeout
@@ -133,6 +142,8 @@ class ParallelMap:
         senders: list[asyncio.Task[None]] = []
         while len(self._results) < len(self._items):
             self._changed.clear()
+            if self._code is not None:
+                self._code.on_providers(group)
             self._slots = min(self._concurrency, _total_slots(self._caller.usable(self._selector)))
             senders = [sender for sender in senders if not sender.done()]
             waiting = len(self._starts) + len(self._returned)
@@ -142,6 +153,12 @@ class ParallelMap:
             await self._changed.wait()
         for sender in senders:
             sender.cancel()  # it pauses after a refusal
+        if self._code is not None:
+            self._code.close()
+
+    def _on_accepted(self) -> None:
+        self._progress_at = asyncio.get_running_loop().time()  # the lookup does not count for the timeout
+        self._changed.set()
 
     async def _send_batches(self) -> None:
         failures = 0
@@ -231,6 +248,8 @@ class ParallelMap:
         """Whether to keep waiting for a provider. All batches share one deadline, so the job waits only once."""
         if self._directory.is_closed:
             return False  # this node has stopped
+        if self._code is not None and self._code.is_looking_up:
+            return True
         wait_s = math.inf if self._timeout is None else self._timeout
         if not isinstance(refusal, ProvidersBusy):
             if not self._has_begun:

@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from mesh.core.extension import Context, Extension
+from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.blobs.extension import BlobsExtension
 from mesh.extensions.folders.names import CHANGED, HEADS, OLD_BLOBS, OUTCOME, RENEW, RUNS, STORE
 from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
 
 if TYPE_CHECKING:
     from mesh.extensions.folders.catalog import Catalog
@@ -37,6 +39,7 @@ class FoldersExtension(Extension):
         context.serve(RUNS, self._on_runs)
         context.serve(OUTCOME, self._on_outcome)
         context.reports.explain.append(self._explain)
+        AgentsExtension.of(context.node).pushes = self
 
     def start(self) -> None:
         if not self.context.store(STORE).is_empty:
@@ -67,6 +70,16 @@ class FoldersExtension(Extension):
     def pushing(self, name: str) -> asyncio.Lock:
         """The lock that a push or a delete of that folder holds on this node."""
         return self._pushing.setdefault(name, asyncio.Lock())
+
+    async def latest_versions(self, versions: set[str]) -> dict[str, str]:
+        from mesh.extensions.folders.runners import latest_versions
+
+        return await latest_versions(self, versions)
+
+    async def load_error(self, runner: NodeId, version: str) -> str | None:
+        from mesh.extensions.folders.runners import load_error
+
+        return await load_error(self, runner, version)
 
     def _explain(self) -> list[dict[str, Any]]:
         if self._catalog is None or not self._catalog.existing():

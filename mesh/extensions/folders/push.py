@@ -15,7 +15,7 @@ from mesh.extensions.folders.catalog import FOLDERS_MAX
 from mesh.extensions.folders.errors import FolderError
 from mesh.extensions.folders.extension import FoldersExtension
 from mesh.extensions.folders.head import STAMP_STEP, Head, check_name, next_stamp
-from mesh.extensions.folders.runners import find_runners
+from mesh.extensions.folders.runners import find_runners, offline_members
 from mesh.extensions.folders.source import Entry, changed_during_push, read_piece
 from mesh.extensions.folders.transfers import Transfer, run_all
 from mesh.extensions.folders.tree import File, Tree, check_path, check_size, count_pieces, fingerprint
@@ -105,6 +105,8 @@ class Push:
     async def _publish(self, tree: Tree, blob: str) -> dict[str, Any]:
         # Members are asked first, since those that run the folder restart as soon as they have the head.
         old = await self._contents.older_than(self._stamp)
+        existing = [known.name for known in self._catalog.existing()]
+        offline = offline_members(self._folders)
         runners, silent = await find_runners(self._folders, self._name)
         head = _sign(self._context, self._name, self._stamp, blob, tree)
         is_shared = await self._catalog.publish(head)
@@ -122,6 +124,8 @@ class Push:
             "copies": self._fewest_copies,
             "runners": {str(runner): name_of(runner) for runner in runners},
             "silent": [*map(name_of, silent)],
+            "offline": sorted(map(name_of, offline)),
+            "existing": existing,
         }
 
     async def _release_own_blobs(self) -> None:

@@ -66,6 +66,37 @@ async def find_runners(folders: FoldersExtension, name: str) -> tuple[list[NodeI
     return [member for member in members if answers[member]], [member for member in members if answers[member] is None]
 
 
+def offline_members(folders: FoldersExtension) -> list[NodeId]:
+    """The members with a disk that miss a push now. Only they know whether they run the folder."""
+    context = folders.context
+    members = context.members
+    listed = [peer.id for peer in context.peers.values() if peer.has_disk]
+    known = {*listed, *members.unheard(), *members.stopped_disks()}
+    return [member for member in sorted(known) if not context.is_present(member) and not members.is_retired(member)]
+
+
+def _latest_push(folders: FoldersExtension, label: str) -> Head | None:
+    return folders.catalog.get(label.partition("@")[0])
+
+
+async def latest_versions(folders: FoldersExtension, labels: set[str]) -> dict[str, str]:
+    """See ``Pushes``. It asks the members, since a script has no catalog, and a node may have missed a push."""
+    await folders.catalog.refresh()
+    heads = {label: _latest_push(folders, label) for label in labels}
+    return {label: label if head is None else head.label for label, head in heads.items()}
+
+
+async def load_error(folders: FoldersExtension, runner: NodeId, label: str) -> str | None:
+    """See ``Pushes``."""
+    if (head := _latest_push(folders, label)) is not None:
+        with suppress(MeshError):
+            outcome = await folders.context.request(runner, OUTCOME, head.stamp, timeout=POLL_S + ANSWER_S)
+            if outcome and outcome["error"]:
+                return str(outcome["error"])
+    await folders.catalog.pause(RETRY_S)
+    return None
+
+
 def outdated_runners(folders: FoldersExtension) -> list[dict[str, Any]]:
     """A row of ``node.explain()`` for each online member whose agents are not those of the latest push.
 
@@ -73,7 +104,7 @@ def outdated_runners(folders: FoldersExtension) -> list[dict[str, Any]]:
     """
     rows = {}
     for agent in AgentsExtension.of(folders.context.node).list():
-        head = folders.catalog.get(agent.folder_version.partition("@")[0])
+        head = _latest_push(folders, agent.folder_version)
         if head is not None and head.label != agent.folder_version and agent.node.state == "alive":
             rows[agent.node.id] = {
                 "kind": "outdated-runner",

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 WAIT_S = 120.0  # a node that has just started waits for the mesh, and a member may be slow
 RECONNECT_S = 0.3  # while the node restarts, as a runner does at each push
-SKIPPED_NAMED_MAX = 20  # for each reason; the JSON has all
+NAMED_MAX = 20  # in one line of output
 
 folder = click.Group("folder", help="Send a directory to other machines.")
 folder.command_class = Command
@@ -47,8 +47,8 @@ def push(
     and listed. The command waits until each online `gossamer run --folder NAME` has loaded the version, and exits
     with 1 if one has failed.
 
-    The JSON has the keys name, version, files, bytes, copies, skipped and runners. Each runner has the keys id, name,
-    version and error.
+    The JSON has the keys name, version, files, bytes, copies, offline, skipped and runners. Each runner has the keys
+    id, name, version and error.
     """
     from msgspec.structs import astuple
 
@@ -69,9 +69,10 @@ def push(
             complain(f"stored on {pushed['copies']} of {copies} members: no more with a disk and free space are online")
         for member in pushed["silent"]:
             complain(f"{member} does not answer", "it gets this version when it is reached again")
+        _print_audience(pushed, out)
         runners = _wait_for_runners(client, pushed, timeout, out)
     if as_json:
-        result = {key: pushed[key] for key in ("name", "version", "files", "bytes", "copies")}
+        result = {key: pushed[key] for key in ("name", "version", "files", "bytes", "copies", "offline")}
         out.value({**result, "skipped": found.skipped, "runners": runners})
     return 1 if any(runner["error"] for runner in runners) else 0
 
@@ -79,8 +80,21 @@ def push(
 def _print_skipped(skipped: dict[str, str], out: Output) -> None:
     for reason in sorted({*skipped.values()}):
         paths = sorted(path for path in skipped if skipped[path] == reason)
-        more = f" and {len(paths) - SKIPPED_NAMED_MAX} more" if len(paths) > SKIPPED_NAMED_MAX else ""
-        out.note(escape(f"skipped ({reason}): {', '.join(paths[:SKIPPED_NAMED_MAX])}{more}"))
+        out.note(f"skipped ({reason}): {_show_names(paths)}")
+
+
+def _print_audience(pushed: dict[str, Any], out: Output) -> None:
+    if pushed["name"] not in pushed["existing"] and not pushed["runners"]:
+        others = f". Other folders: {_show_names(pushed['existing'])}" if pushed["existing"] else ""
+        out.note(f"{pushed['name']} is a new folder, and no online member runs it{others}")
+    if pushed["offline"]:
+        names = _show_names(pushed["offline"])
+        out.note(f"offline or restarting: {names}. A runner loads this version when it returns")
+
+
+def _show_names(names: list[str]) -> str:
+    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    return escape(", ".join(names[:NAMED_MAX]) + more)
 
 
 def _wait_for_runners(client: Client, pushed: dict[str, Any], timeout_s: float, out: Output) -> list[dict[str, Any]]:

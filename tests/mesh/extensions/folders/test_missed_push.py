@@ -22,7 +22,10 @@ def test_doctor_fails_while_a_runner_answers_with_old_code(tmp_path):
         push(desk, "ANSWER = 'old'")
         attic.run("leave")
         runner.wait(NEVER_S)
-        push(desk, "ANSWER = open('installed').read()")
+        printed = push(desk, "ANSWER = open('installed').read()")
+        assert "offline or restarting: attic" in printed
+        assert "new folder" not in printed
+        assert "no online member runs it. Other folders: code" in desk.run("folder push cdoe code")
 
         attic.start(RUN, join=desk)
         eventually(lambda: "running worker.py" in attic.log.partition("returning to")[2], within_s=60)
