@@ -28,6 +28,7 @@ class BlobsExtension(Extension):
         self._shard: Shard | None = None
         self._blobs: Blobs | None = None
         self._cache: BlobCache | None = None
+        self.is_restarting = False  # after the next stop, a supervisor starts this node again at once
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -98,7 +99,7 @@ class BlobsExtension(Extension):
 
     async def hand_over(self, deadline: float) -> None:
         if self._shard is not None:
-            await self._shard.hand_over(deadline)
+            await self._shard.hand_over(deadline, is_restart=self.is_restarting)
 
     async def _release(self) -> bool:
         return self._shard is None or not await self._shard.has_copies()

@@ -321,13 +321,15 @@ class Repair:
 
     # -- when it stops -----------------------------------------------------------------------------------------------
 
-    async def hand_over(self, deadline: float) -> None:
+    async def hand_over(self, deadline: float, is_restart: bool) -> None:
         """Send one copy of each record to the remaining members, and then the other copies."""
         async for header in self._store.headers():
             if not _is_upload(header) and not self._is_over(header):
                 self._left[header.id] = header.size
         with suppress(TimeoutError, MeshError):
             await hand_over(self._context, self, deadline, patience_s=STALLED_S)
+            if is_restart:
+                return  # one copy keeps each blob readable until this node returns with its own
             async with asyncio.timeout(deadline - self._context.clock()):
                 await self._replicate()
 

@@ -69,10 +69,11 @@ class Shard:
         self._writing.cancel()
         self._upkeep.cancel()
 
-    async def hand_over(self, deadline: float) -> None:
+    async def hand_over(self, deadline: float, *, is_restart: bool = False) -> None:
         """Announce that the node stops, and send its blobs to the remaining members.
 
-        One copy of each is sent first, then the others. Call this while the node still answers requests.
+        One copy of each is sent first, then the others unless ``is_restart``. Call this while the node still
+        answers requests.
 
         It returns at once if no member remains, and gives up when it makes no progress or at ``deadline``. All
         copies also stay on this node. A warning counts those that no other member has confirmed.
@@ -85,7 +86,7 @@ class Shard:
         self._upkeep.cancel()  # it would send the same copies
         with suppress(StorageFault):  # those changes were not acknowledged
             await self.store.buffer.written()
-        await self.repair.hand_over(deadline)
+        await self.repair.hand_over(deadline, is_restart)
 
     async def has_copies(self) -> bool:
         """Whether this node has an intact blob. Repair removes it once the keepers have confirmed theirs."""

@@ -23,6 +23,7 @@ from mesh.cli.process.up_options import UpOptions, as_paired_member
 from mesh.control.errors import ControlError
 from mesh.extensions.agents.cli.program import agents_in
 from mesh.extensions.agents.extension import AgentsExtension
+from mesh.extensions.blobs.extension import BlobsExtension
 from mesh.extensions.folders.catalog import RETRY_S, RETRY_S_MAX
 from mesh.extensions.folders.cli.runner_files import Assignment, Member, Report, RunnerFiles
 from mesh.extensions.folders.errors import FolderError
@@ -182,6 +183,7 @@ class RunnerPlugin(Plugin):
             # This node may be the one that pushes, and has to finish that first.
             async with self._folders.pushing(self._folder):
                 if self._folders.catalog.get(self._folder) == head:
+                    BlobsExtension.of(self._folders.context.node).is_restarting = True
                     _send(self._supervisor, Report(fetched=head))
                     await asyncio.Future()  # until the stop: the next process deals with further pushes
 

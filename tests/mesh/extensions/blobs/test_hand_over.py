@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mesh import KeepersUnreachable, NodeConfig, StateConfig
+from mesh.extensions.blobs.extension import BlobsExtension
 from sim import World
 from sim.node import SimNode
 from tests.inside import announce, blob_shard
@@ -72,6 +73,18 @@ def test_a_member_with_a_disk_hands_nothing_to_one_without(world: World, caplog)
     server.restart()
     world.run_for(3.0)
     assert world.run(script.node.blobs.get(ref)) == DATA[0]
+
+
+def test_a_node_that_restarts_sends_only_last_copies(world: World) -> None:
+    leaving, *others = world.spawn(3)
+    world.run_for(1.0)
+    for index, data in enumerate(DATA):
+        world.run(leaving.node.blobs.put(data, 1 + index % 2))
+    before = [len(holders(others, data)) for data in DATA]
+    assert 0 in before and 1 in before[1::2]
+    BlobsExtension.of(leaving.node).is_restarting = True
+    leaving.stop()
+    assert [len(holders(others, data)) for data in DATA] == [max(1, count) for count in before]
 
 
 def test_all_copies_are_made_before_the_node_ends(world: World) -> None:
