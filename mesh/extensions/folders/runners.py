@@ -71,7 +71,7 @@ def offline_members(folders: FoldersExtension) -> list[NodeId]:
     context = folders.context
     members = context.members
     listed = [peer.id for peer in context.peers.values() if peer.has_disk]
-    known = {*listed, *members.unheard(), *members.stopped_disks()}
+    known = {*listed, *members.unheard(), *members.stopped_disks(), *members.former_disks()}
     return [member for member in sorted(known) if not context.is_present(member) and not members.is_retired(member)]
 
 

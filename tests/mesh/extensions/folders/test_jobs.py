@@ -104,3 +104,12 @@ def test_a_silent_member_does_not_use_up_the_timeout(cluster):
     cluster.world.run_for(15)
     with cluster.world.partition([cluster.desk, attic], silent):
         assert cluster.outcome(cluster.start(3, timeout=1.2), within=15) == squares(3)
+
+
+def test_a_push_names_a_member_that_left_before_the_desk_restarted(cluster):
+    cluster.runner("attic", cluster.new).stop()
+    cluster.world.run_for(5)
+    cluster.desk.stop()
+    cluster.desk.restart()
+    cluster.world.run_for(5)
+    assert push(cluster.world, cluster.desk, cluster.source)["offline"] == ["attic"]
