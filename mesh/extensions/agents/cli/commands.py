@@ -52,6 +52,7 @@ def run(file: Path, is_reloaded: bool, pushed_folder: str | None, is_checked: bo
     With --folder, FILE is a path inside what `gossamer folder push` has sent. Every member that has the secret, or with
     invitations every administrator, can then run code on this machine. If a version fails to start, the previous one
     continues. On a paired machine it runs as the machine's node if that is stopped, and otherwise as with --paired.
+    If it has only run beside that node, it stays a further member.
     """
     import asyncio
 

@@ -24,7 +24,7 @@ from mesh.control.errors import ControlError
 from mesh.extensions.agents.cli.program import agents_in
 from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.extensions.folders.catalog import RETRY_S, RETRY_S_MAX
+from mesh.extensions.folders.catalog import RETRY_S_MAX
 from mesh.extensions.folders.cli.runner_files import Assignment, Member, Report, RunnerFiles
 from mesh.extensions.folders.errors import FolderError
 from mesh.extensions.folders.extension import FoldersExtension
@@ -144,7 +144,7 @@ class RunnerPlugin(Plugin):
     async def _follow(self) -> None:
         catalog = self._folders.catalog
         answered = None
-        pause_s = RETRY_S
+        backoff = catalog.new_backoff()
         while True:
             head = await catalog.wait_for_push(self._folder, other_than=answered)
             if not self._folders.context.rights.allows(NodeId(head.author), PUSH_CODE) and head != self._head:
@@ -164,11 +164,10 @@ class RunnerPlugin(Plugin):
                         self._refuse(head, explain(head, failed))
                     else:
                         self._complain(explain(head, failed))
-                    await catalog.pause(pause_s)
-                    pause_s = min(2 * pause_s, RETRY_S_MAX)
+                    await catalog.pause(backoff.next_s())
                 continue
             answered = head
-            pause_s = RETRY_S
+            backoff.reset()
 
     async def _handle(self, head: Head) -> None:
         await self._prune()
