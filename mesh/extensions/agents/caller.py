@@ -29,6 +29,7 @@ from mesh.extensions.agents.breakers import Breakers
 from mesh.extensions.agents.conversation import Conversation
 from mesh.extensions.agents.directory import Directory, Offer
 from mesh.extensions.agents.errors import NoProvider, ProvidersBusy, RetryAfter
+from mesh.extensions.agents.job_progress import JobProgress
 from mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack
 from mesh.extensions.agents.metrics import AgentMetrics
 from mesh.extensions.agents.provider_choice import SECOND, Provider, Scheduler
@@ -133,6 +134,7 @@ class Caller:
         self._context, self._node, self._directory = context, context.node, directory
         self._rng, self._clock = context.rng("agents"), context.clock
         self.scheduler = Scheduler[Key](context.config.score_weights)
+        self.job_progress = JobProgress()
         self._breakers = Breakers[Key](PAUSE_UNIT_S)
         self._transfers, self._spans = Transfers(context), context.spans
 
@@ -182,7 +184,7 @@ class Caller:
             started_ns, transfer = self._record_start(offer), self._transfers.open()
             try:
                 name = handler_name(entry.namespace, entry.name, capability.name)
-                body = self._body(selector, arguments, transfer)
+                body = self._body(selector, arguments, transfer, is_in_job=assignment is not None)
                 answer = msgspec.convert(await self._node.request(node, name, body, timeout=left, key=key), Answer)
                 if answer.code == SENT:
                     answer = msgspec.structs.replace(answer, value=_received(transfer, offer))
@@ -200,6 +202,7 @@ class Caller:
             else:
                 self._record_end(offer, started_ns, answer)
                 if answer.code == FULL:
+                    self.job_progress.on_refused(key_of(offer), answer.job_calls, asyncio.get_running_loop().time())
                     tries.refused(key_of(offer), str(answer.value))
                     continue
                 return _result(self._value(offer, selector, answer), answer.is_parts, returns, selector)
@@ -417,7 +420,9 @@ class Caller:
 
     # -- asking ------------------------------------------------------------------------------------------------------
 
-    def _body(self, selector: Selector, arguments: Any, transfer: Transfer) -> list[Any] | Encoded:
+    def _body(
+        self, selector: Selector, arguments: Any, transfer: Transfer, *, is_in_job: bool = False
+    ) -> list[Any] | Encoded:
         """Large arguments go into ``transfer``."""
         replace = msgspec.structs.replace
         ask = Ask(
@@ -427,6 +432,7 @@ class Caller:
             transfer=transfer.id,
             is_parts=None if selector.is_external else is_parts(arguments),  # a client's are plain values already
             is_in_step=CURRENT_TRY.get() is not None or SERVES_STEP.get(),
+            is_in_job=is_in_job,
         )
         if (conversation := selector.conversation) is not None:
             conversation.id = conversation.id or f"{self._rng.getrandbits(128):032x}"

@@ -16,7 +16,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mesh.base.durations import CALL_S
 from mesh.base.errors import AnswerLost, RequestTimeout
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
@@ -30,6 +29,7 @@ from mesh.transport.identity import NodeId
 
 CALLS_MAX = 4096  # in flight for one job, whatever its concurrency
 STOPS_MAX = 16  # orderly stops that may interrupt an idempotent call; further ones use up its retries
+RESTART_S = 30.0  # the longest wait for providers that have all stopped; a guess at the time of a restart
 NAMED_MAX = 5  # nodes that a warning names for each version
 
 log = escaping_logger("gossamer.agents")
@@ -64,7 +64,7 @@ class _Batch:
 
 
 class ParallelMap:
-    """One ``node.call_each``. ``timeout`` limits one call, and how long all providers may be full or absent."""
+    """One ``node.call_each``. ``timeout`` limits one call, and how long all providers may make no progress."""
 
     def __init__(
         self,
@@ -114,6 +114,7 @@ class ParallelMap:
         self._changed = asyncio.Event()  # the providers may have changed, or the job is complete
         self._has_begun = False  # a provider has taken a call, so an absent one is probably restarting
         self._progress_at = 0.0  # when such a call last ended
+        self._busy_at = -math.inf  # when a refusal last showed that some provider has not stopped
 
     async def run(self) -> list[Any]:
         """Return the results in the order of the items. An error that is not returned ends the run."""
@@ -191,7 +192,7 @@ class ParallelMap:
             if _is_refusal(error):
                 is_repeated = self._may_wait(error)
             else:
-                self._note_progress()
+                self._note_progress(batch)
                 is_repeated = self._take_retry(batch, error)
             if is_repeated:
                 return False
@@ -223,15 +224,17 @@ class ParallelMap:
             raise ValueError(
                 f"{self._selector.capability!r} was given {count} items and has to return a list of as many"
             )
-        self._note_progress()
+        self._note_progress(batch)
         assert batch.offer is not None
         node, entry, capability = batch.offer
         self._versions[version_label(capability.version, entry.folder_version)][node] += count
         return results
 
-    def _note_progress(self) -> None:
+    def _note_progress(self, batch: _Batch) -> None:
         self._has_begun = True
         self._progress_at = asyncio.get_running_loop().time()
+        if batch.offer is not None:
+            self._caller.job_progress.on_finished(key_of(batch.offer), self._progress_at)
 
     # -- failures ----------------------------------------------------------------------------------------------------
 
@@ -251,13 +254,21 @@ class ParallelMap:
         if self._code is not None and self._code.is_looking_up:
             return True
         wait_s = math.inf if self._timeout is None else self._timeout
-        if not isinstance(refusal, ProvidersBusy):
-            if not self._has_begun:
-                return False  # the name may be wrong, or no provider was started
-            if self._timeout is None:
-                wait_s = CALL_S  # providers that have left for good must still end the job
+        now = asyncio.get_running_loop().time()
+        served_at = self._caller.job_progress.latest(map(key_of, self._caller.usable(self._selector)))
+        if served_at > self._progress_at:
+            # Its providers work for another job, and this one's turn will come.
+            self._has_begun = True
+            self._progress_at = served_at
         deadline = self._progress_at + wait_s
-        if asyncio.get_running_loop().time() <= deadline:
+        if isinstance(refusal, ProvidersBusy):
+            self._busy_at = now
+        elif not self._has_begun:
+            return False  # the name may be wrong, or no provider was started
+        else:
+            # The timeout may be hours, and providers that have left for good must end the job soon.
+            deadline = min(deadline, max(self._progress_at, self._busy_at) + RESTART_S)
+        if now <= deadline:
             return True
         # A provider may have returned in time, and still be working on its first calls.
         return any(batch.asked_at <= deadline for batches in self._in_flight.values() for batch in batches)

@@ -74,6 +74,7 @@ class Runner:
         self._is_warm, self._is_healthy = not agent.warmups, True
         self.running = 0  # calls in progress
         self._running: Counter[str] = Counter()  # by function
+        self._job_calls = 0  # that have ended: see ``job_progress``
         self._above_usual: set[str] = set()  # functions whose own limit exceeds the one that the others share
         self._task_slots: Sequence[TaskSlots] = ()
         self._idle = asyncio.Event()
@@ -180,7 +181,7 @@ class Runner:
     ) -> list[Any] | Encoded | Declined:
         if (refusal := await self._refusal(function, request)) is not None:
             metrics.refusals += 1
-            return Declined(as_body(Answer(FULL, refusal, self.running)))
+            return Declined(as_body(Answer(FULL, refusal, self.running, job_calls=self._job_calls)))
         self._begin(function, request.sender)
         began, has_failed = self._clock(), True
         thread_ends: list[asyncio.Future[None]] = []
@@ -214,6 +215,8 @@ class Runner:
             raise
         finally:
             metrics.record(self._clock() - began, has_failed)
+            if ask is not None and ask.is_in_job and not isinstance(error, NotRun):
+                self._job_calls += 1
             if self._on_answered:
                 self._report(function, request, began, ask, value, error)
             del error  # its traceback refers to this frame

@@ -39,6 +39,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     is_parts: bool | None = None
     acting_for: Annotated[str, Meta(max_length=256)] = ""  # the name of a client, or of the caller of a gateway
     is_in_step: bool = False
+    is_in_job: bool = False  # ``call_each`` makes it
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):
@@ -55,9 +56,12 @@ class Answer(msgspec.Struct, array_like=True, frozen=True):
     running: int = 0
     saved: list[Any] | None = None
     is_parts: bool | None = None
+    job_calls: int = 0  # with FULL: how many calls of jobs the agent has finished
 
 
 def as_body(message: Ask | Answer) -> list[Any]:
     """Encode a message as a MessagePack value."""
     fields = list(msgspec.structs.astuple(message))
-    return fields[:-2] if isinstance(message, Ask) and not (message.acting_for or message.is_in_step) else fields
+    if isinstance(message, Answer):
+        return fields if message.job_calls else fields[:-1]
+    return fields if message.acting_for or message.is_in_step or message.is_in_job else fields[:-3]

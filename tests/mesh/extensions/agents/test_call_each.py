@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from gossamer import Agent, MeshError, Node, NoHandler, NoProvider, RequestTimeout
+from gossamer import Agent, MeshError, Node, NoHandler, NoProvider, ProvidersBusy, RequestTimeout
 from gossamer.sim import World
 from mesh.extensions.agents.extension import AgentsExtension
 
@@ -149,7 +149,7 @@ def test_a_timed_out_item_does_not_hold_up_others_when_the_second_worker_is_lost
     assert [type(error) for error in lab.outcome(job, within=28)] == [RequestTimeout] * 4
 
 
-@pytest.mark.parametrize(("timeout", "waited_s"), [(5, 5), (90, 90), (None, 30)])
+@pytest.mark.parametrize(("timeout", "waited_s"), [(5, 5), (3600, 30), (None, 30)])
 def test_the_wait_for_a_stopped_worker_ends(lab: Lab, timeout: float | None, waited_s: float) -> None:
     worker = lab.worker("a", max_concurrency=2)
     job = lab.start(100, timeout=timeout)
@@ -160,6 +160,45 @@ def test_the_wait_for_a_stopped_worker_ends(lab: Lab, timeout: float | None, wai
     error = lab.outcome(job, within=5)
     assert isinstance(error, NoProvider)
     assert error.results[1] == 1
+
+
+def test_a_long_timeout_covers_the_reboot_of_a_crashed_worker(lab: Lab) -> None:
+    worker = lab.worker("a", max_concurrency=2)
+    job = lab.start(10, timeout=300)
+    lab.world.run_for(1.5)
+    worker.crash()
+    lab.world.run_for(100)
+    worker.restart()
+    assert lab.outcome(job, within=60) == squares(10)
+
+
+@pytest.mark.parametrize("desks", [1, 3])
+@pytest.mark.parametrize("slots", [1, 3])
+@pytest.mark.parametrize("limits_agent", [False, True])
+def test_jobs_wait_for_each_other_beyond_their_timeout(world: World, desks: int, slots: int, limits_agent: bool):
+    agent = Agent("worker", max_concurrency=slots if limits_agent else None)
+
+    @agent.capability("square", max_concurrency=None if limits_agent else slots)
+    async def square(number: int) -> int:
+        return await asyncio.sleep(1, number**2)
+
+    worker, *hosts = world.spawn(1 + desks)
+    worker.node.add(agent)
+    world.run_for(3)
+    jobs = []
+    for index in range(3):
+        host = hosts[index % desks]
+        jobs.append(world.start_in(host, host.node.call_each("square", range(8 * slots), timeout=3)))
+        world.run_for(0.1)
+    world.run_until(lambda: all(job.done() for job in jobs), within=30)
+    assert [job.result() for job in jobs] == [squares(8 * slots)] * 3
+
+
+def test_a_job_gives_up_behind_one_that_is_stuck(lab: Lab) -> None:
+    lab.worker("a", 200, max_concurrency=1)
+    lab.start(5, timeout=None)
+    lab.world.run_for(1)
+    assert isinstance(lab.outcome(lab.start(5, timeout=3), within=5), ProvidersBusy)
 
 
 def test_mistakes_fail_at_once(lab: Lab) -> None:

@@ -1,0 +1,48 @@
+"""When each provider last finished a call of any ``call_each``.
+
+A job refills its slots at once, so a second job may get none until the first has ended. It must tell that queue from a
+provider that is stuck. Plain calls do not count: unlike a job, they may keep a provider full for ever.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable
+from dataclasses import dataclass
+from math import inf
+
+PROVIDERS_MAX = 4096  # beyond this, the one that has been silent for longest is forgotten
+
+
+@dataclass(slots=True)
+class _Progress:
+    job_calls: int | None = None  # in the provider's last refusal
+    at: float = -inf
+
+
+class JobProgress:
+    """Shared by the jobs of one node."""
+
+    def __init__(self) -> None:
+        self._providers: dict[Hashable, _Progress] = {}
+
+    def on_finished(self, provider: Hashable, now: float) -> None:
+        """A call of one of this node's jobs has ended there."""
+        self._touch(provider).at = now
+
+    def on_refused(self, provider: Hashable, job_calls: int, now: float) -> None:
+        """``provider`` is full, and has finished ``job_calls`` calls for the jobs of all nodes."""
+        progress = self._touch(provider)
+        if progress.job_calls is not None and job_calls > progress.job_calls:
+            progress.at = now
+        progress.job_calls = job_calls
+
+    def latest(self, providers: Iterable[Hashable]) -> float:
+        """Return when any of ``providers`` last made progress."""
+        return max((self._providers[key].at for key in providers if key in self._providers), default=-inf)
+
+    def _touch(self, provider: Hashable) -> _Progress:
+        progress = self._providers.pop(provider, None) or _Progress()
+        self._providers[provider] = progress
+        if len(self._providers) > PROVIDERS_MAX:
+            del self._providers[next(iter(self._providers))]
+        return progress
