@@ -29,7 +29,8 @@ CAUSES = {
     "unrelated": (
         "{detail} has data, and has never met the member at {address}",
         "to start empty, give a new NAME (gossamer up NAME --pair CODE) or another --data. "
-        "To share all that data with the member's mesh, add --merge",
+        "To share all that data with the member's mesh, add --merge. "
+        "If this node is of that mesh already, leave out --pair, or add --merge if the secret has changed",
     ),
     WRONG_CODE: ("the code is wrong: {address} shows another", "check the digits; tries left: {tries_left}"),
     "used": ("the code of {address} was already used, and is good for one machine", NEW_CODE),
