@@ -32,6 +32,11 @@ def _in_real_time(name: str, why: str, scheduler: Scheduler, original: Function,
     return original(*args, **options)
 
 
+def _skip_patches(scheduler: Scheduler, /, *_: object, **__: object) -> None:
+    """They would replace the simulated clock and sockets, also in later worlds. Tests of 0.5 may ask for them."""
+    _in_real_time("gevent's monkey patching", _GEVENT, scheduler, lambda: None)
+
+
 def _run_trio(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
     """In a thread of its own, trio works until it waits for a socket, and tests of 0.5 may rely on that."""
     if scheduler.is_isolated or threading.current_thread() is threading.main_thread():
@@ -60,7 +65,7 @@ def _use_reactor(_: Scheduler, original: Function, reactor: Any, *args: Any, **o
 _ENTRIES: tuple[tuple[str, str, str, Function], ...] = (
     ("trio._core._run", "", "setup_runner", _run_trio),
     ("twisted.internet.posixbase", "PosixReactorBase", "run listenTCP listenUDP connectTCP", _use_reactor),
-    ("gevent.monkey", "", "patch_all _patch_module", partial(_refuse, _GEVENT)),
+    ("gevent.monkey", "", "patch_all _patch_module", _skip_patches),
     ("gevent.hub", "Hub", "__init__", partial(_in_real_time, "gevent", _GEVENT)),
     ("gevent.socket", "socket", "__init__", partial(_refuse, _GEVENT)),
     ("uvloop", "Loop", "run_forever run_until_complete", partial(_in_real_time, "uvloop.Loop", _UVLOOP)),

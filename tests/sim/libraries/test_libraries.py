@@ -66,7 +66,6 @@ REFUSED = [
     ("trio", "import trio; trio.run(trio.sleep, 1)", "asyncio"),
     ("twisted", "from twisted.internet import reactor; reactor.run()", "asyncio"),
     ("twisted", "from twisted.internet import protocol, reactor; reactor.listenTCP(80, protocol.Factory())", "asyncio"),
-    ("gevent", "from gevent import monkey; monkey.patch_all()", "threads"),
     ("gevent", "import gevent.socket; gevent.socket.socket()", "threads"),
 ]
 IN_BOTH_KINDS_OF_WORLD = """
@@ -98,7 +97,11 @@ def test_what_cannot_be_simulated_is_refused_at_once_with_a_remedy(package, prog
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("package", "script"),
-    [("gevent", "gevent.spawn(int).join()"), ("uvloop", "uvloop.Loop().run_until_complete(asyncio.sleep(0))")],
+    [
+        ("gevent", "gevent.spawn(int).join()"),
+        ("gevent", "from gevent import monkey; monkey.patch_all()"),
+        ("uvloop", "uvloop.Loop().run_until_complete(asyncio.sleep(0))"),
+    ],
 )
 def test_a_loop_on_the_real_clock_is_refused_if_isolated_and_else_warns(package, script, tmp_path):
     need(package)
