@@ -26,6 +26,14 @@ texts = st.lists(st.sampled_from(PIECES), max_size=5).map("".join)
 word_lists = st.lists(texts, max_size=6)
 
 
+@pytest.fixture(autouse=True, scope="module")
+def home_folder(tmp_path_factory):
+    """A user in a container may have none."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("HOME", str(tmp_path_factory.mktemp("home")))
+        yield
+
+
 @given(word_lists, texts)
 def test_a_unit_keeps_every_word(words: list[str], text: str) -> None:
     service = Service(["/bin/echo", *words], Path(f"/a{text}"), {"NAME": text})

@@ -22,7 +22,12 @@ from mesh.transport.system.services.base import HEADER, START_S, Installer, Serv
 
 
 def this_installer() -> Installer:
-    """That of this system and user."""
+    """That of this system and user. Raises ``ControlError``."""
+    try:
+        Path.home()
+    except RuntimeError:
+        remedy = "set HOME. In a container, make `gossamer up` its command instead"
+        raise ControlError("a service needs a home directory, and this user has none", remedy) from None
     return services.installer(service_folder())
 
 
