@@ -16,7 +16,7 @@ step() {
 bare() {
     for name in $(awk 'BEGIN { for (name in ENVIRON) print name }'); do
         case $name in
-        PATH | HOME | PYTEST_ADDOPTS | PIP_* | UV_* | *_PROXY | *_proxy | SSL_CERT_FILE | SSL_CERT_DIR | REQUESTS_CA_BUNDLE | CURL_CA_BUNDLE)
+        PATH | HOME | GOSSAMER_OUTCOMES | PIP_* | UV_* | *_PROXY | *_proxy | SSL_CERT_FILE | SSL_CERT_DIR | REQUESTS_CA_BUNDLE | CURL_CA_BUNDLE)
             set -- "$name=$(printenv "$name")" "$@"
             ;;
         esac

@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, settings
 
 from crdt.core.blocks import BlockCache
 from gossamer.pytest_plugin import REMARKS
-from tests import inside, tiers
+from tests import inside, skips, tiers
 from tests.spinning import spins  # noqa: F401 - a fixture of every test
 
 # How long an example takes says nothing of what we test. CI tries the same examples each time, so that a failure is the
@@ -111,6 +111,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--small-blocks", action="store_true", help="run every test with the fixture `small_blocks`")
     parser.addoption("--tier", choices=("fast", "rest"), help="run the tests of `make test`, or all others")
     parser.addoption("--record-tiers", action="store_true", help="write tests/heavy.txt from the times of this run")
+    parser.addoption("--outcomes", default=os.environ.get("GOSSAMER_OUTCOMES"), help="a file for tests/skips.py")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -118,6 +119,8 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(tiers.Tier(config.getoption("--tier")))
     if config.getoption("--record-tiers") and not hasattr(config, "workerinput"):
         config.pluginmanager.register(tiers.Recorder())
+    if config.getoption("--outcomes") and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(skips.Recorder(config.getoption("--outcomes")))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
