@@ -1,7 +1,7 @@
 """Finds the tests that were skipped in every stage of `.ci/full`.
 
-Each run of pytest appends to the file that ``--outcomes`` or ``GOSSAMER_OUTCOMES`` names. ``python -m tests.skips FILE``
-then exits with 1 if a skipped test has run nowhere, unless ``EXCUSED`` gives the reason.
+Each run of pytest appends to the file that ``--outcomes`` or ``GOSSAMER_OUTCOMES`` names. Afterwards,
+``python -m tests.skips FILE`` exits with 1 if a skipped test has run nowhere, unless ``EXCUSED`` gives the reason.
 """
 
 import json
