@@ -107,6 +107,7 @@ class A2AGateway(Endpoint):
         contexts = ContextBuilder(self._node, self._former_names, is_known=self.is_known)
         routes = [
             *(Route(each, self._card, methods=["GET"]) for each in CARDS),
+            Route("/", self._card, methods=["GET"]),  # Go's client takes an address with a path for that of the card
             *map(_watched, create_jsonrpc_routes(handler, "/", contexts, enable_v0_3_compat=True)),
             *map(_watched, create_rest_routes(handler, contexts, enable_v0_3_compat=True)),
         ]
