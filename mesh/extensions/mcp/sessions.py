@@ -19,6 +19,7 @@ import anyio
 import msgspec
 from mcp import MCPError
 from mcp.server.streamable_http import REQUEST_CANCELLED
+from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 
 from mesh.base.errors import Closed, MeshError, NoHandler
 from mesh.base.loggers import escaping_logger
@@ -29,6 +30,7 @@ from mesh.transport.identity import NodeId
 from mesh.transport.tasks import start_later
 
 SESSION = b"mcp-session-id"
+VERSION = b"mcp-protocol-version"
 REQUEST = "mesh/mcp-cancel"
 ARRIVAL_S = 1.0  # a cancel has its own connection and can overtake its call, so it waits this long for it (a guess)
 ASK_S = 5.0  # for the answer of another member
@@ -80,6 +82,8 @@ class OpenCalls(Extension):
         """Cancel a call of this HTTP request's caller and session, at whichever gateway it is open."""
         key = _key_of(scope, request_id)
         if key is None:
+            if dict(scope["headers"]).get(VERSION, b"").decode("latin-1") in MODERN_PROTOCOL_VERSIONS:
+                return  # these have no sessions: Go's client closes the connection, and sends the cancel as well
             log.warning("an MCP cancel without Mcp-Session-Id is ignored: send that header, or close the connection")
         elif key in self._calls:
             await self._cancel_here(key)
