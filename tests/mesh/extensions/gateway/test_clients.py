@@ -43,16 +43,18 @@ PROGRAMS = Path(__file__).with_name("clients")
 MANUAL = Path(__file__).parents[4] / "docs/gateways.md"
 TOKEN = "the-token-of-the-client-"  # each is a caller of its own, with its own rate limit
 
-# The program, and its environment (Python) or first argument (Node).
+# The program, and its environment (Python) or first argument (Node, Go). The installer compiles those in Go.
 A2A_CLIENTS = {
     "python-0.3": ("a2a_older.py", "older"), "python-1": ("a2a_newer.py", "newer"),
     "js-0.3": ("a2a.mjs", "a2a-0.3"), "js-1": ("a2a.mjs", "a2a-1"),
+    "go": ("go/a2a", "call"), "go-follow": ("go/a2a", "follow"),
 }  # fmt: skip
 MCP_CLIENTS = {
     "mcp-python-1": ("mcp_either.py", "older"), "mcp-python-2": ("mcp_either.py", "newer"),
     "mcp-js-1": ("mcp.mjs", "1"), "mcp-js-2-legacy": ("mcp.mjs", "2-legacy"), "mcp-js-2": ("mcp.mjs", "2"),
+    "mcp-go-legacy": ("go/mcp", "2025-11-25"), "mcp-go": ("go/mcp", "2026-07-28"),
 }  # fmt: skip
-WITH_FORMS = ("mcp-python-2", "mcp-js-2")  # the others use a protocol in which the model gets the question
+WITH_FORMS = ("mcp-python-2", "mcp-js-2", "mcp-go")  # the others use a protocol in which the model gets the question
 RECEIVED = {"call": "TEA", "stream": ["t", "e", "a"], "question": "When?", "result": "tea at noon"}
 
 # What a distribution's nginx.conf has around a site, with all files in one folder. The header is for the tests.
@@ -91,6 +93,13 @@ def host() -> Agent:
     @agent.task("plan")
     async def plan(text: str, ctx: TaskContext) -> str:
         return f"{text} at {await ctx.ask('When?')}"
+
+    @agent.task("brew")
+    async def brew(key: str, ctx: TaskContext) -> str:
+        """Wait until the client has subscribed."""
+        await ctx.step("wait", acknowledged[key].acquire)
+        ctx.emit("green ")
+        return "tea"
 
     began = defaultdict[str, asyncio.Event](asyncio.Event)
     ended = defaultdict[str, asyncio.Event](asyncio.Event)
@@ -188,7 +197,11 @@ def urls_for(site: Site, client: str) -> list[str]:
 async def run(site: Site, client: str, turn: asyncio.Semaphore) -> list[Any]:
     """Return what the program of a client prints."""
     program, variant = (A2A_CLIENTS | MCP_CLIENTS)[client]
-    if program.endswith(".py"):
+    is_compiled = program.startswith("go/")
+    source = b"" if is_compiled else (PROGRAMS / program).read_bytes()
+    if is_compiled:
+        command = [str(INSTALLED / program), variant]
+    elif program.endswith(".py"):
         command = [str(INSTALLED / variant / "bin/python"), "-"]
     else:  # on standard input, it finds its packages in the current folder
         command = ["node", "--input-type=module", "-", variant]
@@ -199,7 +212,7 @@ async def run(site: Site, client: str, turn: asyncio.Semaphore) -> list[Any]:
             cwd=INSTALLED, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
         )  # fmt: skip
         try:
-            printed, errors = await asyncio.wait_for(process.communicate((PROGRAMS / program).read_bytes()), NEVER_S)
+            printed, errors = await asyncio.wait_for(process.communicate(source), NEVER_S)
         finally:
             if process.returncode is None:
                 process.kill()
@@ -219,15 +232,31 @@ async def runs(site: Site) -> AsyncIterator[dict[str, asyncio.Task[list[Any]]]]:
     await asyncio.gather(*started.values(), return_exceptions=True)
 
 
-@pytest.mark.parametrize("client", A2A_CLIENTS)
+@pytest.mark.parametrize("client", [client for client in A2A_CLIENTS if client != "go-follow"])
 async def test_a2a_clients_call_stream_and_answer(site: Site, runs: dict[str, Any], client: str) -> None:
     assert await runs[client] == [RECEIVED] * len(urls_for(site, client)) * 2  # by JSON-RPC and by HTTP+JSON
+
+
+async def test_an_a2a_client_follows_gets_lists_and_cancels_tasks(site: Site, runs: dict[str, Any]) -> None:
+    received = {
+        "artifacts": {"output": "green ", "result": "tea"},
+        "states": ["TASK_STATE_COMPLETED", "TASK_STATE_CANCELED"],
+        "stored": "green tea",
+        "is_listed": True,
+        "errors": ["not found", "not cancelable", "not found"],
+    }
+    assert await runs["go-follow"] == [received] * len(urls_for(site, "go-follow")) * 2
 
 
 @pytest.mark.parametrize("client", MCP_CLIENTS)
 async def test_mcp_clients_call_see_progress_answer_and_cancel(site: Site, runs: dict[str, Any], client: str) -> None:
     received = RECEIVED | {"has_form": client in WITH_FORMS, "cancelled": ["ended", "ended"]}
     assert await runs[client] == [received] * len(urls_for(site, client))
+
+
+async def test_the_cancels_of_the_go_client_cause_no_warning(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    await run(site, "mcp-go", asyncio.Semaphore())
+    assert "MCP cancel" not in caplog.text
 
 
 async def test_nginx_sends_each_path_to_the_gateways_of_its_kind_in_turns(site: Site, runs: dict[str, Any]) -> None:
