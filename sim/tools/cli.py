@@ -32,6 +32,7 @@ from sim.chaos.draws import CLASSES, ON_REQUEST
 from sim.outcome import Outcome
 from sim.scenario import Scenario, UnknownScenario, find, shipped
 from sim.scenarios.script import MET_FAULTS, ScriptRun
+from sim.tools.dask_executor import DaskExecutor
 from sim.tools.determinism import check
 from sim.tools.progress import Bar
 from sim.tools.record import Recorder
@@ -418,7 +419,7 @@ def _workers(dask: str | None) -> Iterator[tuple[Executor | None, int]]:
         threads = sum(client.nthreads().values())
         if not threads:
             raise click.ClickException(f"the Dask cluster at {dask} has no workers: start `dask worker {dask}`")
-        yield client.get_executor(pure=False), threads
+        yield DaskExecutor(client), threads
 
 
 # -- shared by the commands ----------------------------------------------------------------------------------------

@@ -258,7 +258,6 @@ class BatchRunner:
         self._scenario = scenario
         self._at_once = at_once
         self._local_pool = ThreadPoolExecutor(os.cpu_count() or 1)  # for batches that were lost
-        self._is_broken = False  # whether the executor refuses new work
 
     def results(self, name: str, seeds: Sequence[int], share: float) -> Iterator[Result]:
         """Yield the result of each seed, in order."""
@@ -277,12 +276,10 @@ class BatchRunner:
             self._local_pool.shutdown(wait=False, cancel_futures=True)
 
     def _submit(self, batch: SeedBatch) -> Future[BatchOutcome]:
-        if not self._is_broken:
-            try:
-                return self._executor.submit(run_in_subprocess, batch)
-            except RuntimeError:  # a process pool raises this forever once one of its processes was killed
-                self._is_broken = True
-        return self._local_pool.submit(run_in_subprocess, batch)
+        try:
+            return self._executor.submit(run_in_subprocess, batch)
+        except RuntimeError:  # a process pool that has lost a process, or a cluster that has no workers now
+            return self._local_pool.submit(run_in_subprocess, batch)
 
     def _finish(self, batch: SeedBatch, future: Future[BatchOutcome]) -> Iterator[Result]:
         """Yield the results of a batch, and retry the seeds that have none."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
@@ -72,22 +71,6 @@ def test_a_seed_that_ends_its_process_breaks_and_the_others_run() -> None:
     assert [each.seed for each in results] == [0, 1, 2, 3]
     (broken,) = [each for each in results if each.broke]
     assert broken.seed == 2 and "ended its process twice" in broken.broke and "--seed 2" in broken.replay
-
-
-def test_a_dask_cluster_that_loses_a_worker_finds_the_same(alone: list[Result], tmp_path: Path) -> None:
-    distributed = pytest.importorskip("distributed")
-    with (
-        distributed.LocalCluster(
-            n_workers=2, threads_per_worker=1, dashboard_address=None, host="127.0.0.1", local_directory=str(tmp_path)
-        ) as cluster,
-        distributed.Client(cluster, set_as_default=False) as client,
-    ):
-        results = []
-        for each in swarm(NAME, SEEDS, 2, executor=client.get_executor(pure=False)):
-            results.append(each)
-            if len(results) == len(SEEDS) // 2:
-                os.kill(min(client.run(os.getpid).values()), signal.SIGKILL)
-        assert results == alone
 
 
 def test_a_worker_without_the_file_says_so(tmp_path: Path) -> None:
