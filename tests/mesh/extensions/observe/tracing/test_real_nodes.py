@@ -1,7 +1,6 @@
 """Traces and logs of real processes, also in a real Jaeger and OpenSearch.
 
-Start these on loopback, and set ``GOSSAMER_JAEGER`` (the URL of its page), ``GOSSAMER_ZIPKIN`` (that of its port for
-Zipkin) and ``GOSSAMER_OPENSEARCH``. The Jaeger of conda-forge has no port for OTLP.
+The stage ``optional`` of ``.ci/full`` installs those from conda-forge.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from tests.mesh.cli.nodes import Nodes, until
+from tests.mesh.extensions.observe.tracing.servers import Jaeger, OpenSearch
 from tests.mesh.extensions.observe.tracing.support import ancestry
 from tests.mesh.extensions.observe.tracing.test_logs import checked
 
@@ -33,12 +33,15 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
         yield started
 
 
-def url_in(variable: str) -> str:
-    return os.environ.get(variable) or pytest.skip(f"needs a server: set {variable}")
+@pytest.fixture
+def jaeger() -> Iterator[Jaeger]:
+    pytest.importorskip("opentelemetry.exporter.zipkin.json", reason="needs opentelemetry-exporter-zipkin-json")
+    with Jaeger() as server:
+        yield server
 
 
-def http(url: str, body: str | None = None, method: str | None = None) -> Any:
-    request = Request(url, body and body.encode(), {"content-type": "application/json"}, method=method)
+def http(url: str, body: str | None = None) -> Any:
+    request = Request(url, body and body.encode(), {"content-type": "application/json"})
     with urlopen(request, timeout=120) as response:
         return json.load(response)
 
@@ -99,12 +102,10 @@ def test_all_output_of_a_node_is_json(nodes: Nodes) -> None:
     assert "secret file" in lines[-1]["message"] and lines[-1]["log.level"] == "error"
 
 
-@pytest.mark.soak
-def test_jaeger_shows_a_task_over_three_nodes_as_one_tree(nodes: Nodes) -> None:
-    jaeger, zipkin = url_in("GOSSAMER_JAEGER"), url_in("GOSSAMER_ZIPKIN")
-    pytest.importorskip("opentelemetry.exporter.zipkin.json", reason="needs opentelemetry-exporter-zipkin-json")
+@pytest.mark.slow
+def test_jaeger_shows_spans_in_zipkin_format_from_three_nodes_as_one_tree(jaeger: Jaeger, nodes: Nodes) -> None:
     id, running = relay_over_three_nodes(
-        nodes, OTEL_TRACES_EXPORTER="zipkin_json", OTEL_EXPORTER_ZIPKIN_ENDPOINT=f"{zipkin}/api/v2/spans"
+        nodes, OTEL_TRACES_EXPORTER="zipkin_json", OTEL_EXPORTER_ZIPKIN_ENDPOINT=jaeger.zipkin_url
     )
     trace_id = nodes.json("trace", id)["trace_id"]
     for each in running:
@@ -120,7 +121,7 @@ def test_jaeger_shows_a_task_over_three_nodes_as_one_tree(nodes: Nodes) -> None:
                     "name": each["operationName"],
                     "node": next(tag["value"] for tag in each["tags"] if tag["key"] == "gossamer.node"),
                 }
-                for each in http(f"{jaeger}/api/traces/{trace_id}")["data"][0]["spans"]
+                for each in http(f"http://{jaeger.address}/api/traces/{trace_id}")["data"][0]["spans"]
             ]
             return ancestry(spans) if len(spans) >= 10 else None
         return None
@@ -130,14 +131,12 @@ def test_jaeger_shows_a_task_over_three_nodes_as_one_tree(nodes: Nodes) -> None:
     assert {"task relay > step first @ann", *(f"task relay > step {e} > {NOISE}" for e in ("first", "last"))} < {*paths}
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_opensearch_accepts_every_line(nodes: Nodes) -> None:
-    index = f"{url_in('GOSSAMER_OPENSEARCH')}/gossamer-{os.getpid()}"
-    lines = log_of_a_busy_node(nodes, 300)
-    try:
+    with OpenSearch() as server:
+        index = f"http://{server.address}/gossamer"
+        lines = log_of_a_busy_node(nodes, 300)
         answer = http(f"{index}/_bulk?refresh=true", "".join('{"index": {}}\n' + each for each in lines))
         assert [each for each in answer["items"] if "error" in each["index"]] == []
         assert http(f"{index}/_count")["count"] == len(lines) > 500
         assert http(f"{index}/_mapping").popitem()[1]["mappings"]["properties"]["@timestamp"] == {"type": "date"}
-    finally:
-        http(index, method="DELETE")
