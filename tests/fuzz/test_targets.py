@@ -90,7 +90,7 @@ def test_a_check_that_is_left_out_is_found(owner: type, name: str, first: int, m
 @pytest.mark.skipif(importlib.util.find_spec("atheris") is None, reason="atheris is not installed (extra `fuzz`)")
 @pytest.mark.slow
 @pytest.mark.timeout(600)  # instrumenting the code takes minutes on a busy machine
-def test_the_fuzzer_runs(tmp_path: Path) -> None:
+def test_atheris_runs(tmp_path: Path) -> None:
     """A bounded run of it; `make fuzz` runs all of them for longer."""
     command = [sys.executable, "-m", "tests.fuzz", "message", "--runs", "300", "--corpus", str(tmp_path)]
     done = subprocess.run(

@@ -60,7 +60,7 @@ def door() -> Iterator[Door]:
     door.close()
 
 
-def test_at_any_turn_of_the_loop_it_shows_nothing_and_leaves_nothing_open(door: Door) -> None:
+def test_at_any_turn_of_uvloop_it_shows_nothing_and_leaves_nothing_open(door: Door) -> None:
     uvloop = pytest.importorskip("uvloop")
     uncaught: list[dict[str, Any]] = []
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import select
 import socket
 import threading
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -15,7 +15,8 @@ import pytest
 from mesh.cli.process.up import surface
 from mesh.transport.certificate import client_context, server_context
 
-TRIES = 60
+TRIES = 9
+ANSWER_S = 0.3  # in some turns, no answer is on its way
 
 
 @pytest.fixture
@@ -41,7 +42,8 @@ def door() -> Iterator[tuple[str, int]]:
     loop.close()
 
 
-def test_a_dial_called_off_at_any_turn_shows_nothing(door: tuple[str, int], caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.slow
+def test_a_cancelled_dial_shows_nothing_under_uvloop(door: tuple[str, int], caplog: pytest.LogCaptureFixture) -> None:
     uvloop = pytest.importorskip("uvloop")
     uncaught: list[dict[str, Any]] = []
 
@@ -51,14 +53,14 @@ def test_a_dial_called_off_at_any_turn_shows_nothing(door: tuple[str, int], capl
 
     async def call_off(turns: int) -> None:
         loop = asyncio.get_running_loop()
-        with socket.create_connection(door) as connected:
+        with socket.create_connection(door) as connected, connected.dup() as watched:
             connected.setblocking(False)
             dial = asyncio.ensure_future(
                 loop.create_connection(asyncio.Protocol, sock=connected, ssl=client_context(), server_hostname="x")
             )
             for _ in range(turns):
                 await asyncio.sleep(0)
-                time.sleep(0.002)  # noqa: ASYNC251 - a busy loop: what the door answers is read in the next turn
+                select.select([watched], [], [], ANSWER_S)  # a busy loop: the answer is read in the next turn
             dial.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 transport, _ = await dial

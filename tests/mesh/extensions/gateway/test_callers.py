@@ -37,7 +37,10 @@ OWNER, OTHER, NAMESAKE = "a" * 16, "b" * 16, "c" * 16
 ANYONE = "d" * 16
 TOKENS = {OWNER: Caller("ada"), OTHER: Caller("bob"), NAMESAKE: Caller("ada", "elsewhere"), ANYONE: Caller("anyone")}
 HAS_GRPC = find_spec("grpc") is not None  # the extra gossamer[a2a-grpc]
-BINDINGS = ("JSONRPC", "HTTP+JSON", *["GRPC"] * HAS_GRPC)
+needs_grpc = pytest.mark.skipif(not HAS_GRPC, reason="needs gossamer[a2a-grpc]")
+with_each_binding = pytest.mark.parametrize(
+    "bindings", [pytest.param(["JSONRPC", "HTTP+JSON"], id="http"), pytest.param(["GRPC"], id="grpc", marks=needs_grpc)]
+)
 HOOK = "http://localhost:9/hook"  # it is deleted before the task has another event
 DONE, CANCELED = types.TaskState.TASK_STATE_COMPLETED, types.TaskState.TASK_STATE_CANCELED
 
@@ -152,9 +155,10 @@ async def is_unknown(operation: Awaitable[Any]) -> bool:
 
 
 @pytest.mark.slow
-async def test_a_task_exists_only_for_its_owner() -> None:
+@with_each_binding
+async def test_a_task_exists_only_for_its_owner(bindings: list[str]) -> None:
     async with Mesh() as mesh:
-        for binding in BINDINGS:
+        for binding in bindings:
             owner = await mesh.client(OWNER, binding)
             others = {
                 "another caller": await mesh.client(OTHER, binding),
@@ -206,11 +210,12 @@ async def test_the_owner_is_the_same_over_mcp() -> None:
             assert answered.content[0].text == "noon"
 
 
-async def test_the_agent_that_is_addressed_answers() -> None:
+@with_each_binding
+async def test_the_agent_that_is_addressed_answers(bindings: list[str]) -> None:
     async with Mesh() as mesh:
         for name in ("sales", "legal"):
             for skill in ("chat", "spell", "work"):
-                for binding in BINDINGS:
+                for binding in bindings:
                     client = await mesh.client(OWNER, binding, f"/agents/{name}/skills/{skill}/")
                     for events in await asyncio.gather(client.send(), client.send()):
                         assert f'text: "{name}"' in str(events), (skill, binding)
@@ -341,7 +346,8 @@ async def test_a_gateway_that_stops_tells_each_open_request(monkeypatch: pytest.
         assert [await mesh.node.task(id) for id in ids] == [None] * 3
 
 
-async def test_tools_of_one_name_are_all_reached_and_lists_have_pages() -> None:
+@with_each_binding
+async def test_tools_of_one_name_are_all_reached_and_lists_have_pages(bindings: list[str]) -> None:
     counter, writer, slow = Agent("counter"), Agent("writer"), Agent("slow")
 
     @counter.capability("review")
@@ -368,7 +374,7 @@ async def test_tools_of_one_name_are_all_reached_and_lists_have_pages() -> None:
         with pytest.raises(MCPError, match="cursor"):
             await client.list_tools(cursor="made up")
 
-        for binding in BINDINGS:
+        for binding in bindings:
             owner, push = await mesh.client(OWNER, binding), "{}_task_push_notification_config".format
             id, pages, token = (await owner.send(skill="work"))[0].id, [], ""
             for name in "cab":
