@@ -1,18 +1,22 @@
 /* Preloaded into a real server, so that its clocks, timers, pids, random bytes and the order of its processes follow
  * the simulation. lockstep.py is the other side of `struct shared` and `struct notice`. */
 #define _GNU_SOURCE
+#undef _FORTIFY_SOURCE /* its headers would define `open64` themselves */
 #include <dlfcn.h>
 #include <endian.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <signal.h>
+#include <stdarg.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
+#include <sys/resource.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
 #include <sys/wait.h>
@@ -221,6 +225,21 @@ pid_t waitpid(pid_t pid, int *status, int options) {
         if (__sync_bool_compare_and_swap(&shared->real_pids[index], child, 0)) return FIRST_PID + index;
     }
     return child;
+}
+
+/* CPU time and resident memory read as 0. Redis reports them in INFO, whose length would differ between runs. */
+
+int getrusage(int who, struct rusage *usage) {
+    memset(usage, 0, sizeof *usage);
+    return 0;
+}
+
+int open64(const char *path, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    mode_t mode = flags & O_CREAT || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(rest, mode_t) : 0;
+    va_end(rest);
+    return syscall(SYS_openat, AT_FDCWD, strcmp(path, "/proc/self/stat") ? path : "/dev/null", flags, mode);
 }
 
 /* Random bytes, by SplitMix64. PostgreSQL asks OpenSSL for them, and Redis reads /dev/urandom. */

@@ -108,3 +108,16 @@ def test_a_query_chooses_its_database_by_argument_and_refuses_select():
         assert [cache.query("DBSIZE", database=number) for number in (0, 1)] == [0, 1]
         with pytest.raises(ValueError, match="database="):
             cache.query("select", 1)
+
+
+def test_info_is_the_same_in_each_run():
+    """arq and rq ask for it when they start, and its length is part of the trace."""
+    replies = []
+
+    def main(cache):
+        time.sleep(1)
+        replies.append(str(cache.info()))
+
+    for _ in range(3):
+        run(main)
+    assert len(set(replies)) == 1
