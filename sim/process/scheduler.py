@@ -38,6 +38,8 @@ from sim.sockets.loop import KernelLoop
 WAKE_LEAST_NS = 10_000  # the minimum delay until a woken thread runs: about what a context switch takes
 WAKE_MEAN_NS = 50_000  # the mean of the random delay that is added to it
 SIGNAL_POLL_S = 0.25  # real seconds after which the test's thread handles its signals, while another one has the turn
+SLICE_POLLS = 100  # calls of ``select`` or ``poll`` in one turn, after which the thread has used up its time slice
+SLICE_NS = 5_000_000  # Python's switch interval
 STUCK_S = 60  # the real seconds that one turn may take; a busy loop is ended much sooner (``step_timeout``)
 THREADS_MAX = 10_000  # in one world, with those of crashed processes
 
@@ -57,6 +59,8 @@ class Scheduler:
         self.loop = loop
         self.is_isolated = is_isolated  # ``World(isolated=True)``
         loop.caller = self.caller
+        if is_isolated:
+            loop.on_poll = self._count_poll
         self.seed = seed
         self.source = seed.source("threads")
         self.current: SimThread | None = None
@@ -114,6 +118,18 @@ class Scheduler:
         thread = self.current
         if isinstance(thread, OsThread) and not self.is_closed:
             thread.wake()
+            thread.block()
+
+    def _count_poll(self) -> None:
+        """A loop around ``select`` may spin until another thread releases a lock, so it must not keep the turn."""
+        thread = self.current
+        if thread is None or self.is_closed:
+            return
+        thread.polls += 1
+        if thread.polls >= SLICE_POLLS and any(
+            other.process is thread.process and other.is_runnable for other in self.threads
+        ):
+            thread.wake(SLICE_NS)
             thread.block()
 
     def before_call(self, name: str, *, is_sqlite: bool = False) -> None:
@@ -174,6 +190,7 @@ class SimThread:
         self.scheduler = scheduler
         self.process = process
         self.has_ended = False
+        self.polls = 0  # in this turn
         self.joining: dict[SimThread, None] = {}  # the threads that wait for its end
         self.interruptions: list[Callable[[], object]] = []  # handlers of signals, which run where it blocks
         self.async_error: type[BaseException] | None = None  # of ``PyThreadState_SetAsyncExc``
@@ -229,6 +246,7 @@ class SimThread:
     def take_turn(self) -> None:
         """Run it until it blocks or ends."""
         self.scheduler.current = self
+        self.polls = 0
         try:
             with self._globals:
                 self._switch_in()

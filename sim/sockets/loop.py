@@ -151,6 +151,7 @@ class KernelLoop(SocketLoop, SimLoop):
     """The loop of a world, which has the kernels of all its machines."""
 
     caller: Callable[[], Thread]  # returns the thread that is about to block; set by ``Scheduler``
+    on_poll: Callable[[], None] | None = None  # before each ``select`` or ``poll``, where it may switch threads
 
     @cached_property
     def kernels(self) -> Kernels:

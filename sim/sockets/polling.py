@@ -55,6 +55,8 @@ class _Poller(Waitable):
         if _are_real(self._masks):
             return _poll_real(self._masks, seconds)
         loop = self._loop
+        if loop.on_poll is not None:
+            loop.on_poll()
         deadline = math.inf if seconds is None else loop.now + math.ceil(seconds * 1e9)
         ready = self._ready()
         while not ready and loop.now < deadline:

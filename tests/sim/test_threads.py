@@ -2,6 +2,8 @@
 
 import asyncio
 import queue
+import selectors
+import socket
 import sqlite3
 import threading
 import time
@@ -220,3 +222,25 @@ def test_threads_that_wait_for_each_others_locks_fail_the_run():
     run_threads(0, [lambda: take(a, b)] * 3)
     with pytest.raises(NodeFailed, match=r"2 threads.*locks"):
         run_threads(0, [lambda: take(a, b), lambda: take(b, a)])
+
+
+@pytest.mark.parametrize("selector", [selectors.SelectSelector, selectors.DefaultSelector])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_loop_on_a_writable_socket_does_not_starve_other_threads(selector, seed):
+    """waitress spins like this while a worker thread holds the lock of a reply."""
+    finished = []
+
+    def main():
+        one, other = socket.socketpair()
+        with one, other, selector() as poller:
+            poller.register(one, selectors.EVENT_WRITE)
+            go = threading.Event()
+            threading.Thread(target=lambda: finished.append(go.wait())).start()
+            go.set()
+            while not finished:
+                assert poller.select(1)
+
+    with World(seed, isolated=True) as world:
+        host = world.host("a", main)
+        world.run_until(lambda: not host.alive, within=1)
+    assert finished == [True]
