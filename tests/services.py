@@ -28,6 +28,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from functools import cached_property
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any, ClassVar, Self
@@ -78,7 +79,8 @@ class Server:
 
     ``password``: the server requires it of ``user``; ``password_file`` contains it. ``tls``: ``port`` takes only TLS,
     with a certificate that ``cacert`` has signed. ``mutual``: TLS, and the server requires ``client_cert``, a file with
-    a certificate and its key. ``flags``: more arguments of the program; for RabbitMQ and ZooKeeper, lines of settings.
+    a certificate and its key. ``flags``: more arguments of the program, or lines of settings for RabbitMQ,
+    Kafka and ZooKeeper.
     """
 
     client: ClassVar[tuple[str, str] | None] = None  # its module, and the extra that installs it
@@ -260,6 +262,82 @@ class RabbitMQ(Server):
         # RabbitMQ would otherwise start Erlang's port mapper as a daemon, which outlives it.
         self._stack.callback(_end, self._spawn([epmd, "-port", epmd_port, "-address", HOST]))
         return [server]
+
+
+class ApacheKafka(Server):
+    """One process in KRaft mode, which is both broker and controller.
+
+    With ``password``, ``user`` logs in by PLAIN or SCRAM. ``admin`` is a client with all rights, on another port.
+    """
+
+    client, ready, user = ("confluent_kafka", "kafka"), "Kafka Server started", "test"
+    is_mock = False
+
+    @cached_property
+    def admin(self) -> Any:
+        from confluent_kafka.admin import AdminClient
+
+        return AdminClient({"bootstrap.servers": self.admin_address, "log_level": 0})
+
+    def kill(self) -> None:
+        vars(self).pop("admin", None)  # after a restart, its requests about groups would time out
+        super().kill()
+
+    def create_topic(self, name: str, partitions: int = 4, settings: Mapping[str, str] = {}) -> None:
+        from confluent_kafka.admin import NewTopic
+
+        self.admin.create_topics([NewTopic(name, partitions, config=dict(settings))])[name].result(START_S)
+        # The controller answers before the broker knows of the topic.
+        self._wait(lambda: name in self.admin.list_topics(timeout=START_S).topics)
+
+    def _prepare(self) -> Sequence[object]:
+        java = [program("kafka-run-class"), "-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+        java += ["-XX:-UsePerfData", f"-Djava.io.tmpdir={self.folder}"]
+        self.admin_address = f"{HOST}:{free_port()}"
+        controller = f"{HOST}:{free_port()}"
+        protocol = ("SASL_" if self.password else "") + ("SSL" if self.tls else "PLAINTEXT")
+        settings = self._write(
+            "server.properties",
+            "process.roles=broker,controller",
+            "node.id=1",
+            f"log.dirs={self.folder}/data",
+            f"listeners=CLIENT://{self.address},ADMIN://{self.admin_address},CONTROLLER://{controller}",
+            f"listener.security.protocol.map=CLIENT:{protocol},ADMIN:PLAINTEXT,CONTROLLER:PLAINTEXT",
+            "inter.broker.listener.name=ADMIN",
+            "controller.listener.names=CONTROLLER",
+            f"controller.quorum.voters=1@{controller}",
+            "super.users=User:ANONYMOUS",
+            "offsets.topic.replication.factor=1",
+            "offsets.topic.num.partitions=1",
+            "transaction.state.log.replication.factor=1",
+            "transaction.state.log.min.isr=1",
+            "transaction.state.log.num.partitions=1",
+            "group.initial.rebalance.delay.ms=0",
+            "log.cleaner.dedupe.buffer.size=2097152",
+            *self._security_settings(),
+            *self.flags,
+        )
+        storage = [*java, "kafka.tools.StorageTool", "format", f"--config={settings}"]
+        storage += [f"--cluster-id={base64.urlsafe_b64encode(os.urandom(16)).decode().rstrip('=')}"]
+        for bits in (256, 512) if self.password else ():
+            storage += ["--add-scram", f"SCRAM-SHA-{bits}=[name={self.user},password={self.password}]"]
+        if self._spawn(storage).wait():
+            raise RuntimeError(f"formatting Kafka's storage failed:\n{self.log()}")
+        return [*java, "kafka.Kafka", settings]
+
+    def _security_settings(self) -> list[str]:
+        settings = []
+        if self.password:
+            plain = "org.apache.kafka.common.security.plain.PlainLoginModule"
+            scram = "org.apache.kafka.common.security.scram.ScramLoginModule"
+            settings += ["sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512"]
+            settings += [f'plain.sasl.jaas.config={plain} required user_{self.user}="{self.password}";']
+            settings += [f"scram-sha-{bits}.sasl.jaas.config={scram} required;" for bits in (256, 512)]
+        if self.tls:
+            settings += ["ssl.keystore.type=PEM", f"ssl.keystore.location={self._cert}"]
+            settings += ["ssl.truststore.type=PEM", f"ssl.truststore.location={self.cacert}"]
+            settings += [f"ssl.client.auth={'required' if self.mutual else 'none'}"]
+        return [f"listener.name.client.{setting}" for setting in settings]
 
 
 class Kafka:
