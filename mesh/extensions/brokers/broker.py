@@ -72,6 +72,8 @@ class Broker(ABC):
     - ``can_reject``: it has ``reject_record``.
 
     A driver needs only the abstract methods. With the others, it gives routes what else its server knows.
+
+    Internal: ``acknowledge_confirmed``.
     """
 
     is_durable: bool = True
@@ -120,6 +122,12 @@ class Broker(ABC):
         It may be called while ``receive`` waits, and should not wait for that. Calls do not overlap. Records that the
         broker has meanwhile given to another receiver are no error.
         """
+
+    async def acknowledge_confirmed(self, records: Sequence[Record]) -> Sequence[Record]:
+        """As ``acknowledge``, for delivery at most once. Return the records whose acknowledgement the broker has
+        accepted. It delivers the others again."""
+        await self.acknowledge(records)
+        return records
 
     async def prepare_receiver(  # noqa: B027 - optional
         self, body_bytes_max: int | None, open_bookmarks: Callable[[], Awaitable[MutableMapping[str, Any]]]

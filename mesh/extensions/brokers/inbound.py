@@ -97,11 +97,14 @@ class Inbound(Flow):
 
 @dataclass(slots=True)
 class _Job:
-    """Records of one partition that are delivered together. ``parts`` is a stack of what is left of them."""
+    """Records of one partition that are delivered together. ``parts`` is a stack of what is left of them.
+
+    Each of ``publications`` comes with a record of its part, and is made once that record is acknowledged.
+    """
 
     parts: list[list[Record]]
     finished: list[Record] = field(default_factory=list)
-    publications: list[Publication] = field(default_factory=list)
+    publications: list[tuple[Record, Publication]] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -132,7 +135,7 @@ class _Session:
         self._deliveries_max = self._choose_deliveries_max()
         self._failure: Exception | None = None  # of the driver, in a job
         self._finished: list[Record] = []  # may be acknowledged, in this order
-        self._publications: deque[Publication] = deque()
+        self._publications: list[tuple[Record, Publication]] = []
         self._is_acknowledging = self._is_over = False
         self._has_finished = asyncio.Event()
         self._has_space = asyncio.Event()
@@ -318,7 +321,7 @@ class _Session:
         else:
             flow.counts.looped += len(part) - len(fresh)
             flow.counts.delivered += len(fresh) - len(publications)
-            job.publications += publications
+            job.publications += ((part[0], publication) for publication in publications)
         job.finished += job.parts.pop()
         return True
 
@@ -349,9 +352,15 @@ class _Session:
             records = self._finished
             self._finished = []
             self._is_acknowledging = True
-            publications = self._publications
-            self._publications = deque()
-            await _in_time(self._broker.acknowledge(records))
+            pending = self._publications
+            self._publications = []
+            publications = deque[Publication]()
+            if pending:
+                # A record whose acknowledgement fails comes again, and would be published twice.
+                confirmed = {*map(id, await _in_time(self._broker.acknowledge_confirmed(records)))}
+                publications.extend(publication for record, publication in pending if id(record) in confirmed)
+            else:
+                await _in_time(self._broker.acknowledge(records))
             try:
                 while publications:
                     topic, body, cause = publications[0]

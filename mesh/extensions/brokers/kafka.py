@@ -6,7 +6,7 @@ import asyncio
 import re
 from bisect import bisect_left
 from collections import Counter, deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import groupby, repeat
 from typing import Any, Self
@@ -29,10 +29,16 @@ from mesh.extensions.connections.worker import Worker
 from mesh.transport.address import join_address
 
 POLL_S = 0.25  # of one call that blocks the thread; closing waits for it
+POLL_STEPS = 25  # so a commit waits 10 ms for the thread
 ASK_S = (0.25, 0.5, 1.0, 2.0, 4.0)  # of each attempt to get metadata; together less than the supervisor allows
 LAG_S = 1.0  # for each answer that the lag needs; no poll runs meanwhile
 PAUSE_AFTER_S = 2.0  # pausing discards what was fetched ahead, so a short stall does not pause
 SESSION_S = 10  # then the partitions of a member that crashed go to the others
+CREATION_S = (0.1, 0.2, 0.4, 0.8)  # pauses while a broker may be creating the topic, which it does not announce
+BATCH_BYTES_MAX = 1_000_000  # the client's default
+REQUEST_OVERHEAD_BYTES = 500  # upper bounds of what the protocol adds
+RECORD_OVERHEAD_BYTES = 100  # this also keeps a batch below the client's limit of 10,000 records
+HEADER_OVERHEAD_BYTES = 10
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
 COMPRESSIONS = ("none", "gzip", "snappy", "lz4", "zstd")
 
@@ -40,7 +46,9 @@ PRODUCER = {
     "enable.idempotence": True,  # retries keep the order, and add no copy
     "acks": "all",
     "partitioner": "murmur2_random",  # a key has the same partition as with Java's client
-    "linger.ms": 1,
+    "batch.size": BATCH_BYTES_MAX,
+    "linger.ms": 10_000,  # ``flush`` ends a batch, and does not wait for this
+    "sticky.partitioning.linger.ms": 2,  # for records without a key; the default is twice ``linger.ms``
     "message.timeout.ms": 25_000,
     "queue.buffering.max.messages": 0,  # no limit: it holds the records of one ``send``
 }
@@ -60,12 +68,25 @@ REBALANCING = {
     KafkaError.UNKNOWN_MEMBER_ID,
     KafkaError._ASSIGNMENT_LOST,
 }
-NEVER_TAKEN = {KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.RECORD_LIST_TOO_LARGE, KafkaError.INVALID_RECORD}
+NOT_CREATED = {KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.LEADER_NOT_AVAILABLE}
+NEVER_TAKEN = {
+    KafkaError.MSG_SIZE_TOO_LARGE: "the limit is the topic's max.message.bytes",
+    KafkaError.RECORD_LIST_TOO_LARGE: "the limit is the topic's segment.bytes",
+    KafkaError.INVALID_RECORD: "a compacted topic, for example, needs a key",
+}
+REMEDIES = {
+    KafkaError._AUTHENTICATION: "Check the user, the password and mechanism= in the URL, and that this port uses SASL",
+    KafkaError.GROUP_AUTHORIZATION_FAILED: "Let the user read the consumer group, or set group= in the URL",
+    KafkaError.INVALID_SESSION_TIMEOUT: (
+        "Set session= in the URL between the broker's group.min.session.timeout.ms (6 s by default) "
+        "and group.max.session.timeout.ms"
+    ),
+}
 
 
 class KafkaBroker(Broker):
-    """One topic. The client blocks, so it runs on a thread, with its callbacks. Only ``acknowledge`` calls it from the
-    event loop."""
+    """One topic. The client blocks, and a call of a consumer waits for any other. So all calls run on one thread, with
+    their callbacks."""
 
     def __init__(self, url: Url) -> None:
         url.check_options("group", "session", "mechanism", "compression", "bytes_max", "start", "read_ahead")
@@ -85,6 +106,7 @@ class KafkaBroker(Broker):
         ):
             raise url.invalid("has no user to log in", "Write kafka://USER@HOST/TOPIC")
         self._worker = Worker("kafka")
+        self._commit_waits = False  # for the thread, so a poll ends early
         self._client: Any = None
         self._is_producer = False
         self._errors: deque[Any] = deque(maxlen=16)  # the latest of the client, which reconnects by itself
@@ -116,11 +138,18 @@ class KafkaBroker(Broker):
         if not self._is_producer:
             settings = {**PRODUCER, "compression.type": self._compression, "message.max.bytes": self._bytes_max}
             await self._worker.run(self._replace_client, Producer, settings)
-            await self._check_topic()
+            await self._wait_for_creation()
             self._is_producer = True
-        refused = await self._deliver(dict(enumerate(records)))
-        if len(refused) > 1:  # a broker refuses a whole batch for one record, or for their sum
-            refused = {at: why for at in sorted(refused) for why in (await self._deliver({at: records[at]})).values()}
+        refused: dict[int, str] = {}
+        # A broker refuses a whole batch for one record, or for their sum. Its records are then sent one by one, so the
+        # next batch must wait, or it would overtake them.
+        for batch in _batches(records, min(self._bytes_max, BATCH_BYTES_MAX)):
+            reasons = await self._deliver(batch)
+            if len(reasons) > 1:
+                for at in sorted(reasons):
+                    refused |= await self._deliver({at: records[at]})
+            else:
+                refused |= reasons
         if refused:
             raise RecordsRefused(refused)
 
@@ -156,15 +185,12 @@ class KafkaBroker(Broker):
         return records
 
     async def acknowledge(self, records: Sequence[Record]) -> None:
-        last = {each.partition: each.receipt for each in records}
-        offsets = [
-            TopicPartition(self._topic, partition, offset + 1)
-            for partition, (generation, offset) in last.items()
-            if generation == self._generation  # a later commit would set another member back
-        ]
-        if offsets:
-            self._client.commit(offsets=offsets, asynchronous=True)  # closing waits for it
-            self._committed.update((place.partition, place.offset) for place in offsets)
+        self._commit_waits = True
+        await self._worker.run(self._commit, records, asynchronous=True)  # closing waits for the answer
+
+    async def acknowledge_confirmed(self, records: Sequence[Record]) -> Sequence[Record]:
+        self._commit_waits = True
+        return await self._worker.run(self._commit, records, asynchronous=False)
 
     def is_still_assigned(self, record: Record) -> bool:
         generation, _ = record.receipt
@@ -189,7 +215,16 @@ class KafkaBroker(Broker):
             if any(each.code() == KafkaError._ALL_BROKERS_DOWN or each.fatal() for each in self._errors):
                 break
         cause = next((each for each in self._errors if each.code() != KafkaError._ALL_BROKERS_DOWN), cause)
-        raise ConnectionError(cause.str())
+        raise _as_exception(cause)
+
+    async def _wait_for_creation(self) -> None:
+        """A broker with ``auto.create.topics.enable`` reports a topic as unknown while it creates it for a producer."""
+        for pause_s in CREATION_S:
+            error = (await self._metadata()).topics[self._topic].error
+            if error is None or error.code() not in NOT_CREATED:
+                break
+            await asyncio.sleep(pause_s)
+        await self._check_topic()
 
     async def _check_topic(self) -> None:
         if fatal := next((each for each in self._errors if each.fatal()), None):
@@ -236,11 +271,12 @@ class KafkaBroker(Broker):
     def _produce(self, records: Mapping[int, Record], failures: dict[int, Any]) -> None:
         def on_delivery(at: int, error: Any, _: Any) -> None:
             if error is not None:
-                failures[at] = error
+                hint = NEVER_TAKEN.get(error.code())
+                failures[at] = KafkaError(error.code(), f"{error.str()} ({hint})") if hint else error
 
         for at, each in records.items():
             headers = _headers_to_send(each)
-            key = each.key if each.key is not None else each.subject.encode() or None
+            key = _key_to_send(each)
             try:
                 self._client.produce(self._topic, each.body, key, headers=headers, on_delivery=partial(on_delivery, at))
             except KafkaException as failed:
@@ -268,9 +304,31 @@ class KafkaBroker(Broker):
         asked = [TopicPartition(self._topic, place.partition) for place in places]
         return all(place.offset < 0 for place in self._client.committed(asked, ASK_S[-1]))
 
+    def _commit(self, records: Sequence[Record], *, asynchronous: bool) -> list[Record]:
+        """Return the records, without those that a rebalance is known to deliver again."""
+        self._commit_waits = False
+        assigned = [*filter(self.is_still_assigned, records)]  # committing the rest would set another member back
+        if not assigned:
+            return []
+        last = {record.partition: record.receipt for record in assigned}
+        offsets = [TopicPartition(self._topic, partition, offset + 1) for partition, (_, offset) in last.items()]
+        try:
+            answers = self._client.commit(offsets=offsets, asynchronous=asynchronous) or ()
+        except KafkaException as failed:
+            if failed.args[0].code() in REBALANCING:
+                return []
+            raise _as_exception(failed.args[0]) from failed
+        if error := next((place.error for place in answers if place.error), None):
+            raise _as_exception(error)
+        self._committed.update((place.partition, place.offset) for place in offsets)
+        return assigned
+
+    def _is_finished(self, partition: int) -> bool:
+        return self._next.get(partition, 0) <= self._committed.get(partition, 0)
+
     def _commit_markers(self) -> None:
         """Commit the markers that end transactions. They have offsets and are no records, so they would stay as lag."""
-        finished = [each for each in self._assigned if self._next.get(each, 0) <= self._committed.get(each, 0)]
+        finished = [*filter(self._is_finished, self._assigned)]
         positions = self._client.position([TopicPartition(self._topic, each) for each in finished]) if finished else ()
         ahead = [place for place in positions if place.offset > self._committed.get(place.partition, 0)]
         if ahead:
@@ -305,12 +363,21 @@ class KafkaBroker(Broker):
                 if self._paused:  # a partition stays paused while another member has it
                     client.resume([TopicPartition(self._topic, each) for each in self._paused])
                     self._paused.clear()
-                self._keep(client.consume(limit, 0) or client.consume(1, POLL_S))  # it would wait until it has all
+                self._keep(client.consume(limit, 0) or self._wait_for_message())  # it would wait until it has all
                 if self._failure is None:  # else the client may be past records that were never kept
                     self._commit_markers()
         except Exception as failed:
-            self._failure = ConnectionError(failed.args[0].str()) if isinstance(failed, KafkaException) else failed
+            self._failure = _as_exception(failed.args[0]) if isinstance(failed, KafkaException) else failed
             raise self._failure from failed
+
+    def _wait_for_message(self) -> Sequence[Any]:
+        """The client cannot be woken, so it waits in short steps while an acknowledgement may come."""
+        steps = 1 if all(map(self._is_finished, self._assigned)) else POLL_STEPS
+        for _ in range(steps):
+            messages: Sequence[Any] = self._client.consume(1, POLL_S / steps)
+            if messages or self._commit_waits:
+                break
+        return messages
 
     def _keep(self, messages: Sequence[Any]) -> None:
         if error := next(filter(None, map(Message.error, messages)), None):
@@ -396,6 +463,29 @@ def security_settings(url: Url, mechanism: str) -> dict[str, str]:
     return settings
 
 
+def _as_exception(error: Any) -> Exception:
+    remedy = REMEDIES.get(error.code())
+    return AdapterError(error.str(), remedy) if remedy else ConnectionError(error.str())
+
+
+def _batches(records: Sequence[Record], bytes_max: int) -> Iterator[dict[int, Record]]:
+    """The records by index, in portions that the client sends as one batch for each partition."""
+    batch: dict[int, Record] = {}
+    batch_bytes = REQUEST_OVERHEAD_BYTES
+    for at, record in enumerate(records):
+        size = RECORD_OVERHEAD_BYTES + len(record.body) + len(_key_to_send(record) or b"")
+        for name, value in _headers_to_send(record):
+            size += HEADER_OVERHEAD_BYTES + len(name.encode()) + len(value or b"")
+        if batch and batch_bytes + size > bytes_max:
+            yield batch
+            batch = {}
+            batch_bytes = REQUEST_OVERHEAD_BYTES
+        batch[at] = record
+        batch_bytes += size
+    if batch:
+        yield batch
+
+
 def _choice(url: Url, name: str, choices: Sequence[str]) -> str:
     """The option ``name``, or the first choice."""
     for each in choices:
@@ -406,6 +496,10 @@ def _choice(url: Url, name: str, choices: Sequence[str]) -> str:
 
 def _as_text(headers: Sequence[tuple[str, bytes | None]]) -> dict[str, str]:
     return {name: (value or b"").decode(errors="replace") for name, value in headers}
+
+
+def _key_to_send(record: Record) -> bytes | None:
+    return record.key if record.key is not None else record.subject.encode() or None
 
 
 def _headers_to_send(record: Record) -> list[tuple[str, bytes | None]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import ssl
+import threading
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -23,6 +24,7 @@ pytestmark = pytest.mark.services
 
 PRODUCE, OFFSET_COMMIT = 0, 8  # requests of the protocol
 MESSAGE_TOO_LARGE, REBALANCE_IN_PROGRESS, TOPIC_NOT_AUTHORIZED, GROUP_NOT_AUTHORIZED = 10, 27, 29, 30
+UNKNOWN_MEMBER = 25
 
 
 @pytest.fixture
@@ -111,12 +113,39 @@ async def test_a_commit_fails_quietly_in_a_rebalance_and_loudly_without_access(p
             await take_all(receiver, 5)
 
 
-async def test_a_record_is_refused_only_for_a_fault_of_its_own(
-    place: Place, kafka: Kafka, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    from mesh.extensions.brokers.kafka import PRODUCER
+@pytest.mark.parametrize("error", [UNKNOWN_MEMBER, GROUP_NOT_AUTHORIZED])
+async def test_a_record_whose_commit_fails_is_published_once(place: Place, kafka: Kafka, error: int) -> None:
+    async def is_committed() -> bool:
+        return await place.plain.unacknowledged() == 0
 
-    monkeypatch.setitem(PRODUCER, "linger.ms", 20_000)  # the records of one call are one batch
+    await place.send(numbered(range(1)))
+    fail_next(kafka, OFFSET_COMMIT, error)
+    async with Node(listen="127.0.0.1:0", discovery=False) as node, node.subscribe("news") as news:
+        async with node.bridge(place.url, "topic:news"):
+            await until(is_committed)
+        await node.publish("news", "end")
+        assert [(await anext(news)).body for _ in range(2)] == [0, "end"]
+
+
+async def test_the_event_loop_never_commits(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client lets even an asynchronous commit wait for a running poll."""
+    from confluent_kafka import Consumer
+
+    threads = set()
+
+    class Watched(Consumer):
+        def commit(self, **options: Any) -> Any:
+            threads.add(threading.current_thread())
+            return super().commit(**options)
+
+    monkeypatch.setattr("mesh.extensions.brokers.kafka.Consumer", Watched)
+    await place.send(numbered(range(1)))
+    async with place.receiver() as receiver:
+        await receiver.acknowledge(await take(receiver, 1))
+    assert threads and threading.current_thread() not in threads
+
+
+async def test_a_record_is_refused_only_for_a_fault_of_its_own(place: Place, kafka: Kafka) -> None:
     async with place.connect() as sender, place.receiver() as receiver:
         fail_next(kafka, PRODUCE, MESSAGE_TOO_LARGE)
         await sender.send(sent := numbered(range(3)))
@@ -186,7 +215,7 @@ async def test_a_user_logs_in_with_sasl(kafka: Kafka, monkeypatch: pytest.Monkey
         "s3cret",
     ]
     for mechanism in MECHANISMS:
-        with pytest.raises(ConnectionError, match="SASL") as failed:
+        with pytest.raises(AdapterError, match="SASL") as failed:
             await driver(f"kafka://ann@{kafka.address}/t?mechanism={mechanism.lower()}").__aenter__()
         assert "s3cret" not in str(failed.value)
 
