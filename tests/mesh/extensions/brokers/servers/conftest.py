@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from tests.mesh.extensions.brokers.servers.support import Place, open_place
-from tests.services import Kafka, RabbitMQ, Redis
+from tests.services import ApacheKafka, Kafka, RabbitMQ, Redis
 
 RABBITMQ_BYTES_MAX = 1 << 20
 
@@ -21,6 +21,12 @@ def redis() -> Iterator[Redis]:
 @pytest.fixture(scope="package")
 def rabbitmq() -> Iterator[RabbitMQ]:
     with RabbitMQ(flags=[f"max_message_size = {RABBITMQ_BYTES_MAX}"]) as server:
+        yield server
+
+
+@pytest.fixture(scope="package")
+def apache_kafka() -> Iterator[ApacheKafka]:
+    with ApacheKafka() as server:
         yield server
 
 

@@ -20,11 +20,11 @@ from mesh.extensions.brokers.memory import MemoryBroker
 from tests.lan.lan import NEVER_S
 
 WINDOW = 1000
-CLIENTS = {"redis": PlainRedis, "rabbitmq": PlainRabbit, "kafka": PlainKafka}
+CLIENTS = {"redis": PlainRedis, "rabbitmq": PlainRabbit, "kafka": PlainKafka, "apache_kafka": PlainKafka}
 
 
 def kinds(*names: str) -> Any:
-    """Run a test for each of these brokers."""
+    """Run a test for each of these brokers. ``kafka`` is the mock, and ``apache_kafka`` the real one."""
     marked = (pytest.param(each, marks=() if each.startswith("memory") else pytest.mark.services) for each in names)
     return pytest.mark.parametrize("kind", [*marked])
 
@@ -61,12 +61,12 @@ async def open_place(kind: str, server: Any) -> AsyncIterator[Place]:
         memory = MemoryBroker(name, durable=kind == "memory")
         yield Place(lambda: copy(memory), memory.fail, memory.recover)
         return
-    if kind == "kafka":
+    if kind.endswith("kafka"):
         server.create_topic(name)
     plain: PlainClient
     async with CLIENTS[kind.partition("-")[0]](server.address, name) as plain:
         url = plain.url
-        if kind == "kafka":
+        if kind.endswith("kafka"):
             url += f"&session={2 if server.is_mock else 6}"
         elif kind == "redis-channel":
             url = f"redis://{server.address}?channel={name}"

@@ -1,4 +1,4 @@
-"""The one suite that every driver of ``Broker`` passes. ``GOSSAMER_TEST_KAFKA=HOST:PORT`` runs it on a real Kafka.
+"""The one suite that every driver of ``Broker`` passes.
 
 That a record does not arrive is shown by a later one, which arrives in its place.
 """
@@ -25,7 +25,7 @@ from tests.mesh.extensions.brokers.servers.support import (
     until,
 )
 
-SERVERS = ("redis", "rabbitmq", "kafka")
+SERVERS = ("redis", "rabbitmq", "kafka", "apache_kafka")
 CHANNELS = ("memory-channel", "redis-channel", "rabbitmq-exchange")
 every, durable = kinds("memory", *SERVERS, *CHANNELS), kinds("memory", *SERVERS)
 
@@ -90,7 +90,7 @@ async def test_what_is_not_acknowledged_comes_again_with_its_id(place: Place) ->
     assert len({each.id for each in first} - {""}) == 10
 
 
-@kinds("redis", "rabbitmq", "kafka")
+@kinds("redis", "rabbitmq", "kafka", "apache_kafka")
 async def test_a_message_that_its_sender_repeats_has_one_id(place: Place) -> None:
     await place.send([Record(b"{}", id, key=b"same") for id in ("tea", "tea", "cake")])
     async with place.receiver() as receiver:
@@ -143,7 +143,7 @@ async def test_each_receiver_of_a_channel_gets_what_is_sent_while_it_is_there(pl
         assert [each.subject for each in await take(early, 9)] == ["orders"] * 9
 
 
-@kinds("memory", "rabbitmq", "kafka")
+@kinds("memory", "rabbitmq", "kafka", "apache_kafka")
 async def test_a_record_that_is_too_large_is_refused_and_the_others_arrive_once(place: Place) -> None:
     small, large = numbered(range(4)), Record(bytes(2 << 20), key=b"same")
     async with place.connect() as sender:
@@ -205,7 +205,7 @@ async def test_a_second_delivery_is_counted(place: Place) -> None:
             assert (await take(receiver, 1))[0].deliveries == deliveries
 
 
-@kinds("redis", "kafka")
+@kinds("redis", "kafka", "apache_kafka")
 async def test_only_a_new_group_starts_at_the_newest_record(place: Place) -> None:
     url = place.url.replace("group=", "start=newest&group=new-")
     for n in range(2):

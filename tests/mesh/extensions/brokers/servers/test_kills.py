@@ -22,7 +22,7 @@ from tests.mesh.extensions.brokers.servers.support import Place, kinds, until
 ORDERS = str(Path(__file__).with_name("orders.py"))
 
 
-@kinds("redis", "rabbitmq", "kafka")
+@kinds("redis", "rabbitmq", "kafka", "apache_kafka")
 @pytest.mark.parametrize(
     ("count", "kills"),
     [(400, 1), pytest.param(10_000, 5, marks=(pytest.mark.soak, pytest.mark.timeout(1200)))],

@@ -9,7 +9,7 @@ from mesh import Agent, Node
 from tests.lan.lan import NEVER_S
 from tests.mesh.extensions.brokers.servers.support import Place, kinds, open_place, take, until
 
-every = kinds("redis", "rabbitmq", "kafka")
+every = kinds("redis", "rabbitmq", "kafka", "apache_kafka")
 
 
 def new_node() -> Node:
