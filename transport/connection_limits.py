@@ -2,7 +2,8 @@
 
 A connection passes two stages. Until its whole ClientHello has arrived it is *silent*, and costs only a descriptor.
 Then it is *upgrading*, through TLS and HTTP, for which Python takes 300 to 700 kB. It is closed unless it finishes
-both within ``UPGRADE_S``. That limit grows for a host whose upgrade has begun and timed out.
+both within ``UPGRADE_S``. That limit grows for a host whose upgrade has begun and timed out, and while the
+event loop is late.
 
 Each stage is bounded. A new connection evicts the oldest one from a full stage, once that has had ``GRACE_S``. An
 honest upgrade takes 5 ms, so a flood of half-open connections hardly delays it.
@@ -17,12 +18,13 @@ import socket
 import ssl
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from .process_forks import hold
 from .sockets import abort, tune_socket
 from .system.network import close_quietly
 from .tasks import start_later
-from .timeouts import FACTOR_MAX, GrowingTimeouts
+from .timeouts import FACTOR_MAX, Countdown, GrowingTimeouts
 
 UPGRADE_S = 5.0  # guess: TLS and HTTP upgrade take 2 round trips; 5 s is the slowest usable link
 SILENT_MAX = 256  # sockets without a ClientHello; each costs a descriptor and a task
@@ -97,7 +99,8 @@ class Acceptor:
             tune_socket(hold(close_quietly(accepted)))
             entry = _PendingSocket(accepted, remote[0], self._loop.time())
             self._silent[entry] = None
-            entry.timer = self._loop.call_later(UPGRADE_S * self._timeouts.factor(entry.host), self._expire, entry)
+            limit_s = UPGRADE_S * self._timeouts.factor(entry.host)
+            entry.timer = Countdown(self._loop.call_later, limit_s, partial(self._expire, entry))
             entry.task = start_later(self._admit(entry), "door admits")
 
     async def _admit(self, entry: _PendingSocket) -> None:
@@ -113,7 +116,7 @@ class Acceptor:
                 lambda: protocol,
                 entry.socket,
                 ssl=self._context,
-                ssl_handshake_timeout=2 * FACTOR_MAX * UPGRADE_S,  # the timer of the entry comes first
+                ssl_handshake_timeout=2 * FACTOR_MAX * UPGRADE_S,  # the entry's timer usually comes first
                 ssl_shutdown_timeout=1.0,
             )
         except OSError:  # ssl.SSLError and TimeoutError are OSErrors too
@@ -188,7 +191,7 @@ class _PendingSocket:
     __slots__ = ("host", "protocol", "since", "socket", "task", "timer", "transport")
 
     task: asyncio.Task[None]
-    timer: asyncio.TimerHandle
+    timer: Countdown
 
     def __init__(self, accepted: socket.socket, host: str, since: float) -> None:
         self.host = host

@@ -26,6 +26,7 @@ from .handshake import (
 from .identity import Identity, Mesh, NodeId
 from .lanes import DEFAULT, LanesConfig
 from .link import EstablishedLink, detach, ignore
+from .timeouts import Countdown
 
 HANDSHAKE_TIMEOUT_NS = 5 * SECOND
 
@@ -91,7 +92,7 @@ class Opening:
         self._asked_ns = env.mono()  # when the message was sent by which the round trip is measured
         self._rtt_ns = 0
         self.is_committed = False  # this side has sent its last message, so the peer may already have a link
-        self._timer: Timer | None = env.call_at(env.mono() + timeout_ns, self._on_timeout)  # None after the end
+        self._timer: Timer | None = Countdown.in_env(env, timeout_ns, self._on_timeout)  # None after the end
         conduit.on_message = self._on_message
         conduit.on_close = self._on_closed
         conduit.on_drained = ignore

@@ -33,6 +33,7 @@ from .process_forks import hold
 from .sockets import open_listeners, tune_socket
 from .system.network import close_quietly
 from .tasks import start_later
+from .timeouts import Countdown
 
 _SOCKETS: ContextVar[list[socket.socket]] = ContextVar("gossamer.dial_sockets")  # that the current dial has created
 
@@ -152,7 +153,7 @@ class WebSocketTransport:
     async def _dial(
         self, dial: _Dial, address: str, on_done: Callable[[Conduit | DialFailed], None], timeout_s: float
     ) -> None:
-        sockets: list[socket.socket] = []
+        sockets = dial.sockets
         _SOCKETS.set(sockets)
         was_accepted = False
 
@@ -167,7 +168,7 @@ class WebSocketTransport:
             if host == ALL_INTERFACES or port == 0:
                 raise ValueError(f"{address!r} cannot be dialled")
             async with asyncio.timeout(None) as timeout:
-                timer = self._loop.call_later(timeout_s, expire, timeout)
+                timer = Countdown(self._loop.call_later, timeout_s, partial(expire, timeout))
                 try:
                     conduit = await self._open(address, host, port)
                 finally:
@@ -255,11 +256,17 @@ def _is_connecting(created: socket.socket) -> bool:
 class _Dial:
     """The handle with which a dial is cancelled."""
 
-    __slots__ = ("done", "task")
+    __slots__ = ("done", "sockets", "task")
 
     def __init__(self) -> None:
         self.done = False
         self.task: asyncio.Task[None] | None = None
+        self.sockets: list[socket.socket] = []  # those that it has created
+
+    @property
+    def is_progressing(self) -> bool:
+        """Whether its host has accepted the connection, or this process has yet to ask for one."""
+        return not any(map(_is_connecting, self.sockets))
 
     def cancel(self) -> None:
         if not self.done and self.task is not None:
