@@ -224,6 +224,7 @@ class ScoutCore:
         return _encoder.encode(Datagram(body, own.sign(body)))
 
 
+@lru_cache(64)  # parsing takes longer than all else that is done for a question that is left to others
 def _is_loopback(host: str) -> bool:
     return ipaddress.ip_address(host.partition("%")[0]).is_loopback
 

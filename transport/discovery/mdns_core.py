@@ -13,7 +13,7 @@ import enum
 from random import Random
 
 from ..base import MILLISECOND, SECOND, Announcement
-from .lan_multicast_core import is_voice
+from .lan_multicast_core import VOICES, is_voice
 
 PROBES = 3
 PROBE_NS = 250 * MILLISECOND  # between probes (section 8.1), and between the answers to them (section 6)
@@ -28,6 +28,12 @@ ROUND_NS = (PROBES - 1) * PROBE_NS
 ANNOUNCE_NS = 500 * MILLISECOND  # by then a new node knows whether its mesh is so large that it can be silent
 SILENT_NS = 5 * SECOND  # between a silent node's checks whether the mesh has shrunk
 ANNOUNCEMENTS = 2  # without a question (section 8.3)
+# Every node reads every answer. So in a large mesh, a node sends a burst of answers, and then one in this time on
+# average. All voices together still answer as often as a new node probes.
+PACE_NS = VOICES * PROBE_NS
+BURST = 2 * PROBES
+REREAD_NS = 30 * SECOND  # guess: for this long, a node of a large mesh skips the repeats of an answer
+READ_MAX = 64  # answers that are remembered for that; the oldest is dropped first
 KNOWN_MAX = 24  # names in a question, which then fits in one datagram
 
 
@@ -55,6 +61,8 @@ class MdnsCore:
         self._announcements_left = ANNOUNCEMENTS
         self._announce_at = now + ANNOUNCE_NS if announces else None
         self._announced_at = now - REPEAT_NS
+        self._paced_until = now  # when the answers so far would have ended at one in ``PACE_NS``
+        self._read_at: dict[bytes, int] = {}  # by the datagram of an answer
 
     @property
     def next_ns(self) -> int:
@@ -82,6 +90,8 @@ class MdnsCore:
         if not self.is_announced:
             return
         allowed_at = self._announced_at + (PROBE_NS if is_probe else REPEAT_NS)
+        if self._is_large():
+            allowed_at = max(allowed_at, self._paced_until - BURST * PACE_NS)
         answer_at = max(now + self._rng.randint(*ANSWER_NS), allowed_at)
         if self._announce_at is None or answer_at < self._announce_at:
             self._announce_at = answer_at
@@ -91,6 +101,19 @@ class MdnsCore:
         if len(self.known) < KNOWN_MAX:
             self.known[instance] = None
 
+    def on_answer(self, now: int, datagram: bytes) -> None:
+        """Note that ``datagram`` has given a hint."""
+        if self._is_large():
+            self._read_at.pop(datagram, None)
+            self._read_at[datagram] = now
+            if len(self._read_at) > READ_MAX:
+                del self._read_at[next(iter(self._read_at))]
+
+    def is_repeat(self, now: int, datagram: bytes) -> bool:
+        """Whether ``datagram`` need not be decoded, because it has given its hint recently."""
+        read_at = self._read_at.get(datagram)
+        return read_at is not None and now - read_at < REREAD_NS and self._is_large()
+
     def restart(self, now: int) -> None:
         """Ask and announce again, because the machine has slept or may be on another network (section 8).
 
@@ -99,6 +122,7 @@ class MdnsCore:
         if self._probes_left:
             return
         self.known.clear()
+        self._read_at.clear()
         self._asked = 0
         self._ask_at = now
         if self.is_announced:
@@ -130,10 +154,19 @@ class MdnsCore:
             return False
         self.is_announced = True
         self._announced_at = now
+        if self._is_large():
+            # The jitter spreads the answers of the voices, which would otherwise all pause together.
+            self._paced_until = max(self._paced_until, now) + self._rng.randint(PACE_NS // 2, 3 * PACE_NS // 2)
         self._announcements_left = max(0, self._announcements_left - 1)
         self._announce_at = now + REPEAT_NS if self._announcements_left else None
         return True
 
+    def _is_large(self) -> bool:
+        return self._announcement.size() > VOICES
+
     def _is_voice(self) -> bool:
-        """Whether this node is among the few that use mDNS in a large mesh. One that has announced itself stays so."""
-        return self.is_announced or is_voice(self._announcement.node, self._announcement.size())
+        """Whether this node is among the few that use mDNS in a large mesh.
+
+        That it has announced itself does not count. In an overloaded mesh, every node does so before it has joined.
+        """
+        return is_voice(self._announcement.node, self._announcement.size())

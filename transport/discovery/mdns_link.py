@@ -97,11 +97,16 @@ class MdnsLink:
         self._timer = self._env.call_at(self._core.next_ns, self._act)
 
     def _on_datagram(self, socket: MdnsSocket, datagram: bytes, source: Source) -> None:
+        now = self._env.mono()
+        if self._core.is_repeat(now, datagram):
+            return
         try:
             found = self._read(socket, datagram, source)
         except Exception:  # noqa: BLE001 - any host's bytes, in a library that does not list its errors
             self._counts["malformed"] += 1
             return
+        if found:
+            self._core.on_answer(now, datagram)
         for instance, hint in found:
             self._on_found(instance, hint)
 
