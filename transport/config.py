@@ -21,8 +21,8 @@ class DialerConfig:
     dials_max: int = 16
     # How many of these attempts may be for hints. The rest is reserved for links that the overlay asks for.
     hinted_dials_max: int = 12
-    # Hints that are still dialed when there are too many, as at the start of a large mesh. The default is enough for a
-    # random graph to be connected.
+    # Hints that are still dialed when there are too many, as at the start of a large mesh. Nodes found on the LAN also
+    # wait while this many connections are being accepted. The default is enough for a random graph to be connected.
     crowd_dials: int = 3
     # Seconds between attempts on two addresses of one peer. RFC 8305 recommends 0.25 for the internet.
     stagger_s: float = 0.05

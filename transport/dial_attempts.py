@@ -35,6 +35,15 @@ class DialAttempt:
         self.dial: Timer | None = None
         self.opening: Opening | None = None  # the handshake, which the dialer starts
 
+    @property
+    def is_progressing(self) -> bool:
+        """Whether it waits for a process, and not for a host that may be unreachable."""
+        record = self.round.candidate.addresses.get(self.address)
+        if record is None or record.is_failed:
+            return False  # a frozen process accepts connections too, so an address gets this credit only once
+        # Not every transport can distinguish the stages of its dial.
+        return self.opening is not None or getattr(self.dial, "is_progressing", False)
+
     def abandon(self) -> None:
         """Cancel the dial or the handshake, without any callback."""
         if self.dial is not None:
@@ -62,6 +71,10 @@ class DialRound:
     def is_committed(self) -> bool:
         """Whether the other end may hold the link by now."""
         return any(attempt.opening is not None and attempt.opening.is_committed for attempt in self.attempts.values())
+
+    @property
+    def is_progressing(self) -> bool:
+        return any(attempt.is_progressing for attempt in self.attempts.values())
 
     @property
     def is_refused(self) -> bool:
@@ -109,6 +122,10 @@ class DialRounds:
     def is_crowded(self) -> bool:
         """Whether a round for a mere hint would have to queue."""
         return self.dials >= self._dials_max or self._hinted_dials >= self._hinted_max
+
+    def count_progressing(self) -> int:
+        """Return the number of rounds that will probably give a link."""
+        return sum(round.is_progressing for round in self._rounds.values())
 
     def shed_hints(self, keep: int) -> list[Candidate]:
         """Cancel the rounds for mere hints, except for the first ``keep``, and return their candidates."""

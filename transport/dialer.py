@@ -65,6 +65,8 @@ class Dialer:
     - ``on_refused`` reports a failed handshake, once in ``report_again_s`` for each host, reason and peer.
     - ``is_served(member)`` returns whether the overlay knows the member, and will ask for a link if it needs one. Hints
       of such a member are not dialed. Otherwise every node of a large mesh would dial each new one, and be dropped.
+    - ``spread_ns(source, now)`` returns the longest random delay before a node that this source has discovered is
+      dialed. It is 0 unless many other members have discovered that node too.
 
     A backup that is opened as a copy ``is_isolated``: it ignores all hints, and accepts only clients. ``boot`` is a
     random id for this start of the node, by which peers recognise a restart.
@@ -78,11 +80,14 @@ class Dialer:
         boot: bytes = b"", is_isolated: bool = False, check_key: KeyCheck = assume_unused,
         on_clone: Callable[[], None] = ignore, on_seed: Callable[[NodeId], None] = ignore,
         on_outdated: Callable[[NodeId], None] = ignore,
+        spread_ns: Callable[[str, int], int] = lambda source, now: 0,
+        lacks_links: Callable[[], bool] = lambda: False,
     ) -> None:  # fmt: skip
         self._env = env
         self._id = identity.id
         self._config = config or DialerConfig()
         self._is_served = is_served
+        self._lacks_links = lacks_links  # whether the overlay can use a link that it has not asked for
         self._is_isolated = is_isolated
         self._started_ns = env.mono()
         self._is_closed = False
@@ -129,7 +134,7 @@ class Dialer:
         self._candidates = CandidateTable(self._config.candidates_max)
         self._schedule = DialSchedule(
             env, self._config, self._candidates, self._rounds, is_linked=self._links.__contains__,
-            is_denied=self._is_denied, is_redundant=self._is_redundant,
+            is_denied=self._is_denied, is_redundant=self._is_redundant, spread_ns=spread_ns,
         )  # fmt: skip
 
     def _running_ms(self) -> int:
@@ -251,6 +256,11 @@ class Dialer:
         if any(attempt.opening is not None for attempt in round.attempts.values()):
             return "handshake"
         return "dial" if round.attempts else "queued"
+
+    def is_progressing(self, member: NodeId) -> bool:
+        """Whether a dial of ``member`` is under way, with no sign that it is unreachable."""
+        round = self._rounds.get(member)
+        return round is not None and round.is_progressing
 
     def is_trying(self, is_awaited: Callable[[NodeId], bool] = lambda node: True) -> bool:
         """Whether some known address has not failed. The address of a known node counts only if it ``is_awaited``."""
@@ -472,7 +482,9 @@ class Dialer:
             return WrongVersion.reason
         if candidate.is_seed:
             self._on_seed(peer)
-        if self._is_redundant(candidate):  # the overlay has learned of this node during the handshake
+        # The overlay may have learned of this node during the handshake. A given address is known to all nodes, so a
+        # needless link there would soon be evicted. Any other saves a dial if the overlay lacks links.
+        if self._is_redundant(candidate) and not (candidate.is_mere_hint and self._lacks_links()):
             self._rounds.stop(candidate.key)
             self._schedule.start(candidate)
             return ""

@@ -5,6 +5,10 @@ large mesh, may cause a storm of connections.
 
 A *hint* is a report of the addresses at which a node may be reached. A candidate is a *mere hint* if its id is known,
 but neither the overlay nor a message needs a link to it. Its dial can therefore wait.
+
+One link is enough for a node to learn all members, and for them to learn of it. So the mere hints of LAN discovery are
+dialed sparingly from both sides: a new node dials a few members at a time, and the members of a large mesh wait for a
+random time before they dial it. Most of these hints have become redundant when their turn comes.
 """
 
 from __future__ import annotations
@@ -12,11 +16,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from .backoff import FULL_JITTER, pause_after
-from .base import MILLISECOND, SECOND, Env
+from .base import MILLISECOND, SECOND, Env, Timer
 from .candidates import Candidate, CandidateTable, Key
 from .config import DialerConfig
 from .dial_attempts import DialRounds
 from .identity import NodeId
+from .timeouts import Countdown
 from .upkeep import UpkeepCall
 
 # The delay of a mere hint while all dial slots are busy. When a large mesh starts, most of the hinted nodes are known
@@ -33,7 +38,7 @@ class DialSchedule:
     def __init__(
         self, env: Env, config: DialerConfig, candidates: CandidateTable, rounds: DialRounds, *,
         is_linked: Callable[[NodeId | None], bool], is_denied: Callable[[NodeId | None], bool],
-        is_redundant: Callable[[Candidate], bool],
+        is_redundant: Callable[[Candidate], bool], spread_ns: Callable[[str, int], int],
     ) -> None:  # fmt: skip
         self._env = env
         self._config = config
@@ -45,6 +50,9 @@ class DialSchedule:
         self._is_redundant = is_redundant  # whether a candidate is not worth a dial at present
         self._is_closed = False
         self._crowd_until = 0  # mere hints that arrive before this time are deferred
+        self._spread_ns = spread_ns  # see ``Dialer``
+        self._waiting: dict[Candidate, None] = {}  # discovered nodes that wait for the dials in progress, oldest first
+        self._waiting_timer: Timer | None = None
 
     # -- candidates --------------------------------------------------------------------------------------------------
 
@@ -84,7 +92,14 @@ class DialSchedule:
         now = self._env.mono()
         if known is not None and now < candidate.ignores_hints_until_ns:
             return
-        if known is None or not known_addresses.issuperset(addresses):
+        if candidate.is_mere_hint and self._is_redundant(candidate):
+            return
+        if source in LIVE and candidate.is_mere_hint and (spread_ns := self._spread_ns(source, now)):
+            # A repeated hint draws no second time, or the earliest of many draws would count.
+            earliest = max(now, candidate.ended_ns + round(self._config.hint_gap_s * SECOND))
+            if candidate.next_ns is None or candidate.next_ns > earliest + spread_ns:
+                self.start_at(candidate, earliest + self._rng.randrange(spread_ns), sooner=True)
+        elif known is None or not known_addresses.issuperset(addresses):
             if (self._rounds.is_crowded or self._crowd_until > now) and candidate.is_mere_hint:
                 self._defer_hints(candidate, now)
             else:
@@ -109,6 +124,7 @@ class DialSchedule:
             candidate.timer.cancel()
         candidate.timer = None
         candidate.next_ns = None
+        self._waiting.pop(candidate, None)
 
     def start_at(self, candidate: Candidate, when_ns: int, *, sooner: bool = False) -> None:
         """Schedule the next round of ``candidate``. With ``sooner``, an earlier time that is already set stays."""
@@ -118,7 +134,7 @@ class DialSchedule:
         candidate.next_ns = max(when_ns, self._env.mono())
         candidate.timer = self._env.call_at(candidate.next_ns, UpkeepCall(self.start, candidate))
 
-    def start(self, candidate: Candidate) -> None:
+    def start(self, candidate: Candidate, *, has_waited: bool = False) -> None:
         """Start a round for ``candidate``, unless it has a link, needs none, or is being dialed."""
         self.cancel(candidate)
         if self._is_linked(candidate.node or candidate.resolved):
@@ -129,9 +145,36 @@ class DialSchedule:
                 self.start_at(candidate, self._env.mono() + SERVED_NS)
             return
         key = candidate.key
-        if not self._is_closed and self._rounds.get(key) is None and self._candidates.get(key) is candidate:
-            addresses = [] if self._is_denied(candidate.node) else candidate.dial_order(self._env.mono())
-            self._rounds.start(candidate, addresses)
+        if self._is_closed or self._rounds.get(key) is not None or self._candidates.get(key) is not candidate:
+            return
+        if not has_waited and self._has_to_wait(candidate):
+            self._waiting[candidate] = None
+            self._arm_waiting()
+            return
+        addresses = [] if self._is_denied(candidate.node) else candidate.dial_order(self._env.mono())
+        self._rounds.start(candidate, addresses)
+
+    def _has_to_wait(self, candidate: Candidate) -> bool:
+        """Whether dials in progress, here or on the node that was discovered, may make this one needless."""
+        sources = [source for source in LIVE if source in candidate.sources]
+        if not sources or not candidate.is_mere_hint or candidate.failures:
+            return False
+        is_heard_by_many = any(self._spread_ns(source, self._env.mono()) for source in sources)
+        return is_heard_by_many or bool(self._waiting) or self._has_enough_dials()
+
+    def _has_enough_dials(self) -> bool:
+        return self._rounds.count_progressing() >= max(1, self._config.crowd_dials)
+
+    def _arm_waiting(self) -> None:
+        # No event shows that a host is silent, so this needs a timer. On a busy loop, it lasts as long as a join.
+        if self._waiting and self._waiting_timer is None:
+            self._waiting_timer = Countdown.in_env(self._env, CROWD_NS, self._start_waiting)
+
+    def _start_waiting(self) -> None:
+        self._waiting_timer = None
+        while self._waiting and not self._has_enough_dials():
+            self.start(next(iter(self._waiting)), has_waited=True)
+        self._arm_waiting()
 
     def backoff_ns(self, failures: int) -> int:
         """Return the pause after consecutive failed rounds. It has full jitter, but is never zero."""
@@ -145,5 +188,7 @@ class DialSchedule:
     def close(self) -> None:
         """Cancel all timers, and start no further round."""
         self._is_closed = True
+        if self._waiting_timer is not None:
+            self._waiting_timer.cancel()
         for candidate in self._candidates:
             self.cancel(candidate)

@@ -228,6 +228,7 @@ class Runtime:
             machine=machine,
             keeping=keeping,
             local=self._create_local_state(services),
+            is_connecting=lambda member: self.dialer.is_progressing(member),
         )
         self.dialer = self._create_dialer(config, boot)
         self.delivery = self._create_delivery(config, registry, durable, incarnation)
@@ -270,6 +271,8 @@ class Runtime:
             on_refused=lambda refusal: self.links.on_refused(refusal),
             on_unreached=lambda member, refused: self.links.on_unreached(member, refused),
             is_served=self.stack.overlay.serves,
+            lacks_links=self.stack.overlay.lacks_links,
+            spread_ns=self.stack.dial_spread_ns,
             gate=self.admission.gate if self.admission else None,
             boot=boot,
             is_isolated=self.restore is not None and self.restore.is_copy,

@@ -22,7 +22,7 @@ can also lose its link to the hub with the member that held it, so the neighbour
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import filterfalse
 from random import Random
@@ -74,6 +74,10 @@ WITNESS_PAUSE_NS_MAX = 15 * SECOND  # between dials of a witness, which fail for
 # The range of seconds until the first maintenance after the mesh has become too large for a full mesh. It is short
 # because each link that opens later disturbs all broadcast trees.
 FIRST_DUTY_S = (0.05, 0.3)
+# The target of a busy node while members keep joining, since those will dial it. If each dialled its whole target, the
+# early members would get too many links, and every eviction would cost further dials.
+GROWING_TARGET = 4
+GROWING_NS = 10 * SECOND  # guess: how long after a join more are expected
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -146,17 +150,45 @@ class HyParView:
     """The overlay of one node: the links that it has, and those that it is trying to open."""
 
     __slots__ = (
-        "_absent", "_config", "_dependants", "_evicted_by", "_goodbyes", "_has_outgrown", "_hub", "_passive",
-        "_peers", "_rng", "_seeds", "_short_since", "_started", "_wanted", "_witnesses", "is_full_mesh", "links", "me",
-        "ring", "size",
+        "_absent",
+        "_config",
+        "_dependants",
+        "_evicted_by",
+        "_expects_dials",
+        "_goodbyes",
+        "_growing_until",
+        "_has_outgrown",
+        "_hub",
+        "_is_connecting",
+        "_passive",
+        "_peers",
+        "_rng",
+        "_seeds",
+        "_short_since",
+        "_started",
+        "_wanted",
+        "_witnesses",
+        "is_busy",
+        "is_full_mesh",
+        "links",
+        "me",
+        "ring",
+        "size",
     )  # fmt: skip
 
     handles = get_args(Message)
 
-    def __init__(self, me: NodeId, config: HyParViewConfig, rng: Random) -> None:
+    def __init__(
+        self,
+        me: NodeId,
+        config: HyParViewConfig,
+        rng: Random,
+        is_connecting: Callable[[NodeId], bool] = lambda member: False,
+    ) -> None:
         self.me = me
         self._config = config
         self._rng = rng
+        self._is_connecting = is_connecting  # see ``Stack``
         self._started = False
 
         self._peers: dict[NodeId, _Peer] = {}  # all other members, with or without a link
@@ -165,6 +197,9 @@ class HyParView:
         self.size = 1  # the number of present members, including this node
         self.is_full_mesh = config.full_members_max >= 1  # whether all members should be linked to each other
         self._has_outgrown = False  # whether the mesh was too large for that at the last ``settle``
+        self.is_busy = False  # whether this node's event loop was late recently; the stack sets it
+        self._growing_until = 0
+        self._expects_dials = False  # whether ``GROWING_TARGET`` applies
 
         self.links: dict[NodeId, None] = {}  # the active view, the newest link last
         self._wanted: dict[NodeId, None] = {}  # the members that this node has chosen to dial
@@ -193,12 +228,18 @@ class HyParView:
         """How many links this node wants."""
         if self.is_full_mesh:
             return self.size - 1
+        if self._expects_dials:
+            return min(GROWING_TARGET, self._config.active_min)
         return min(self._config.active_max, max(self._config.active_min, math.ceil(math.log(self.size)) + 2))
 
     @property
     def _missing(self) -> int:
         """How many more links this node wants. The hub does not count, so the search for its replacement continues."""
         return self.target - len(self.links) + (self._hub is not None)
+
+    def lacks_links(self) -> bool:
+        """Whether this node has fewer links than it wants."""
+        return self._missing > 0
 
     def may_dial(self, member: NodeId) -> bool:
         """Whether the overlay can take an extra link to ``member``.
@@ -346,6 +387,7 @@ class HyParView:
         self._evicted_by[peer] = now
         out = self._check_witnesses(now)
         has_searched = self._hub is None and self._short_since is not None and now - self._short_since >= REPLACE_NS
+        has_searched = has_searched and not self._is_replacing()
         if (has_searched or not self.links) and not is_repeated and self._lacks(peer):
             out += self._dial(peer)
         return out
@@ -355,6 +397,7 @@ class HyParView:
         if known is None:
             known = _Peer(state, addresses, alone_since=now, retry_at=now)
             self._peers[member] = known
+            self._growing_until = now + GROWING_NS
         if state.is_present:
             self._absent.pop(member, None)
         else:
@@ -390,8 +433,10 @@ class HyParView:
         # start together dialled their whole target, each would get too many links.
         if had_outgrown:
             return []
-        # The mesh has just become too large for a full mesh, so the dials for that are cancelled.
-        pending = self._pending()
+        # The mesh has just become too large for a full mesh, so the dials for that are cancelled. Those that
+        # have cost some work already may fill the target.
+        connecting = [*filter(self._is_connecting, self._pending())][: max(0, self._missing)]
+        pending = [node for node in self._pending() if node not in connecting]
         for node in pending:
             del self._wanted[node]
         return [*map(Forget, pending), SetTimer(DUTY, self._random_ns(FIRST_DUTY_S))]
@@ -477,9 +522,20 @@ class HyParView:
         seeks_hub = self._hub is None and self._missing > 0
         for peer, at in self._evicted_by.items():
             is_due = now - at >= REPLACE_NS and (seeks_hub or peer in self._witnesses)
-            if is_due and self._lacks(peer) and peer not in self._wanted:
+            if not is_due or not self._lacks(peer) or peer in self._wanted:
+                continue
+            witness = self._witnesses.get(peer)
+            is_undecided = self._is_connecting(witness.member) if witness else self._is_replacing()
+            if is_undecided and self.links:
+                # A slow dial is no sign of a NAT, and a return would cause the next eviction. It stays due.
+                self._evicted_by[peer] = now - REPLACE_NS
+            else:
                 out += self._dial(peer)
         return out
+
+    def _is_replacing(self) -> bool:
+        """Whether the dials in progress will probably bring all missing links."""
+        return 0 < self._missing <= sum(map(self._is_connecting, self._pending()))
 
     def _check_witnesses(self, now: int) -> list[Effect]:
         """Dial the witnesses that are due, outside the overlay: a link within it would cause the next eviction."""
@@ -521,6 +577,7 @@ class HyParView:
 
         Members that are down are retried too. They may be behind a partition, which heals only if one side dials.
         """
+        self._expects_dials = self.is_busy and now < self._growing_until
         first_ns = int(self._config.retry_first_s * SECOND)
         give_up_ns = int(self._config.give_up_s * SECOND)
         retry_min_s, _ = self._config.retry_s
@@ -531,6 +588,8 @@ class HyParView:
             unlinked.difference_update(down)
             out += self._retry_some(down, unlinked, now)
         due = [node for node in sorted(unlinked) if self._lacks(node) and now >= self._peers[node].retry_at]
+        # A slow connection is not replaced. In an overloaded mesh the next one would be as slow, and add to the load.
+        due = [node for node in due if not (self._is_present(node) and self._is_connecting(node))]
         if len(due) > self._config.retry_members_max:
             due = self._rng.sample(due, self._config.retry_members_max)
         for node in due:

@@ -315,7 +315,7 @@ class Prober:
         watch = self.watches.get(peer)
         if watch is None:
             return []
-        if now - watch.due > self._config.late_ms * MILLISECOND:
+        if watch.stage is not QUIET and now - watch.due > self._config.late_ms * MILLISECOND:
             return self._probe(watch, now)  # this node was paused, so the silence is no evidence
         match watch.stage:
             case Stage.QUIET:

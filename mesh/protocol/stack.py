@@ -6,7 +6,7 @@ of links (``overlay``), broadcast (``tree``) and anti-entropy (``repair``). The 
 
 from __future__ import annotations
 
-from collections.abc import KeysView
+from collections.abc import Callable, KeysView
 from dataclasses import dataclass, field
 from random import Random
 from typing import assert_never
@@ -53,7 +53,13 @@ from mesh.protocol.plumtree import Plumtree, PlumtreeConfig
 from mesh.protocol.record import Keeping
 from mesh.protocol.swim import Event as SwimEvent
 from mesh.protocol.swim import Swim, SwimConfig
+from mesh.transport.base import MILLISECOND, SECOND
+from mesh.transport.discovery.lan_multicast_core import VOICES
 from mesh.transport.identity import Identity, Mesh, NodeId
+
+# A new node dials members itself, so their dials of it are needed only if a firewall blocks its own.
+DIAL_SPREAD_NS = 250 * MILLISECOND  # the new node is then still searching
+BUSY_DIAL_GAP_NS = 2 * SECOND  # the average time between such dials by all busy members together
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,7 +80,8 @@ class Stack:
     """The protocols of one node. ``handle`` accepts any event at any time, and ignores those that are stale.
 
     ``durable`` is whether this node has a disk. ``incarnation`` is that of its first member record. A node that has not
-    stored it starts at 1, and raises it if a peer has a later record.
+    stored it starts at 1, and raises it if a peer has a later record. ``is_connecting`` returns whether a dial of a
+    member is under way, with no sign that it is unreachable.
     """
 
     __slots__ = (  # with a dict, so that the simulator can replace methods to inject faults
@@ -84,7 +91,7 @@ class Stack:
     def __init__(
         self, identity: Identity, mesh: Mesh, config: StackConfig, rng: Random, *, name: str, incarnation: int = 1,
         durable: bool = False, is_guest: bool = False, boot: bytes = b"", machine: str = "", keeping: Keeping = "yes",
-        local: LocalState = NO_SPACES,
+        local: LocalState = NO_SPACES, is_connecting: Callable[[NodeId], bool] = lambda member: False,
     ) -> None:  # fmt: skip
         self.me = identity.id
         self.swim = Swim(
@@ -99,8 +106,9 @@ class Stack:
             boot=boot,
             machine=machine,
             keeping=keeping,
+            is_connecting=is_connecting,
         )
-        self.overlay = HyParView(self.me, config.hyparview, rng)
+        self.overlay = HyParView(self.me, config.hyparview, rng, is_connecting)
         self.logs = Logs(config.antientropy.claims_max, self.me, local)
         self.tree = Plumtree(self.me, config.plumtree, self.logs, self.overlay, rtt_ns=self.swim.rtt_ns)
         self._has_left = False
@@ -150,6 +158,17 @@ class Stack:
     def is_present(self, node: NodeId) -> bool:
         """Whether ``node`` is a member that is alive or suspect."""
         return self.swim.table.is_present(node)
+
+    def dial_spread_ns(self, source: str, now: int) -> int:
+        """Return the period over which the members spread their dials of a node that ``source`` has discovered."""
+        overlay = self.overlay
+        if overlay.is_full_mesh or not overlay.links:
+            return 0
+        if not self.swim.is_busy(now):
+            return DIAL_SPREAD_NS
+        # All members hear an announcement by mDNS, but only a sample handles a question of the scout.
+        hearers = overlay.size if source == "mdns" else min(overlay.size, VOICES)
+        return hearers * BUSY_DIAL_GAP_NS
 
     def explain(self) -> dict[str, object]:
         """Return the state of each protocol as plain values, for ``gossamer doctor`` and ``node.explain()``."""
@@ -247,6 +266,7 @@ class Stack:
                 return self.repair.handle(event, now)
             case "overlay":
                 self.overlay.ring.health = self.swim.health
+                self.overlay.is_busy = self.swim.is_busy(now)
                 out = self.overlay.handle(event, now)
                 for member in self.overlay.ring.take_unreachable():
                     out += self._swim(Unreachable(member), now)
@@ -272,13 +292,18 @@ class Stack:
         """Pass ``event`` to membership, and the resulting changes of members to the overlay."""
         out: list[Effect] = []
         version = self.members_version
+        # The announcers of a large mesh do not depend on new members, and each choice costs several messages.
+        affects_announcers = self.overlay.is_full_mesh
         for effect in self.swim.handle(event, now):
             if effect.__class__ is MemberChanged or effect.__class__ is MemberForgotten:
                 self.members_version += 1
+                affects_announcers |= isinstance(effect, MemberChanged) and effect.was is not None
                 out += self.overlay.handle(effect, now)
             else:
                 out.append(effect)  # type: ignore[arg-type]
         if self.members_version != version:
             # Links are chosen after the whole batch. Otherwise the first members of a long list would be dialled.
-            out += [*self.overlay.settle(now), *self.tree.announcers.changed()]
+            out += self.overlay.settle(now)
+            if affects_announcers:
+                out += self.tree.announcers.changed()
         return out

@@ -41,6 +41,7 @@ from mesh.protocol.effects import (
 )  # fmt: skip
 from mesh.protocol.facts import MemberDown
 from mesh.protocol.inquiries import Finding, Inquiries, InquiryEffect, InquiryEnded
+from mesh.protocol.join_batches import JOINS, JoinBatches
 from mesh.protocol.members import ALIVE, DOWN, LEFT, SUSPECT, Member, MemberChanged, MemberForgotten, MemberView
 from mesh.protocol.partition import HEALED, SUSPECTED, PartitionConfig, PartitionWatch
 from mesh.protocol.prober import LinkWatch, Prober, ProberConfig, ProberEffect, Silent
@@ -116,8 +117,10 @@ class Swim:
         boot: bytes = b"",
         machine: str = "",
         keeping: Keeping = "yes",
+        is_connecting: Callable[[NodeId], bool] = lambda member: False,
     ) -> None:  # fmt: skip
         self._config = config
+        self._is_connecting = is_connecting  # see ``Stack``
         self.me = identity.id
         self._watches: dict[NodeId, LinkWatch] = {}  # one for each link; only the prober adds and removes them
         self._roster = Roster(
@@ -133,6 +136,7 @@ class Swim:
             members_max=config.members_max,
             peers=self._watches,
         )
+        self._joins = JoinBatches(self._roster)
         self.table = self._roster.table
         self.outdated = self._roster.outdated
         self._prober = Prober(self.table, self._watches, config.prober, rng)
@@ -163,6 +167,10 @@ class Swim:
     def health(self) -> int:
         """Lifeguard's local health: above 0 while this node is slow."""
         return self._prober.health
+
+    def is_busy(self, now: int) -> bool:
+        """Whether this node's event loop was late recently. Unlike ``health``, an answered probe does not reset it."""
+        return self._joins.is_busy(now)
 
     def rtt_ns(self, peer: NodeId) -> int:
         """Return the smoothed round-trip time to a linked peer, or a cautious estimate for another node."""
@@ -213,7 +221,7 @@ class Swim:
             case Announce(status, keeping):
                 return self._process(self._roster.announce(status, now, keeping), now)
             case Expel(member):
-                return self._process(self._roster.expel(member, now), now)
+                return self._release_joins(now) + self._process(self._roster.expel(member, now), now)
             case Leave():
                 return self._on_leave(now)
             case _:
@@ -227,9 +235,9 @@ class Swim:
                 self._prober.on_ack(peer, message.number, now)
                 return []
             case Records(raws, table):
-                return self._process(self._roster.on_records(peer, raws, now), now) + self._roster.compare(peer, table)
+                return self._process(self._joins.on_records(peer, raws, now), now) + self._roster.compare(peer, table)
             case Rumour():
-                return self._on_rumour(peer, message, now)
+                return self._release_joins(now) + self._on_rumour(peer, message, now)
             case ProbeFor(number, target):
                 return self._on_probe_for(peer, number, NodeId(target), now)
             case ProbeVerdict(number, target, verdict):
@@ -243,6 +251,8 @@ class Swim:
                 return self._process(self._prober.on_due(peer, now), now)
             case ("swim", "gather"):
                 return self._process(self._roster.flush(), now)
+            case ("swim", "joins"):
+                return self._release_joins(now)
             case ("swim", "tick"):
                 return self._on_tick(now)
             case ("swim", "suspect", NodeId() as member):
@@ -285,12 +295,13 @@ class Swim:
         out += [CancelTimer(("swim", "inquiry", target)) for target in self._inquiries]
         for member in [*self._suspicions]:
             out += self._suspicions.end(member)
-        out += [CancelTimer(TICK), CancelTimer(GATHER), CancelTimer(SUSPECTED), CancelTimer(HEALED)]
+        out += map(CancelTimer, (TICK, GATHER, JOINS, SUSPECTED, HEALED))
         out += [CloseLink(peer, "left") for peer in self._watches]
         return out
 
     def _on_late(self, by_ns: int, now: int) -> list[SwimEffect]:
         """Extend the timeouts after this node's loop was blocked, since it could not read answers in that time."""
+        self._joins.on_late(now)
         if by_ns < self._late_ns:
             return []
         return [*self._process(self._prober.on_late(by_ns, now), now), *self._suspicions.slept(by_ns, now)]
@@ -385,6 +396,9 @@ class Swim:
         return out
 
     # -- news ---------------------------------------------------------------------------------------------------------
+
+    def _release_joins(self, now: int) -> list[SwimEffect]:
+        return self._process(self._joins.release(now), now)
 
     def _process(self, news: Iterable[RosterEffect | ProberEffect | InquiryEffect], now: int) -> list[SwimEffect]:
         """Act on the results of the roster, the prober and the inquiries. Effects for the runtime pass through."""
@@ -488,7 +502,9 @@ class Swim:
         # No probe covers a member without a link. A small mesh should have all links, so ask the peers about it.
         for member in [member for member in self.table if member.state.is_present and member.record.node != self.me]:
             node = member.record.node
-            waited = now - member.unlinked_since > self._config.unlinked_ms * MILLISECOND
+            if self._is_connecting(node):
+                continue  # the result of that dial is better evidence
+            waited = now - member.unlinked_since > self._prober.stretched(self._config.unlinked_ms)
             if waited and node not in self._watches and node not in self._suspicions and node not in self._vouched:
                 out += self._inquire(member, now, redial=False)
         return out
