@@ -43,11 +43,13 @@ BENCHES = {
     "tables": "single records among 100,000; loads, scans and joins, beside SQLite and Loro",
     "sql": "joins and groups over 100,000 records, beside SQLite",
     "size": "frames and bytes among 10, 100 and 1,000 simulated nodes",
+    "many": "100 real nodes that start together, beside another installation of gossamer",
     "sim": "the simulator's speed, beside a heap and the stock loop",
     "shop": "a seed of examples/shop, beside a real start of its processes",
 }
 OPTIONS = ("--json", "--large")
-IN_CHECKOUT = ("task_release", "start_release", "cluster", "folder_push", "shop", "bridges")  # in its folder ``bench``
+# These are in the folder ``bench`` of a checkout.
+IN_CHECKOUT = ("task_release", "start_release", "cluster", "folder_push", "shop", "bridges", "many")
 
 REFERENCES = {  # module: distribution
     "uvloop": "uvloop", "zenoh": "eclipse-zenoh", "zmq": "pyzmq", "nats": "nats-py", "pycrdt": "pycrdt", "loro": "loro",
