@@ -28,7 +28,8 @@ def under_default_faults(world):
     nemesis.run(10)
     nemesis.end()
     answered = output.getvalue().count("answered\n")
-    world.run_until(lambda: output.getvalue().count("answered\n") > answered + 3, within=400)
+    # After a power cut of Redis, rq waits on its dead connection for 415 s, which is its socket timeout.
+    world.run_until(lambda: output.getvalue().count("answered\n") > answered + 3, within=500)
 
 
 def run(seed):
