@@ -262,7 +262,10 @@ class SimThread:
         if seconds is not None and seconds < threading.TIMEOUT_MAX:
             # Rounded up, and never zero: callers wait again for what is left of a deadline.
             now = loop.now if self.process is None else self.process.machine.readings.peek(loop.now)
-            deadline = now + max(WAKE_LEAST_NS, math.ceil(seconds * 1e9))
+            duration_ns = seconds * 1e9
+            if self.scheduler.is_isolated:
+                duration_ns = round(duration_ns, 2)  # a whole number of nanoseconds stays one, despite the float
+            deadline = now + max(WAKE_LEAST_NS, math.ceil(duration_ns))
             timer = loop.at(deadline, lambda: self.wake(0), self.scheduler.source)
         try:
             while not is_ready():

@@ -57,7 +57,7 @@ class _Poller(Waitable):
         loop = self._loop
         if loop.on_poll is not None:
             loop.on_poll()
-        deadline = math.inf if seconds is None else loop.now + math.ceil(seconds * 1e9)
+        deadline = math.inf if seconds is None else loop.now + self._timeout_ns(seconds)
         ready = self._ready()
         while not ready and loop.now < deadline:
             left_s = (deadline - loop.now) / 1e9
@@ -65,6 +65,12 @@ class _Poller(Waitable):
             self._block(min(left_s, REAL_POLL_S) if has_real else left_s)
             ready = self._ready()
         return sorted(ready, key=lambda found: self._peer_of(found[0]))
+
+    def _timeout_ns(self, seconds: float) -> int:
+        if not _is_isolated():
+            return math.ceil(seconds * 1e9)  # seeds of 0.5 depend on this
+        # A timeout is often the difference of two floats. Rounding up would turn their noise into a nanosecond.
+        return max(1, round(seconds * 1e9)) if seconds > 0 else 0
 
     def _peer_of(self, descriptor: int) -> str:
         """Return a sort key that is the same in each run. Descriptors are not, if a program connects in set order."""
@@ -161,8 +167,12 @@ def _are_real(descriptors: Collection[int]) -> bool:
     if max(descriptors, default=FIRST_DESCRIPTOR) >= FIRST_DESCRIPTOR:
         return False
     # An isolated process has no children. So it writes to its pipes itself, and could not during a real wait.
+    return not (_is_isolated() and all(map(_is_pipe, descriptors)))
+
+
+def _is_isolated() -> bool:
     owner = OWNER.get()
-    return not (isinstance(owner, Process) and owner.leader.pid and all(map(_is_pipe, descriptors)))
+    return isinstance(owner, Process) and bool(owner.leader.pid)
 
 
 def _is_pipe(descriptor: int) -> bool:
