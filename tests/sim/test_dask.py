@@ -117,3 +117,14 @@ def test_each_seed_is_reported_once_after_a_kill(cluster: Cluster, tmp_path: Pat
         assert f"the square is {seed * seed}." in result["broke"]
     (successor,) = cluster.workers.keys() - {busy} or [swarm.pid]
     assert workers_of(HELD, tmp_path) == [busy, successor]
+
+
+def test_the_first_failure_ends_the_swarm_quietly(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.add_workers(1)
+    (tmp_path / "squares.py").write_text(SCENARIO)
+    (tmp_path / "held").touch()
+    command = f"gossamer sim swarm squares.py --dask {cluster.address} --seeds {SEEDS} --json"
+    swarm = cluster.start(*command.split(), stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    printed, errors = swarm.communicate()
+    assert [result["seed"] for result in json.loads(printed)["broken"]] == [0]
+    assert "Traceback" not in errors, errors
